@@ -106,6 +106,22 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
         told.contains("time between blocks") && told.contains("seed 3 each time"),
         "{told}"
     );
+    let output = call(place.path(), &["report", "runs/again-v-1", "runs/again-v-2-2"]);
+    let told = seen(&output);
+    assert_eq!(output.status.code(), Some(0), "{told}");
+    for row in [
+        "----- stdout\n| | again-v-1 | again-v-2-2 |",
+        "| verdict | passed | passed |",
+        "| scenario | again-v-1 | again-v-2 |",
+        "| seed | 3 | 3 |",
+    ] {
+        assert!(told.contains(row), "{row}: {told}");
+    }
+    let arguments = ["report", "runs/again-v-1", "runs/again-v-1-2", "--out", "both.html"];
+    let output = call(place.path(), &arguments);
+    assert_eq!(output.status.code(), Some(0), "{}", seen(&output));
+    let page = std::fs::read_to_string(place.path().join("both.html")).unwrap();
+    assert!(page.contains("<th>again-v-1</th><th>again-v-1-2</th>"), "{page}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The live page of a run: it follows, it heals after it has asked, and to whoever has no token it says nothing.
 
 mod browser;
+mod written;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -131,11 +132,19 @@ fn another_process_watches_a_run_and_ends_its_fault() {
     let mut watching = trialnet(run.place.path()).args(["watch", "run"]).spawn().unwrap();
     let (url, _rest) = address(watching.stdout.take().unwrap());
     let origin = url[..url.trim_end_matches('/').rfind('/').unwrap()].to_owned();
-    for path in ["", "events", "0123456789abcdef0123456789abcdef/"] {
-        let answer = ask("GET", &format!("{origin}/{path}"), "");
+    // That none of them has healed is seen below: the fault is still there to be healed.
+    for (method, path) in [
+        ("GET", ""),
+        ("GET", "events"),
+        ("GET", "0123456789abcdef0123456789abcdef/"),
+        ("POST", "heal/asleep"),
+        ("POST", "/heal/asleep"),
+        ("POST", "0123456789abcdef0123456789abcdef/heal/asleep"),
+    ] {
+        let answer = ask(method, &format!("{origin}/{path}"), "");
         assert!(
             answer.starts_with("HTTP/1.0 404") && answer.ends_with("\r\n\r\n"),
-            "{path}: {answer}"
+            "{method} /{path}: {answer}"
         );
     }
     let page = ask("GET", &url, "");

@@ -82,6 +82,8 @@ pub(in crate::report) struct Data {
     titles: BTreeMap<String, &'static str>,
     /// By the finding's place.
     excerpts: BTreeMap<usize, Vec<Excerpt>>,
+    /// For so many findings logs were looked at; for none while the run goes on.
+    excerpted: usize,
     nodes: Vec<NodeData>,
     /// The height that a quorum has reached: time and height in turn.
     quorum: Vec<i64>,
@@ -496,6 +498,7 @@ impl Gather {
             told,
             titles: titles.collect(),
             excerpts,
+            excerpted: most,
             report,
             nodes: (self.plan.network.nodes.iter().zip(&self.tracks))
                 .map(|(node, track)| track.data(node, zero, width))

@@ -79,6 +79,8 @@
     }
     return from < to ? [...list, [from, to]] : list;
   }
+  // For how long of a stretch they were not.
+  const missed = (from, to) => data.unseen.reduce((sum, [gone, back]) => sum + Math.max(0, Math.min(to, back) - Math.max(from, gone)), 0);
 
   const onset = (fault) => fault.verified_ms ?? fault.injected_ms ?? fault.planned_ms;
   const over = (fault) => fault.reverted_ms ?? fault.revert_verified_ms ?? data.removal ?? data.end;
@@ -113,6 +115,13 @@
     if (data.life === "cut-off") return [`cut off${far}`, proved.length ? shade(proved[0].class) : "warn"];
     return [`${data.phase ?? "beginning"}${far}`, proved.length ? shade(proved[0].class) : "live"];
   }
+  // The network is whole only when it has recovered from every fault.
+  function aftermath() {
+    const real = struck.filter((fault) => !fault.skipped);
+    const open = real.filter((fault) => fault.recovery_ms === null).map((fault) => fault.id);
+    if (open.length) return `, no recovery from ${names(open)} ${data.life === "live" ? "yet" : "was seen"}`;
+    return real.length ? `, the network was whole again within ${span(Math.max(...real.map((fault) => fault.recovery_ms)))}` : "";
+  }
   function sentence() {
     const first = report.findings[0];
     if (first) {
@@ -121,9 +130,8 @@
         first.faults.length ? ` while ${names(first.faults)} was on` : "", more ? `; and ${count(more, "more finding")}.` : "."];
     }
     const done = report.steps.filter((step) => step.state === "ok").length;
-    const slowest = Math.max(...struck.map((fault) => fault.recovery_ms ?? -1));
     const parts = [`${done} of ${count(report.steps.length, "step")} ${data.life === "live" ? "done" : "held"}`];
-    if (struck.length) parts.push(`${count(struck.length, "fault")}${slowest >= 0 ? `, the network was whole again within ${span(slowest)}` : ""}`);
+    if (struck.length) parts.push(`${count(struck.length, "fault")}${aftermath()}`);
     return `${parts.join("; ")}; nothing was found.`;
   }
   function head() {
@@ -142,7 +150,7 @@
     return h("div", {},
       h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: "verdict" }, word), h("h1", {}, data.scenario)),
       h("p", { class: "lead" }, sentence()),
-      data.about && h("p", { class: "soft" }, data.about),
+      data.about && h("p", { class: "soft" }, `The scenario says: “${data.about}”`),
       h("div", { class: "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id }, value), h("span", {}, name)))));
   }
 
@@ -202,6 +210,7 @@
         (data.excerpts[at] ?? []).map((log) => h("details", { open: at === 0 },
           h("summary", {}, log.file, h("span", { class: "soft" }, log.timed ? ", around it" : ", its last lines")),
           h("pre", { tabindex: 0 }, log.lines.join("\n")))),
+        data.life !== "live" && at >= data.excerpted && h("p", { class: "soft" }, `Logs are shown for the first ${data.excerpted} findings only; all are in logs/ of the run folder.`),
       );
     });
     return list.length ? section("findings", "Findings", list) : null;
@@ -333,7 +342,7 @@
     }
     const seen = data.nodes.map((node) => [node.name, heightAt(node, time)]);
     const known = seen.filter(([, height]) => height !== null).map(([, height]) => height).sort((a, b) => a - b);
-    const lines = [h("b", {}, moment(time, (view.to - view.from) / 40)), `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
+    const lines = [h("b", {}, moment(time, (view.to - view.from) / 40)), missed(time, time + 1) ? "quorum: not observed" : `quorum at ${valueAt(data.quorum, time) ?? "–"}`];
     if (seen.length <= MANY) lines.push(...seen.map(([name, height]) => `${name}: ${height ?? "not observed"}`));
     else lines.push(`${known.length} of ${seen.length} nodes: ${known[0] ?? "–"} to ${known[known.length - 1] ?? "–"}`);
     for (const fault of faults) if (time >= fault.planned_ms && time <= (fault.revert_verified_ms ?? over(fault))) lines.push(`${fault.id}: ${struckWords(fault)}`);
@@ -372,7 +381,7 @@
     let y = 8;
     const label = (text, at) => parts.push(named
       ? s("text", { class: "name", x: left - 8, y: at, "text-anchor": "end" }, text.length > 20 ? `${text.slice(0, 19)}…` : text, title(text))
-      : s("text", { class: "name", x: left, y: at - 11 }, text, title(text)));
+      : s("text", { class: "name", x: left, y: at - 14 }, text, title(text)));
     const row = (height, gap) => { const at = y + (named ? 0 : 13); y = at + height + gap; return at; };
 
     // Findings.
@@ -385,6 +394,10 @@
         const words = `${finding.code}${finding.node ? ` on ${finding.node}` : ""} at ${moment(finding.since_ms)}`;
         lanes.push(s("path", { class: `mark ${shade(finding.class) === "warn" ? "warn" : ""}`, d: `M${x} ${at + 12}l-6 -11h12z`, tabindex: 0, role: "link", "aria-label": words, style: "cursor:pointer",
           onclick: () => go(index), onkeydown: (event) => { if (event.key === "Enter") go(index); } }, title(words)));
+        // One alone has room for its name.
+        if (report.findings.length > 1) return;
+        const late = x > (left + right) / 2;
+        lanes.push(s("text", { class: "inner", x: x + (late ? -10 : 10), y: at + 10, "text-anchor": late ? "end" : "start" }, fitting(words, (late ? x - left : right - x) - 10)));
       });
     }
 
@@ -421,6 +434,13 @@
       const [a, b] = clip(onset(fault), over(fault));
       parts.push(s("rect", { class: "shade", x: a, width: Math.max(1, b - a), y: top, height: tall }));
     }
+    for (const [gone, back] of data.unseen) {
+      if (!inside(gone, back)) continue;
+      const [a, b] = clip(gone, back);
+      const words = `not observed for ${span(back - gone)}`;
+      parts.push(s("rect", { class: "blind", x: a, width: Math.max(1, b - a), y: top, height: tall }, title(words)));
+      parts.push(s("text", { class: "name", x: (a + b) / 2, y: top + 30, "text-anchor": "middle" }, fitting(words, b - a)));
+    }
     for (const [name, time] of [["ready", data.ready ? 0 : null], ["settling", data.settling], ["removal", data.removal]]) {
       if (time === null || !inside(time, time)) continue;
       parts.push(s("line", { class: "cross", x1: scale(time), x2: scale(time), y1: top, y2: bottom, "stroke-dasharray": "2 3" }));
@@ -453,12 +473,12 @@
     }
     // Where the chain stood still for long, a reader wants to know how long.
     const still = data.longest;
-    const usual = share(intervals(-Infinity, Infinity), 0.5) ?? 0;
+    const usual = share(intervals(() => true), 0.5) ?? 0;
     if (!view.lag && still && still[1] > Math.max(900, 4 * usual) && inside(still[0], still[0] + still[1])) {
       const [a, b] = clip(still[0], still[0] + still[1]);
       // Below the curve nothing else is drawn to the right of it.
       const level = Math.min(bottom - 20, up(valueAt(data.quorum, still[0]) ?? low) + 12);
-      const words = fitting(`no block for ${span(still[1])}`, b - a + 60);
+      const words = fitting(`${missed(still[0], still[0] + still[1]) ? "the same height after" : "no block for"} ${span(still[1])}`, b - a + 60);
       parts.push(s("path", { class: "still", d: `M${a} ${level - 4}v8M${a} ${level}H${b}M${b} ${level - 4}v8` }));
       if (words) parts.push(s("text", { class: "name", x: (a + b) / 2, y: level + 14, "text-anchor": "middle" }, words));
     }
@@ -504,7 +524,7 @@
         const state = stepState(step);
         const words = `${step.index + 1}. ${step.title}: ${state}, ${moment(step.began_ms)} to ${moment(step.ended_ms)}${step.seen ? `; ${step.seen}` : ""}`;
         lanes.push(s("rect", { class: `step ${step.state} ${step.index % 2 ? "odd" : ""}`, x: a, width: Math.max(1.5, b - a), y: at + placed[index] * 17, height: 15, tabindex: 0, role: "img", "aria-label": words }, title(words)));
-        const inner = fitting(`${step.index + 1} ${step.title}`, b - a) || (b - a > 14 ? String(step.index + 1) : "");
+        const inner = fitting(`${step.index + 1}. ${step.title}`, b - a) || (b - a > 14 ? String(step.index + 1) : "");
         if (inner) lanes.push(s("text", { class: "inner", x: a + 4, y: at + placed[index] * 17 + 11 }, inner));
       });
     }
@@ -582,7 +602,7 @@
     const told = struckWords(fault);
     if (inside(onset(fault), end)) {
       const within = fitting(told, to - from);
-      const after = fitting(`${told}${back === null ? "" : `, whole again after ${span(fault.recovery_ms)}`}`, right - free - 6);
+      const after = fitting(`${told}${back === null ? "" : `, recovered after ${span(fault.recovery_ms)}`}`, right - free - 6);
       if (within === told || within.length > after.length) group.append(s("text", { class: "inner on", x: from + 4, y: middle + 4 }, within));
       else if (after) group.append(s("text", { class: "inner", x: free + 6, y: middle + 4 }, after));
     }
@@ -741,9 +761,13 @@
   // ---- block intervals
 
   // After how long blocks came, each time with how many did: between two looks there may have been several.
-  function intervals(from, to) {
+  // `wanted` is told from when to when they were waited for.
+  function intervals(wanted) {
     const list = [];
-    for (let i = 0; i < data.blocks.length; i += 3) if (data.blocks[i] >= from && data.blocks[i] < to) list.push([data.blocks[i + 1], data.blocks[i + 2]]);
+    for (let i = 0; i < data.blocks.length; i += 3) {
+      const at = data.blocks[i], each = data.blocks[i + 1], blocks = data.blocks[i + 2];
+      if (wanted(at - each * blocks, at)) list.push([each, blocks]);
+    }
     return list.sort(([a], [b]) => a - b);
   }
   const number = (list) => list.reduce((sum, [, blocks]) => sum + blocks, 0);
@@ -759,7 +783,8 @@
     const bins = 24, ratio = Math.log(most / least) || 1;
     const bin = (value) => Math.min(bins - 1, Math.floor(Math.log(Math.max(value, least) / least) / ratio * bins));
     const wide = 330, tall = 34, parts = [];
-    series.forEach(({ name, kind, list }, at) => {
+    const none = (name, unseen) => `${name}: ${unseen ? "not observed" : "no block"}`;
+    series.forEach(({ name, kind, list, unseen }, at) => {
       const base = (at + 1) * (tall + 16);
       const counts = new Array(bins).fill(0);
       list.forEach(([time, blocks]) => { counts[bin(time)] += blocks; });
@@ -770,35 +795,42 @@
         parts.push(s("rect", { class: `bar ${kind}`, x: i * wide / bins, width: wide / bins - 1, y: base - size / top * tall, height: size / top * tall }, title(`${size} of ${number(list)}: ${span(from)} to ${span(to)}`)));
       });
       parts.push(s("line", { class: "axis", x1: 0, x2: wide, y1: base, y2: base }));
-      const words = list.length ? `${name} ${number(list)} · median ${span(share(list, 0.5))} · p95 ${span(share(list, 0.95))} · most ${span(list[list.length - 1][0])}` : `${name}: no block`;
+      const words = list.length ? `${name} ${number(list)} · median ${span(share(list, 0.5))} · p95 ${span(share(list, 0.95))} · most ${span(list[list.length - 1][0])}` : none(name, unseen);
       parts.push(s("text", { class: "small", x: 0, y: base - tall - 3 }, words));
     });
     const high = series.length * (tall + 16);
     parts.push(s("text", { x: 0, y: high + 13 }, span(least)), s("text", { x: wide, y: high + 13, "text-anchor": "end" }, span(most)));
-    const words = series.map(({ name, list }) => `${name}: ${number(list)} blocks, median ${span(share(list, 0.5))}`).join("; ");
+    const words = series.map(({ name, list, unseen }) => list.length ? `${name}: ${count(number(list), "block")}, median ${span(share(list, 0.5))}` : none(name, unseen)).join("; ");
     return s("svg", { viewBox: `0 0 ${wide} ${high + 18}`, role: "img", "aria-label": words }, parts);
   }
   function blocks() {
     const end = data.removal ?? data.end;
-    const all = intervals(0, end);
+    const all = intervals((_, to) => to >= 0 && to < end);
     if (!all.length) return null;
     const cards = [h("div", { class: "card chart" }, h("h3", {}, "The whole run"), histogram([{ name: "blocks", kind: "", list: all }]))];
+    // Of blocks that were there when the network was seen again nobody knows whether they came under a fault.
+    const again = new Set(data.unseen.map(([, back]) => back));
+    const seen = (wanted) => intervals((from, to) => wanted(from, to) && to < end && !again.has(to));
     let left = 0;
     for (const fault of struck) {
       if (fault.verified_ms === null) continue;
       const on = [fault.verified_ms, over(fault)];
       const length = Math.max(10000, on[1] - on[0]);
       const calm = fault.revert_verified_ms ?? on[1];
+      const first = Math.max(0, fault.planned_ms - length), last = Math.min(end, calm + length);
+      const unseen = missed(...on);
+      // The block that ends a halt comes after the fault, but was waited for under it.
       const series = [
-        { name: "before", kind: "", list: intervals(Math.max(0, fault.planned_ms - length), fault.planned_ms) },
-        { name: "under it", kind: "under", list: intervals(...on) },
-        { name: "after", kind: "after", list: intervals(calm, Math.min(end, calm + length)) },
+        { name: "before", kind: "", list: seen((_, to) => to >= first && to < fault.planned_ms), unseen: missed(first, fault.planned_ms) },
+        { name: "under it", kind: "under", list: seen((from, to) => from < on[1] && to > on[0]), unseen },
+        { name: "after", kind: "after", list: seen((from) => from >= on[1] && from < last), unseen: missed(on[1], last) },
       ];
       if (series.every(({ list }) => !list.length)) continue;
       if (cards.length > HISTOGRAMS) { left++; continue; }
-      cards.push(h("div", { class: "card chart" }, h("h3", {}, `${fault.id} `, h("span", { class: "soft" }, struckWords(fault))), histogram(series)));
+      cards.push(h("div", { class: "card chart" }, h("h3", {}, `${fault.id} `, h("span", { class: "soft" }, struckWords(fault))), histogram(series),
+        unseen > 0 && h("p", { class: "keys" }, `Not observed for ${span(unseen)} while it was on.`)));
     }
-    return section("blocks", "Time between blocks", h("p", { class: "soft" }, `As the quorum's height grew, seen every ${span(data.poll)}${data.thinned > 1 ? `; of ${data.thinned} looks that found new blocks one is counted` : ""}. Before and after: as long as the fault was on, and at least ten seconds.`), h("div", { class: "grid" }, cards),
+    return section("blocks", "Time between blocks", h("p", { class: "soft" }, `As the quorum's height grew, seen every ${span(data.poll)}${data.thinned > 1 ? `; of ${data.thinned} looks that found new blocks one is counted` : ""}. Under a fault: every wait for a block that overlaps it. Before and after: as long as the fault was on, at least ten seconds, and with whatever other fault was on then.`), h("div", { class: "grid" }, cards),
       left ? h("p", { class: "soft" }, `Left out here: ${count(left, "later fault")}.`) : null);
   }
 
