@@ -20,11 +20,11 @@ pub(crate) mod apart;
 pub(crate) mod client;
 pub(crate) mod damage;
 mod datagrams;
-mod lease;
+pub(crate) mod lease;
 mod nodes;
 pub(crate) mod reach;
-#[cfg(target_os = "linux")]
 pub(crate) mod snapshots;
+#[cfg(target_os = "linux")]
 mod sockets;
 
 pub use guard::GuardArgs;
@@ -62,6 +62,9 @@ pub const FILL: [&str; 2] = ["--fill", "--size"];
 /// How an observer in a pod is started: what stands before the path of its [`crate::backend::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
+/// How the holder of a cluster's struck machines is started: what stands before the namespace of the run.
+pub const HOLD_MACHINES: [&str; 2] = ["hold-machines", "--namespace"];
+
 /// Whether these arguments (without the program's own name) call the guard, the shim or the supervisor. A program that embeds trialnet
 /// must answer such a call before anything else, since trialnet starts its own executable for all of them.
 #[must_use]
@@ -69,6 +72,7 @@ pub fn is_hidden_call(args: &[&str]) -> bool {
     matches!(
         args,
         ["guard" | "guard-kubernetes", "--protocol", ..]
+            | ["hold-machines", "--namespace", ..]
             | ["shim", "--guard", ..]
             | ["supervise", "--spec", ..]
             | ["supervise-install", _]
@@ -130,6 +134,7 @@ mod tests {
             "10.0.0.1"
         ]));
         assert!(is_hidden_call(&[STRESS[0], STRESS[1], "1", STRESS[2], "0"]));
+        assert!(is_hidden_call(&[HOLD_MACHINES[0], HOLD_MACHINES[1], "trialnet-a-1"]));
         assert!(!is_hidden_call(&["stress"]));
         assert!(!is_hidden_call(&["guard"]));
         assert!(!is_hidden_call(&["agent"]));

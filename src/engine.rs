@@ -272,6 +272,8 @@ enum Message {
     Room(String, oneshot::Sender<Result<(), String>>),
     /// Reply at once with what is missing for *ready*, in words.
     Missing(oneshot::Sender<Missing>),
+    /// Reply at once with the hash of this transaction, if this node has started since it said that it has it.
+    StaleTx(String, crate::model::NodeName, oneshot::Sender<Option<String>>),
     /// Reply at once with the verdict so far.
     Verdict(oneshot::Sender<Verdict>),
     /// Reply when everything that came before is judged: at once, unless an observer elsewhere is behind.
@@ -449,6 +451,7 @@ impl Dispatcher<'_> {
             Message::Ended(node, reply) => self.waiting.push(Waiter::Ended(node, reply)),
             Message::Unheard(node, reply) => self.waiting.push(Waiter::Unheard(node, self.last, reply)),
             Message::Room(id, reply) => drop(reply.send(self.judge.room_for(&id))),
+            Message::StaleTx(id, node, reply) => drop(reply.send(self.judge.stale_tx(&id, &node))),
             Message::Missing(reply) => drop(reply.send(self.missing())),
             Message::Verdict(reply) => drop(reply.send(self.verdict_now())),
             Message::Judged(reply) => drop(reply.send(())),

@@ -14,7 +14,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::agent::registry::RunEntry;
 use crate::agent::{self, AgentArgs, GuardArgs, InstallArgs, ShimArgs, StressArgs, SuperviseArgs, TestnodeArgs};
-use crate::backend::kubernetes::{self, guard::GuardKubernetesArgs};
+use crate::backend::kubernetes::{self, guard::GuardKubernetesArgs, machines::lease::HoldMachinesArgs};
 use crate::cli::{self, Cli};
 use crate::devnode::{self, DevnodeArgs};
 use crate::engine::Cancel;
@@ -37,6 +37,7 @@ struct Hidden {
 enum HiddenCommand {
     Guard(GuardArgs),
     GuardKubernetes(GuardKubernetesArgs),
+    HoldMachines(HoldMachinesArgs),
     Shim(ShimArgs),
     Devnode(DevnodeArgs),
     Testnode(TestnodeArgs),
@@ -72,6 +73,7 @@ pub fn answer() -> Option<ExitCode> {
     Some(match command {
         HiddenCommand::Guard(args) => agent::guard::run(args),
         HiddenCommand::GuardKubernetes(args) => kubernetes::guard::run(args),
+        HiddenCommand::HoldMachines(args) => kubernetes::machines::lease::run(&args),
         HiddenCommand::Shim(args) => agent::shim::run(args),
         HiddenCommand::Devnode(args) => match devnode::main(args) {
             Ok(()) => ExitCode::SUCCESS,

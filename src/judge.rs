@@ -399,6 +399,7 @@ impl Judge {
                     refused: *refused,
                 },
             ),
+            Record::Followed { id } => self.load_followed(id),
             Record::Committed { id, after } => self.load_committed(id, *after),
             _ => {}
         }

@@ -8,7 +8,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use crate::backend::kubernetes::provider::{self, Flags};
 use crate::cli::files;
 use crate::engine::{Cancel, Keep};
-use crate::model::verdict::{Report, Verdict};
+use crate::model::verdict::{Finding, Report, StepEnd, Verdict};
 use crate::model::{BackendKind, Kubernetes, Outcome, Plan};
 use crate::report::folder;
 use crate::report::summary::{self, Context};
@@ -183,22 +183,80 @@ fn execute(loaded: Loaded) -> Result<(Report, PathBuf), Failed> {
 
 /// What of a report is not as the file's `outcome` says.
 fn differs(outcome: &Outcome, report: &Report) -> Option<String> {
-    let Outcome { verdict, code, node } = outcome;
+    let Outcome {
+        verdict,
+        code,
+        node,
+        says,
+        also,
+    } = outcome;
     if report.verdict != *verdict {
         return Some(format!(
             "outcome: {verdict} was expected, the verdict is {}",
             report.verdict
         ));
     }
-    let fits = |finding: &&crate::model::verdict::Finding| {
-        code.as_ref().is_none_or(|code| finding.code == *code) && (node.is_none() || finding.node == *node)
-    };
-    if (code.is_none() && node.is_none()) || report.findings.iter().any(|finding| fits(&finding)) {
-        return None;
+    let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
+    let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == *code);
+    let said = |finding: &Finding| fits(finding) && says.as_ref().is_none_or(|says| finding.seen.contains(says));
+    if (code.is_some() || node.is_some() || says.is_some()) && !report.findings.iter().any(said) {
+        let says = says.as_ref().map(|says| format!(" that says \"{says}\""));
+        return Some(format!(
+            "outcome: no finding with {} on {}{}",
+            code.as_deref().unwrap_or("any code"),
+            node.as_deref().unwrap_or("any node"),
+            says.unwrap_or_default()
+        ));
     }
-    let code = code.as_deref().unwrap_or("any code");
+    let also = also.as_ref()?;
+    let allowed = |finding: &Finding| fits(finding) || (on_node(finding) && also.contains(&finding.code));
+    if let Some(other) = report.findings.iter().find(|finding| !allowed(finding)) {
+        let node = other.node.as_deref().unwrap_or("the network");
+        return Some(format!("outcome: {} on {node} was found as well", other.code));
+    }
+    let found = |step| report.findings.iter().any(|finding| finding.step == Some(step));
+    let mut steps = report.steps.iter();
+    let step = steps.find(|step| step.state != StepEnd::Ok && !found(step.index))?;
     Some(format!(
-        "outcome: no finding with {code} on {}",
-        node.as_deref().unwrap_or("any node")
+        "outcome: step {} ({}) did not succeed",
+        step.index + 1,
+        step.title
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn an_outcome_may_ask_for_words_and_for_nothing_else() {
+        let finding = |code, seen| {
+            json!({
+                "code": code, "class": "expectation-failed", "node": "a", "expected": "", "seen": seen, "since_ms": 0, "faults": [], "step": 0,
+            })
+        };
+        let step = |index, state| json!({ "index": index, "title": "t", "state": state, "seen": "" });
+        let mut report: Report = from_value(json!({
+            "format": 1, "verdict": "expectation-failed", "scenario": "s", "seed": 1, "backend": "local",
+            "coverage": { "compared": 1, "of": 1 }, "faults": [], "timings": {},
+            "findings": [finding("first", "a panic"), finding("second", "silence")],
+            "steps": [step(0, "failed"), step(1, "ok")],
+        }))
+        .unwrap();
+        let wrong = |report: &Report, says: &str, also: Option<&[&str]>| {
+            let outcome =
+                json!({ "verdict": "expectation-failed", "code": "first", "node": "a", "says": says, "also": also });
+            differs(&from_value(outcome).unwrap(), report).unwrap_or_default()
+        };
+        assert_eq!(wrong(&report, "panic", None), "");
+        assert_eq!(wrong(&report, "panic", Some(&["second"])), "");
+        assert!(wrong(&report, "silence", None).contains("that says"));
+        assert!(wrong(&report, "panic", Some(&[])).contains("second on a"));
+        report.steps[1].state = StepEnd::NotReached;
+        assert!(wrong(&report, "panic", Some(&["second"])).contains("step 2"));
+        report.findings[1].node = Some("b".to_owned());
+        assert!(wrong(&report, "panic", Some(&["second"])).contains("second on b"));
+    }
 }

@@ -1094,6 +1094,12 @@ pub struct Outcome {
     pub code: Option<String>,
     /// … on this node.
     pub node: Option<NodeName>,
+    /// … that has seen this text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub says: Option<String>,
+    /// All other codes that may be found, on that node; every step that no finding is about has to succeed then. `None`: anything else may happen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub also: Option<Vec<String>>,
 }
 
 /// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.

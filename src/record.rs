@@ -128,7 +128,7 @@ pub enum Record {
         /// Power by node name; by the key where no node of the plan has it.
         powers: BTreeMap<String, u64>,
     },
-    /// A poll came late: trialnet did not get the CPU in time. Recorded when above a tenth of the interval.
+    /// A poll came late: trialnet did not get the CPU in time, on this machine or as the supervisor of a container. Recorded when above a tenth of the interval.
     Late {
         /// By how much.
         by: Ms,
@@ -238,6 +238,11 @@ pub enum Record {
         /// Refused or failed so far.
         refused: u64,
     },
+    /// A transaction of a load is looked at until it is committed: the node that took it has answered a first question about it.
+    Followed {
+        /// The step's id.
+        id: String,
+    },
     /// One of the few transactions of a load that are looked at is committed, on the node that took it.
     Committed {
         /// The step's id.
@@ -292,6 +297,7 @@ impl Record {
             | Self::Tx { .. }
             | Self::Balances { .. }
             | Self::Load { .. }
+            | Self::Followed { .. }
             | Self::Committed { .. }
             | Self::Tick
             | Self::Trouble { .. }

@@ -1,6 +1,6 @@
-//! One test for each shipped scenario; `TRIALNET_SCENARIOS` names another folder.
+//! One test for each shipped scenario; `TRIALNET_SCENARIOS` names other files and folders, with colons between them.
 
 fn main() -> std::process::ExitCode {
-    let folder = std::env::var("TRIALNET_SCENARIOS").unwrap_or_else(|_| "scenarios".to_owned());
-    trialnet::libtest_main(&[&folder])
+    let paths = std::env::var("TRIALNET_SCENARIOS").unwrap_or_else(|_| "scenarios".to_owned());
+    trialnet::libtest_main(&paths.split(':').collect::<Vec<_>>())
 }

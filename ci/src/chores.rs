@@ -34,6 +34,7 @@ pub(crate) fn scenarios(folder: &str) -> Result<(), String> {
 pub(crate) fn liars() -> Result<(), String> {
     cargo(&[
         "test",
+        "--workspace",
         "--test",
         "it",
         "--",
@@ -100,6 +101,7 @@ pub(crate) fn long() -> Result<(), String> {
         .args(["test", "--release", "--test", "it", "--", "trials::", "--nocapture"])
         .env("TRIALNET_TRIALS", "100"))?;
     let here = [
+        "hostile::",
         "killed::",
         "liars::",
         "rehearsal::",

@@ -37,7 +37,7 @@ const CHORES: &[(&str, &str)] = &[
     ),
     (
         "long",
-        "that, real chains on a cluster where KUBECONFIG names one, and the random trials at their full count",
+        "portable, mutants, real chains on a cluster where KUBECONFIG names one, and the random trials at their full count",
     ),
 ];
 

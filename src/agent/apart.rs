@@ -4,6 +4,7 @@
 //! guard can forget it.
 
 use std::io;
+use std::process::ExitCode;
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use tokio::process::{Child, Command};
@@ -25,6 +26,17 @@ pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
     let child = command.process_group(0).spawn();
     before.thread_set_mask()?;
     child
+}
+
+/// The whole life of a process that [`spawn`] has started, on one thread.
+pub(crate) fn run(life: impl Future<Output = io::Result<()>>) -> ExitCode {
+    let lived = arrived().and_then(|()| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let result = runtime.block_on(life);
+        runtime.shutdown_background();
+        result
+    });
+    lived.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Forgets what came before this process had its own group; from now on signals are for it.

@@ -6,6 +6,7 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 
 use super::node_trouble;
+use super::snapshots::NOT_DATA;
 use crate::backend::{Damage, Digest, Trouble};
 use crate::model::Corrupt;
 
@@ -62,7 +63,7 @@ fn turn_over(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Resu
     file.sync_all()
 }
 
-/// The regular files that a pattern names, sorted, as paths below the root. No link is followed.
+/// The regular files that a pattern names, sorted, as paths below the root. No link is followed, and snapshots are left alone.
 fn matching(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
     if !Corrupt::is_path(pattern) {
         return Ok(Vec::new());
@@ -78,7 +79,8 @@ fn matching(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
                     continue;
                 };
                 let fits = if last { kind.is_file() } else { kind.is_dir() };
-                if fits && is_like(part, &name) {
+                let data = !(folder.is_empty() && NOT_DATA.contains(&name.as_str()));
+                if fits && data && is_like(part, &name) {
                     next.push(if folder.is_empty() {
                         name
                     } else {

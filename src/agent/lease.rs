@@ -12,7 +12,7 @@ const ONE_MORE: Duration = Duration::from_secs(3);
 const STOOD_STILL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     /// When it runs out; `None`: it has, or was never held.
     ends: Option<Instant>,
     /// It ran out while the machine stood still, and was prolonged once.
@@ -21,18 +21,18 @@ pub(super) struct Lease {
 
 impl Lease {
     /// Holds it from now on for so long.
-    pub(super) fn hold(&mut self, lasts: Ms) {
+    pub(crate) fn hold(&mut self, lasts: Ms) {
         self.ends = Some(Instant::now() + lasts.duration());
         self.prolonged = false;
     }
 
     /// When to ask whether it is over, if it is held.
-    pub(super) const fn ends(&self) -> Option<Instant> {
+    pub(crate) const fn ends(&self) -> Option<Instant> {
         self.ends
     }
 
     /// Its time has come: whether the faults are to end.
-    pub(super) fn is_over(&mut self) -> bool {
+    pub(crate) fn is_over(&mut self) -> bool {
         let late = self.ends.take().is_some_and(|due| due.elapsed() > STOOD_STILL);
         if late && !self.prolonged {
             self.ends = Some(Instant::now() + ONE_MORE);

@@ -11,7 +11,7 @@ use crate::backend::{Copying, Trouble};
 use crate::model::Corrupt;
 
 /// What stands at the top of a volume and is none of the node's data: the copies, and what belongs to a file system of its own.
-const NOT_DATA: [&str; 2] = [SNAPSHOTS, "lost+found"];
+pub(super) const NOT_DATA: [&str; 2] = [SNAPSHOTS, "lost+found"];
 const SNAPSHOTS: &str = ".trialnet-snapshots";
 
 /// Copies the data in a volume, or puts a copy in their place. Done twice, it is as done once.

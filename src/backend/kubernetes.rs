@@ -55,6 +55,7 @@ use self::credentials::Credentials;
 use self::datagrams::Datagrams;
 use self::guard::Guard;
 use self::logs::Logs;
+use self::machines::lease::Holder;
 use self::objects::Image;
 use self::objects::images;
 use self::packets::Packets;
@@ -86,6 +87,8 @@ const LOOK: Duration = Duration::from_secs(3);
 const AWAY: Duration = Duration::from_millis(500);
 /// How long a renewal of leases may take.
 const RENEW: Duration = Duration::from_secs(2);
+/// One that takes longer than this is recorded.
+const LATE: Duration = Duration::from_millis(200);
 /// How long after another container was seen, or could not be reached, its volume is locked again.
 const LOCK_AGAIN: Duration = Duration::from_secs(1);
 /// How long after the disruption budget has refused an eviction of a drain it is asked again.
@@ -175,6 +178,10 @@ struct Shared {
     disturbed: Mutex<BTreeMap<NodeName, Vec<Incarnation>>>,
     /// The machines that were struck, by the fault for which they were.
     struck: Mutex<BTreeMap<String, Struck>>,
+    /// Who holds their lease, from the first on.
+    holder: OnceCell<Holder>,
+    /// Since when a supervisor whose line is up owes the answer to a renewal.
+    owed: Mutex<Option<Instant>>,
     /// Nodes whose volumes nobody is to write to, each with who sees that it stays so over its containers.
     locked: Mutex<BTreeMap<NodeName, AbortOnDropHandle<()>>>,
     watching: Mutex<Option<AbortOnDropHandle<()>>>,
@@ -240,6 +247,8 @@ impl Kubernetes {
                 tunnels: Mutex::default(),
                 disturbed: Mutex::default(),
                 struck: Mutex::default(),
+                holder: OnceCell::new(),
+                owed: Mutex::default(),
                 locked: Mutex::default(),
                 watching: Mutex::default(),
                 dumping: Mutex::default(),
@@ -755,6 +764,9 @@ impl Kubernetes {
         let network = shared.network()?;
         let known: BTreeSet<&NodeName> = network.nodes.keys().collect();
         let machines = network.pods.look(|view| machines::hosts(view, nodes, &known))?;
+        let KubernetesOptions { exe, lease, .. } = &shared.options;
+        let spawn = || Holder::spawn(exe, (&site.cluster, &shared.namespace), *lease, shared.records.clone());
+        shared.holder.get_or_try_init(spawn).await?.renew().await;
         // Remembered before it is done: an answer may be lost.
         let struck = Struck {
             how,
@@ -879,6 +891,9 @@ impl Kubernetes {
         drop(lock(&shared.watching).take());
         drop(lock(&shared.dumping).take());
         lock(&shared.locked).clear();
+        if let Some(holder) = shared.holder.get() {
+            holder.network_goes();
+        }
         let site = shared.site.get();
         // Whoever asks a second time does not wait for that.
         if let (Some(site), Some(_), true) = (site, shared.network.get(), how.grace > Ms(0)) {
@@ -903,6 +918,9 @@ impl Kubernetes {
             (None, Some(site)) => Box::pin(teardown::remove(&site.api, &shared.namespace, teardown::LIMIT)).await,
             (None, None) => return Vec::new(),
         };
+        if let Some(holder) = shared.holder.get() {
+            holder.end().await;
+        }
         if let Some(network) = shared.network.get()
             && let Some(logs) = network.logs.lock().await.take()
         {
@@ -1194,6 +1212,44 @@ impl Shared {
             let changed = now.iter().flatten().any(|(place, _)| !before.contains(place));
             !(runs && changed)
         });
+    }
+
+    /// Renews the leases of the supervisors; one that is not reached reverts by itself and says so.
+    ///
+    /// A renewal goes the way of a poll, to a process that shares its processor time with the node and has next to nothing to do. So where its answer is
+    /// late, the way is slow or the container starved, and a silence of that time says nothing of the node.
+    async fn renew_supervisors(&self) {
+        let Some(network) = self.network.get() else { return };
+        let asked = Instant::now();
+        let mut renewals = Vec::new();
+        for (name, node) in &network.nodes {
+            for (component, control) in node.spec.components.iter().zip(&node.controls) {
+                if control.view().connected {
+                    renewals.push(self.renew_supervisor(name, &component.name, control));
+                }
+            }
+        }
+        let last = join_all(renewals).await.into_iter().flatten().max();
+        let last = last.unwrap_or(asked);
+        let mut owed = lock(&self.owed);
+        let since = owed.filter(|_| last - asked > LATE).unwrap_or(asked);
+        *owed = (last - asked >= RENEW).then_some(since);
+        // An observer in the cluster has other ways.
+        if last - since > LATE && self.observer.get().is_none() {
+            self.record(Record::Late {
+                by: Ms::from(last - since),
+                interval: Ms::from(RENEW),
+            });
+        }
+    }
+
+    /// Until when the answer was waited for; `None` where the container has gone or is struck, so that it owes none.
+    async fn renew_supervisor(&self, node: &str, component: &str, control: &Control) -> Option<Instant> {
+        let struck = || lock(&self.disturbed).contains_key(node);
+        let before = self.incarnation(node, component).filter(|(_, runs)| *runs && !struck());
+        drop(control.ask_now(Ask::Renew, RENEW).await);
+        let stayed = before.is_some() && before == self.incarnation(node, component);
+        (stayed && control.view().connected && !struck()).then(Instant::now)
     }
 
     fn record(&self, record: Record) {
@@ -1506,20 +1562,10 @@ impl NodeOps for Kubernetes {
                     None => Ok(()),
                 }
             };
-            let supervisors = async {
-                let Some(network) = self.shared.network.get() else {
-                    return;
-                };
-                let mut asked = Vec::new();
-                for control in network.nodes.values().flat_map(|node| &node.controls) {
-                    if control.view().connected {
-                        asked.push(control.ask_now(Ask::Renew, RENEW));
-                    }
-                }
-                // A supervisor that is not reached reverts by itself and says so.
-                drop(join_all(asked).await);
-            };
-            tokio::join!(agents, supervisors).0
+            if let Some(holder) = self.shared.holder.get() {
+                holder.renew().await;
+            }
+            tokio::join!(agents, self.shared.renew_supervisors()).0
         }
         .boxed()
     }

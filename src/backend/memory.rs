@@ -22,7 +22,7 @@ use super::{
     VolumeEvidence, Wanted, Writable, rate_burst,
 };
 use crate::agent::lock;
-use crate::chain::rpc::{Committed, Inside, MAX_HEADERS, Peers, RpcError, Status, Validator, ValidatorSet};
+use crate::chain::rpc::{Committed, Inside, Leader, MAX_HEADERS, Peers, RpcError, Status, Validator, ValidatorSet};
 use crate::model::effects::net_of;
 use crate::model::{BackendKind, Ms, NodeName, Plan, Removal, Stress};
 use crate::quorum::{self, Effect, Engine, Forecast};
@@ -63,6 +63,12 @@ pub enum Tamper {
     RefuseEvictions,
     /// `corrupt` says done and does nothing.
     CorruptNothing,
+    /// `wipe` says done and does nothing.
+    WipeNothing,
+    /// `resume` fails, so many times.
+    ResumeFails(u32),
+    /// `pause` panics.
+    PanicAtPause,
     /// `stress` says done and does nothing.
     StressNothing,
     /// `stress` never ends what it began.
@@ -148,6 +154,8 @@ struct MemoryNode {
     version: String,
     generation: u32,
     height: u64,
+    /// The height after which it ends by itself.
+    last: Option<u64>,
     run: watch::Sender<RunState>,
     /// Its RPC takes questions.
     listens: bool,
@@ -365,7 +373,13 @@ impl Memory {
         let mut tick = tokio::time::interval(interval.duration());
         loop {
             tick.tick().await;
-            self.lock().step();
+            let mut world = self.lock();
+            for node in &mut world.nodes {
+                if node.last.is_some_and(|last| node.height >= last) {
+                    node.end(&self.events, Some(0), false);
+                }
+            }
+            world.step();
         }
     }
 }
@@ -386,7 +400,8 @@ impl World {
             let stands = self.flaw(index) == Some(Flaw::Stands) || self.has(index, Wrong::Stands);
             let runs = *self.nodes[index].run.borrow() == RunState::Running;
             if runs && !stands && (self.reckless || majority.contains(&index)) {
-                self.nodes[index].height = self.height;
+                let node = &mut self.nodes[index];
+                node.height = self.height.min(node.last.unwrap_or(u64::MAX));
             }
         }
     }
@@ -614,6 +629,7 @@ impl Deployer for Memory {
                     version: version(spec),
                     generation: 0,
                     height: 0,
+                    last: last_height(spec),
                     run,
                     listens: false,
                     pods: 1,
@@ -777,6 +793,9 @@ impl NodeOps for Memory {
     }
 
     fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+        if self.lock().tamper == Tamper::WipeNothing {
+            return touched(Ok(()));
+        }
         let done = self.with(node, |node| node.height = 0);
         touched(done)
     }
@@ -816,7 +835,8 @@ impl NodeOps for Memory {
             // As good as a digest.
             sha256: format!("{:?}", node.file),
         });
-        async move { Ok(if pattern == "blocks" { vec![seen?] } else { Vec::new() }) }.boxed()
+        let there = pattern == "blocks" || self.with(node, |node| pattern == "*" && node.height > 0) == Ok(true);
+        async move { Ok(if there { vec![seen?] } else { Vec::new() }) }.boxed()
     }
 
     fn stop<'a>(&'a self, node: &'a str, _grace: Ms) -> BoxFuture<'a, Result<(), Trouble>> {
@@ -856,6 +876,7 @@ impl NodeOps for Memory {
             }
             if self.lock().tamper != Tamper::ReplaceNothing {
                 self.with(&spec.name, |node| node.version = version(spec))?;
+                self.with(&spec.name, |node| node.last = last_height(spec))?;
             }
             self.start(&spec.name).await
         }
@@ -863,11 +884,17 @@ impl NodeOps for Memory {
     }
 
     fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+        let tamper = self.lock().tamper;
+        assert!(tamper != Tamper::PanicAtPause, "the double was told to panic");
         let done = self.with(node, |node| node.halt(true)).and_then(|done| done);
         async { done }.boxed()
     }
 
     fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+        if let Tamper::ResumeFails(times @ 1..) = &mut self.lock().tamper {
+            *times -= 1;
+            return async { Err(unknown("the process")) }.boxed();
+        }
         let done = self.with(node, |node| node.halt(false)).and_then(|done| done);
         async { done }.boxed()
     }
@@ -1101,6 +1128,14 @@ fn version(spec: &NodeSpec) -> String {
     version.unwrap_or_default()
 }
 
+/// The height at which a node's configuration has it end, read as a devnode does.
+fn last_height(spec: &NodeSpec) -> Option<u64> {
+    let mut files = spec.components.first()?.files.iter();
+    let config = files.find(|file| file.path.ends_with("config.json"))?;
+    let config: serde_json::Value = serde_json::from_slice(&config.content).ok()?;
+    config.get("halt_height")?.as_u64()
+}
+
 fn unknown(node: &str) -> Trouble {
     Trouble {
         code: "infra/io".to_owned(),
@@ -1283,6 +1318,18 @@ impl Inside for Rpc {
             });
             let validators = validators.collect();
             Ok(ValidatorSet { height, validators })
+        }
+        .boxed()
+    }
+
+    /// The validators take turns.
+    fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>> {
+        async {
+            let ValidatorSet { height, validators } = self.validators().await?;
+            let turn = validators.iter().cycle().nth(usize::try_from(height).unwrap_or(0));
+            let address = turn.ok_or_else(|| refused("nobody validates"))?.address.clone();
+            let round = 0;
+            Ok(Leader { height, round, address })
         }
         .boxed()
     }

@@ -524,7 +524,14 @@ mod tests {
     }
 
     fn text_of(plan: &Plan, tx: &Tx) -> String {
-        let bytes = tx_bytes(plan, &ForeignKeys::new(), tx, DEFAULT_VERSION).unwrap();
+        let bytes = tx_bytes(
+            crate::chain::adapter(plan.network.chain),
+            plan,
+            &ForeignKeys::new(),
+            tx,
+            DEFAULT_VERSION,
+        )
+        .unwrap();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 

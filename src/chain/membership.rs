@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::keys::{ValidatorKey, validator_key};
-use super::{ChainError, ForeignKeys, adapter};
+use super::{ChainAdapter, ChainError, ForeignKeys};
 use crate::model::membership::PowerChange;
 use crate::model::{Action, Plan, Step};
 
@@ -22,6 +22,7 @@ pub enum ChangedBy {
 /// # Errors
 /// A node that the plan does not have.
 pub fn power_tx(
+    chain: &dyn ChainAdapter,
     plan: &Plan,
     keys: &ForeignKeys,
     id: &str,
@@ -33,7 +34,7 @@ pub fn power_tx(
         what: format!("the transaction `{id}`"),
         why: format!("the network has no node `{validator}`"),
     })?;
-    Ok(adapter(plan.network.chain).power_tx(plan, id, change, &key, version))
+    Ok(chain.power_tx(plan, id, change, &key, version))
 }
 
 /// The same for a kvstore application, which knows it by how it begins.

@@ -70,6 +70,8 @@ pub trait Inside: fmt::Debug + Send + Sync {
     fn peers(&self) -> BoxFuture<'_, Result<Peers, RpcError>>;
     /// The latest validator set that it knows.
     fn validators(&self) -> BoxFuture<'_, Result<ValidatorSet, RpcError>>;
+    /// Who proposes.
+    fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>>;
     /// Is told to misbehave.
     fn misbehave<'a>(&'a self, order: &'a str) -> BoxFuture<'a, Result<(), RpcError>>;
     /// Is told to behave.
@@ -349,6 +351,9 @@ impl Rpc {
 
     /// Who proposes in the round that the node is in.
     pub async fn leader(&self) -> Result<Leader, RpcError> {
+        if let Some(node) = &self.inside {
+            return self.within(node.leader()).await;
+        }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::leader(self).await,
             Dialect::Eth => eth::leader(self).await,

@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 use super::membership::power_tx;
-use super::{ChainError, ForeignKeys, adapter};
+use super::{ChainAdapter, ChainError, ForeignKeys};
 use crate::model::membership::PowerChange;
 use crate::model::{Call, Plan, Tx, TxBody};
 
@@ -11,8 +11,13 @@ use crate::model::{Call, Plan, Tx, TxBody};
 ///
 /// # Errors
 /// A node that the plan does not have, or a contract on a chain without any.
-pub fn tx_bytes(plan: &Plan, keys: &ForeignKeys, tx: &Tx, version: &str) -> Result<Vec<u8>, ChainError> {
-    let chain = adapter(plan.network.chain);
+pub fn tx_bytes(
+    chain: &dyn ChainAdapter,
+    plan: &Plan,
+    keys: &ForeignKeys,
+    tx: &Tx,
+    version: &str,
+) -> Result<Vec<u8>, ChainError> {
     let contract = |of, data| {
         let bytes = chain.contract_tx(plan, &tx.id, of, data);
         bytes.ok_or_else(|| ChainError {
@@ -29,7 +34,7 @@ pub fn tx_bytes(plan: &Plan, keys: &ForeignKeys, tx: &Tx, version: &str) -> Resu
                 validator: validator.clone(),
                 power: *power,
             };
-            power_tx(plan, keys, &tx.id, &change, version)
+            power_tx(chain, plan, keys, &tx.id, &change, version)
         }
     }
 }
@@ -74,7 +79,17 @@ mod tests {
     }
 
     fn text(plan: &Plan, tx: &Tx, version: &str) -> String {
-        String::from_utf8(tx_bytes(plan, &ForeignKeys::new(), tx, version).unwrap()).unwrap()
+        String::from_utf8(
+            tx_bytes(
+                crate::chain::adapter(plan.network.chain),
+                plan,
+                &ForeignKeys::new(),
+                tx,
+                version,
+            )
+            .unwrap(),
+        )
+        .unwrap()
     }
 
     #[test]
@@ -88,7 +103,16 @@ mod tests {
             validator: "nobody".into(),
             power: 5,
         };
-        assert!(tx_bytes(&plan, &ForeignKeys::new(), &unknown, "0.38.17").is_err());
+        assert!(
+            tx_bytes(
+                crate::chain::adapter(plan.network.chain),
+                &plan,
+                &ForeignKeys::new(),
+                &unknown,
+                "0.38.17"
+            )
+            .is_err()
+        );
     }
 
     #[test]

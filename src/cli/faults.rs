@@ -208,7 +208,7 @@ const CATALOGUE: [Entry; 22] = [
         needs: Needs::Drains,
         by: [
             "",
-            "the API server: the machine is cordoned, and the pods are evicted as the disruption budget lets them go; trialnet's guard, or gc, gives it back when trialnet is gone",
+            "the API server: the machine is cordoned, and the pods are evicted as the disruption budget lets them go; a process of this machine gives it back if nobody renews",
         ],
         seen: "another pod uid or none, the machine takes no pods and has none of the network",
     },
@@ -218,7 +218,7 @@ const CATALOGUE: [Entry; 22] = [
         needs: Needs::Drains,
         by: [
             "",
-            "the API server, which marks the machine; trialnet's guard, or gc, gives it back when trialnet is gone",
+            "the API server, which marks the machine; a process of this machine gives it back if nobody renews",
         ],
         seen: "the machine takes no pods, and then some again",
     },
@@ -228,7 +228,7 @@ const CATALOGUE: [Entry; 22] = [
         needs: Needs::Outages,
         by: [
             "",
-            "docker, which kills or pauses the container of a kind cluster's machine; trialnet's guard, or gc, starts it when trialnet is gone",
+            "docker, which kills or pauses the container of a kind cluster's machine; a process of this machine starts it if nobody renews",
         ],
         seen: "the state of the container, RPC is silent",
     },
@@ -347,7 +347,7 @@ pub fn render(backend: BackendKind, cluster: Option<&Offers>) -> String {
         };
         text.push_str(&words);
     }
-    text.push_str("\nWhat strikes nodes or links is held under a lease, and reverts by itself when trialnet is gone; what is done to data is never taken back.");
+    text.push_str("\nWhat a run does to processes, links, disks and machines is held under a lease, and reverts by itself when trialnet is silent. A devnode misbehaves until it is healed or ends; what `inject` does stays until `heal`; what is done to data is never taken back.");
     text
 }
 

@@ -291,7 +291,14 @@ fn expected(outcome: &Outcome) -> String {
         .map(|node| format!(" on {node}"))
         .unwrap_or_default();
     let verdict: Verdict = outcome.verdict;
-    format!("Test runners expect: {verdict}{code}{node}.")
+    let says = outcome.says.as_ref().map(|says| format!(", saying \"{says}\""));
+    let says = says.unwrap_or_default();
+    let also = match outcome.also.as_deref() {
+        None => String::new(),
+        Some([]) => ", and nothing else".to_owned(),
+        Some(codes) => format!(", and nothing else but {}", codes.join(", ")),
+    };
+    format!("Test runners expect: {verdict}{code}{node}{says}{also}.")
 }
 
 fn indented(text: &str) -> Vec<String> {

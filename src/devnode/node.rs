@@ -364,6 +364,7 @@ impl Node {
     pub fn behave(&mut self) {
         tracing::warn!("told to behave");
         let held = self.host.held();
+        let frozen = self.host.misbehaves(Misbehaviour::Freeze);
         let alone = self.host.misbehaves(Misbehaviour::Alone);
         self.host.misbehaviours.clear();
         self.host.deadlocked = false;
@@ -373,6 +374,9 @@ impl Node {
         self.host.sync.shunned.clear();
         if alone {
             self.host.begin_again();
+        }
+        if frozen {
+            self.host.thaw();
         }
         if held {
             self.host.feed_recent(self.host.working);

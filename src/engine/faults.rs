@@ -34,6 +34,10 @@ use crate::record::{FaultState, NodeEvent, Record};
 pub(super) const VERIFY: Ms = Ms::secs(5);
 /// The same where a busy machine hides it for a while: of a delay.
 const PATIENT: Ms = Ms::secs(10);
+/// How long faults may take to be reverted before a network is removed.
+pub(super) const RELEASE: Ms = Ms::secs(5);
+/// The files that are looked for in a volume that was emptied.
+const LEFT: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
 /// How often a revert is tried.
 const REVERT_TRIES: u32 = 3;
 /// How often it is looked again whether a fault strikes more than it names, where others came meanwhile.
@@ -847,17 +851,7 @@ impl Keeper {
 
     /// Takes a fault's effect back (it is no longer in the set): nodes and links become what the set says.
     async fn revert(&self, active: &Active) -> Result<(), String> {
-        let mut tries = 0;
-        let done = loop {
-            tries += 1;
-            match self.settle(active).await {
-                Ok(()) => break Ok(()),
-                Err(trouble) if tries >= REVERT_TRIES => break Err(trouble.to_string()),
-                Err(trouble) => tracing::warn!("revert of {} failed: {trouble}", active.fault.id),
-            }
-            // Whatever was in the way has a moment to pass, and a longer one the next time.
-            tokio::time::sleep(REVERT_AGAIN.duration() * tries).await;
-        };
+        let done = tried(&active.fault.id, || self.settle(active)).await;
         if done.is_ok() {
             let record = fault_record(&active.fault.id, FaultState::Reverted, &active.targets, String::new());
             self.desk.record(record);
@@ -994,7 +988,7 @@ impl Keeper {
     fn back(&self, active: &Active) -> Back {
         let active = &active.whole();
         match &active.fault.kind {
-            FaultKind::Bandwidth { rate, .. } if self.streams() => Back::Freed {
+            FaultKind::Bandwidth { rate, .. } => Back::Freed {
                 links: self.live(self.untouched(links_of(&self.plan, active))),
                 pairs: self.freed(active),
                 was: *rate,
@@ -1094,43 +1088,49 @@ impl Keeper {
         });
     }
 
-    /// Opens every link and resumes every node, without looking back.
+    /// Takes every fault back, the last one first and without a look at what that does, within [`RELEASE`]. What is held down stays so.
     async fn release(&mut self) {
         // What is still being looked at would be looked at in a network that is going.
         self.jobs.shutdown().await;
-        let on = std::mem::take(&mut self.on);
-        if on.is_empty() {
-            return;
-        }
-        for opened in [self.ops.shape(&[]), self.ops.filter(&[])] {
-            // An agent that is away lets go of them by itself, with its lease.
-            match tokio::time::timeout(VERIFY.duration(), opened).await {
-                Ok(Ok(())) => {}
-                Ok(Err(trouble)) => tracing::debug!("links could not be opened before teardown: {trouble}"),
-                Err(_) => tracing::debug!("links were not opened within {VERIFY} before teardown"),
-            }
-        }
-        for active in on.iter().rev() {
-            if active.fault.kind == FaultKind::Pause {
-                for trouble in join_all(active.targets.iter().map(|node| self.ops.resume(node))).await {
-                    tracing::debug!("resume before teardown: {trouble:?}");
-                }
-            }
-            if active.fault.kind.beside().is_some() {
-                let none = BTreeMap::new();
-                for trouble in join_all(active.targets.iter().map(|node| self.ops.stress(node, &none))).await {
-                    tracing::debug!("relief before teardown: {trouble:?}");
-                }
-            }
-            // What trialnet does not get done here its guard does.
-            if active.fault.kind.strikes_machines()
-                && let Err(trouble) = self.ops.restore_machines(&active.fault.id).await
-            {
-                tracing::debug!("{trouble}, before teardown");
-            }
-            let (targets, detail) = (&active.targets, "the network is being removed".to_owned());
+        // None waits for the one before: an agent that is away must not keep a node halted.
+        let releases = self.on.iter().rev().map(|active| async {
+            let releasing = tried(&active.fault.id, || self.let_go(active));
+            let done = tokio::time::timeout(RELEASE.duration(), releasing).await;
+            done.unwrap_or_else(|_| Err(format!("no answer within {RELEASE}")))
+        });
+        let released = join_all(releases).await;
+        for (active, done) in self.on.drain(..).rev().zip(released) {
+            let (state, detail) = match done {
+                Ok(()) => (FaultState::Reverted, "the network is being removed".to_owned()),
+                Err(seen) => (
+                    FaultState::RevertFailed,
+                    format!("{seen}; it ends with the network, or with its lease"),
+                ),
+            };
             self.desk
-                .record(fault_record(&active.fault.id, FaultState::Reverted, targets, detail));
+                .record(fault_record(&active.fault.id, state, &active.targets, detail));
+        }
+    }
+
+    /// Takes one fault back, as if no other were on.
+    async fn let_go(&self, active: &Active) -> Result<(), Trouble> {
+        match &active.fault.kind {
+            FaultKind::Pause => {
+                let halted = self.halted(&active.targets);
+                try_join_all(halted.iter().map(|node| self.ops.resume(node)))
+                    .await
+                    .map(drop)
+            }
+            kind if kind.loses_packets() => self.ops.filter(&[]).await,
+            kind if kind.is_of_links() => self.ops.shape(&[]).await,
+            kind if kind.beside().is_some() => {
+                let none = BTreeMap::new();
+                try_join_all(active.targets.iter().map(|node| self.ops.stress(node, &none)))
+                    .await
+                    .map(drop)
+            }
+            kind if kind.strikes_machines() => self.ops.restore_machines(&active.fault.id).await,
+            _ => Ok(()),
         }
     }
 
@@ -1219,6 +1219,20 @@ impl Keeper {
             .filter(|link| up(&link.from) && up(&link.to))
             .collect()
     }
+}
+
+/// Tries the revert of a fault up to [`REVERT_TRIES`] times; what was in the way at the last, in words.
+async fn tried<Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<(), String>
+where
+    Reverting: Future<Output = Result<(), Trouble>>,
+{
+    for tries in 1..REVERT_TRIES {
+        let Err(trouble) = revert().await else { return Ok(()) };
+        tracing::warn!("revert of {id} failed: {trouble}");
+        // Whatever was in the way has a moment to pass, and a longer one the next time.
+        tokio::time::sleep(REVERT_AGAIN.duration() * tries).await;
+    }
+    revert().await.map_err(|trouble| trouble.to_string())
 }
 
 /// Tells the keeper something from one of its own jobs; one that is gone has no use for it.
@@ -1465,12 +1479,28 @@ async fn wipe(desk: &Desk, prober: &Prober, Active { fault, targets, .. }: &Acti
     }
     if !matches!(fault.kind, FaultKind::Remove(_) | FaultKind::Drain) {
         try_join_all(targets.iter().map(|node| prober.ops.wipe(node))).await?;
+        try_join_all(targets.iter().map(|node| is_empty(prober, node))).await?;
     }
     for node in targets {
         desk.record(Record::Node {
             node: node.clone(),
             event: NodeEvent::Wiped,
         });
+    }
+    Ok(())
+}
+
+/// That a look of its own finds none of a node's files any more.
+async fn is_empty(prober: &Prober, node: &str) -> Result<(), Trouble> {
+    for pattern in LEFT {
+        if let Some(left) = prober.ops.digests(node, pattern).await?.first() {
+            return Err(Trouble {
+                code: "infra/fault-no-effect".to_owned(),
+                node: Some(node.to_owned()),
+                expected: "no file in a volume that was wiped".to_owned(),
+                seen: format!("{} is there, with {} bytes", left.file, left.size),
+            });
+        }
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use super::probe::until;
 use super::steps::{Failure, Network};
 use super::upgrade::{Stop, failed};
 use crate::chain::rpc::{Rpc, RpcError};
-use crate::chain::{Governance, Stage, adapter};
+use crate::chain::{Governance, Stage};
 use crate::model::upgrade::Proposal;
 use crate::model::verdict::Class;
 use crate::model::{Fault, Ms};
@@ -30,8 +30,7 @@ impl Network {
 
     async fn decided(&self, step: &str, proposal: &Proposal, within: Ms) -> Result<(), String> {
         let plan = &self.plan;
-        let governance: &dyn Governance =
-            (adapter(plan.network.chain).governance()).ok_or("nobody votes on this chain")?;
+        let governance: &dyn Governance = self.adapter.governance().ok_or("nobody votes on this chain")?;
         let record = |state| {
             self.desk.record(Record::Proposal {
                 id: step.to_owned(),

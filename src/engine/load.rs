@@ -8,12 +8,13 @@ use futures::future::join_all;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
 
 use super::steps::Network;
 use super::{Desk, Message, lock};
 use crate::chain::SENDERS;
 use crate::chain::rpc::{Committed, Rpc, RpcError};
-use crate::chain::{Balances, adapter, tx_bytes};
+use crate::chain::{Balances, ChainAdapter, tx_bytes};
 use crate::model::{Expect, Load, Ms, NodeName, Plan, Tx, TxBody, What, effects};
 use crate::record::{BalancesTold, Record, TxEvent};
 
@@ -28,9 +29,18 @@ const IN_FLIGHT: usize = 64;
 const _: () = assert!(IN_FLIGHT as u64 == SENDERS, "each under way has a place of its own");
 
 /// So many transactions of a load in a second are followed to their commit, and so many at a time: to ask for all would be more than to send them.
-const FOLLOWED: (f64, usize) = (2.0, 256);
-/// For so long each of them; then the next has its place.
+const FOLLOWED: (f64, u16) = (2.0, 256);
+/// For so long each of them, and until the first of its load is committed; then the next has its place.
 const FOLLOW: Ms = Ms::secs(60);
+
+/// The transactions of a load that are followed.
+#[derive(Clone)]
+pub(super) struct Following {
+    /// Each holds one.
+    places: Arc<Semaphore>,
+    /// Cancelled when the first is committed.
+    proven: CancellationToken,
+}
 
 /// Why a transaction is not on its way.
 #[derive(Debug)]
@@ -49,7 +59,7 @@ impl Network {
             .get(&tx.node)
             .ok_or_else(|| Untaken::Unheard(format!("{} has no RPC address", tx.node)))?;
         let version = self.version_of(&tx.node);
-        let bytes = tx_bytes(&self.plan, &lock(&self.keys), tx, &version)
+        let bytes = tx_bytes(self.adapter, &self.plan, &lock(&self.keys), tx, &version)
             .map_err(|error| Untaken::Refused(error.to_string()))?;
         if let TxBody::Power { validator, power: 0 } = &tx.body {
             self.can_go(rpc, validator).await.map_err(Untaken::Refused)?;
@@ -89,7 +99,7 @@ impl Network {
         }
     }
 
-    /// Asks the nodes for what an expectation has to know and nobody observes: all balances, after the last block that counts as final when it begins. Each node is
+    /// Asks the nodes for what an expectation has to know and nobody observes: a transaction of before their last start, and all balances, after the last block that counts as final when it begins. Each node is
     /// asked until it says them. Does not end by itself, since the judge has the answer.
     pub(super) async fn told(&self, step: usize, expect: &Expect) -> Infallible {
         if matches!(expect.what, What::Balances) {
@@ -101,13 +111,32 @@ impl Network {
             let nodes = self.rpc.iter();
             join_all(nodes.map(|(node, rpc)| self.balances(step, node, rpc, (height, depth)))).await;
         }
+        if let What::Tx { of } = &expect.what {
+            join_all(self.rpc.iter().map(|(node, rpc)| self.ask_anew(of, node, rpc))).await;
+        }
         std::future::pending().await
+    }
+
+    /// Asks a node for a transaction whenever its last word of it is older than its last start. That it has lost it is for [`follow`] to say.
+    async fn ask_anew(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
+        loop {
+            let stale = |reply| Message::StaleTx(id.to_owned(), node.clone(), reply);
+            if let Some(hash) = self.desk.ask(stale).await
+                && let Ok(Some(Committed { height, code, above })) = rpc.tx(&hash).await
+                && above >= effects::depth(&self.plan)
+            {
+                let (id, node) = (id.to_owned(), node.clone());
+                let event = TxEvent::Committed { node, height, code };
+                self.desk.record(Record::Tx { id, event });
+            }
+            tokio::time::sleep(ASK.duration()).await;
+        }
     }
 
     async fn balances(&self, step: usize, node: &NodeName, rpc: &Rpc, (height, depth): (u64, u64)) {
         let mut last = None;
         loop {
-            let told = match final_balances(&self.plan, rpc, height, depth).await {
+            let told = match final_balances(self.adapter, &self.plan, rpc, height, depth).await {
                 Ok(Balances { sum, supply }) => BalancesTold::Known {
                     sum: sum.to_string(),
                     supply: supply.to_string(),
@@ -138,7 +167,11 @@ impl Network {
         let mut end = load.lasts.map(|lasts| Instant::now() + lasts.duration());
         let mut counts = Counts::default();
         let mut sending = JoinSet::new();
-        let places = Arc::new(Semaphore::new(FOLLOWED.1));
+        let following = Following {
+            places: Arc::new(Semaphore::new(FOLLOWED.1.into())),
+            proven: CancellationToken::new(),
+        };
+        lock(&self.loads).push(following.clone());
         // Evenly, whatever the chain does, so that a stall shows in what it makes slow.
         let followed = every(load.rate / FOLLOWED.0);
         let mut told = Instant::now();
@@ -160,14 +193,23 @@ impl Network {
             let place = usize::try_from(n % SENDERS).unwrap_or(0);
             let rpc = targets[place % targets.len()].clone();
             let (plan, of) = (Arc::clone(&self.plan), load.clone());
-            let (places, desk, over) = (Arc::clone(&places), self.desk.clone(), self.over.clone());
+            let Following { places, proven } = following.clone();
+            let (adapter, desk, over) = (self.adapter, self.desk.clone(), self.over.clone());
             counts.sent += 1;
             sending.spawn(async move {
                 let begun = Instant::now();
-                let sent = adapter(plan.network.chain).send_load(&plan, &of, &rpc, n).await;
+                let sent = adapter.send_load(&plan, &of, &rpc, n).await;
                 let place = places.try_acquire_owned().ok().filter(|_| n.is_multiple_of(followed));
                 if let (Ok(hash), Some(place)) = (&sent, place) {
-                    let seen = committed(of.id, hash.clone(), rpc, effects::depth(&plan), (begun, place), desk);
+                    let seen = committed(
+                        of.id,
+                        hash.clone(),
+                        rpc,
+                        effects::depth(&plan),
+                        (begun, place),
+                        proven,
+                        desk,
+                    );
                     // The load does not wait for it.
                     tokio::spawn(async move { over.run_until_cancelled(seen).await });
                 }
@@ -186,6 +228,17 @@ impl Network {
 }
 
 impl Network {
+    /// Waits until of each load a transaction is committed, or none is followed any more. What is missing after the limit is the judge's to say.
+    pub(super) async fn loads_known(&self, limit: Ms) {
+        let loads = lock(&self.loads).clone();
+        let known = async {
+            for Following { places, proven } in loads {
+                drop(proven.run_until_cancelled(places.acquire_many(FOLLOWED.1.into())).await);
+            }
+        };
+        let _known = tokio::time::timeout(limit.duration(), known).await;
+    }
+
     /// Waits until the next transaction of a load is due; `false`: the load is over by then. What is due before the end is sent, also where this machine was too
     /// slow to do it in time.
     async fn is_due(&self, tick: &mut Interval, end: &mut Option<Instant>) -> bool {
@@ -201,14 +254,20 @@ impl Network {
 }
 
 /// What a node says of all balances after a block that it does not replace any more.
-async fn final_balances(plan: &Plan, rpc: &Rpc, height: u64, depth: u64) -> Result<Balances, RpcError> {
+async fn final_balances(
+    adapter: &dyn ChainAdapter,
+    plan: &Plan,
+    rpc: &Rpc,
+    height: u64,
+    depth: u64,
+) -> Result<Balances, RpcError> {
     if rpc.status().await?.height < height + depth {
         return Err(RpcError::Refused {
             code: 0,
             words: format!("it may still replace the block {height}"),
         });
     }
-    adapter(plan.network.chain).balances(plan, rpc, height).await
+    adapter.balances(plan, rpc, height).await
 }
 
 /// One of how many, for a share of one in so many.
@@ -265,10 +324,19 @@ async fn committed(
     rpc: Rpc,
     depth: u64,
     (begun, _place): (Instant, OwnedSemaphorePermit),
+    proven: CancellationToken,
     desk: Desk,
 ) {
-    while begun.elapsed() < FOLLOW.duration() {
-        if let Ok(Some(Committed { above, code, .. })) = rpc.tx(&hash).await
+    let mut counted = false;
+    // A load may be sent into a halt of any length.
+    while begun.elapsed() < FOLLOW.duration() || counted && !proven.is_cancelled() {
+        let answer = rpc.tx(&hash).await;
+        // On a node that keeps no index of transactions none can be followed.
+        if answer.is_ok() && !counted {
+            counted = true;
+            desk.record(Record::Followed { id: id.clone() });
+        }
+        if let Ok(Some(Committed { above, code, .. })) = answer
             && above >= depth
         {
             // One that the chain took and that failed has done nothing.
@@ -276,7 +344,8 @@ async fn committed(
                 return;
             }
             let after = Ms::from(begun.elapsed());
-            return desk.record(Record::Committed { id, after });
+            desk.record(Record::Committed { id, after });
+            return proven.cancel();
         }
         // A tenth is close enough, and a chain that stands still is not asked for all of them again and again.
         tokio::time::sleep(ASK.duration().max(begun.elapsed() / 10)).await;

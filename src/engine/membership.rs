@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::steps::{Failure, Network};
 use super::{Message, lock};
 use crate::chain::rpc::{Rpc, RpcError};
-use crate::chain::{ChangedBy, adapter, power_tx, validator_key};
+use crate::chain::{ChangedBy, power_tx, validator_key};
 use crate::model::membership::{By, Membership, PowerChange};
 use crate::model::verdict::Class;
 use crate::model::{Ms, NodeName};
@@ -50,7 +50,7 @@ impl Network {
 
     /// Asks the chain for a change, in its own way; whom.
     async fn ask_for(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, Failure> {
-        let asked = match adapter(self.plan.network.chain).changes_validators() {
+        let asked = match self.adapter.changes_validators() {
             Some(ChangedBy::Transaction) => self.send_change(membership, change).await,
             Some(ChangedBy::Votes) => self.vote(membership, change).await,
             None => Err("trialnet knows no way to change the validators of this chain".to_owned()),
@@ -83,7 +83,14 @@ impl Network {
                 continue;
             }
             let version = self.version_of(node);
-            let bytes = power_tx(&self.plan, &lock(&self.keys), &membership.id, change, &version);
+            let bytes = power_tx(
+                self.adapter,
+                &self.plan,
+                &lock(&self.keys),
+                &membership.id,
+                change,
+                &version,
+            );
             match rpc.send_tx(&bytes.map_err(|error| error.to_string())?).await {
                 Ok(_) => return Ok(vec![node.clone()]),
                 Err(RpcError::Silent {
@@ -129,7 +136,7 @@ impl Network {
 
     /// Has nobody vote any more. A node that cannot be told has forgotten it when it starts again.
     async fn discard(&self, membership: &Membership, change: &PowerChange) {
-        if adapter(self.plan.network.chain).changes_validators() != Some(ChangedBy::Votes) {
+        if self.adapter.changes_validators() != Some(ChangedBy::Votes) {
             return;
         }
         let Ok(account) = self.account(change) else { return };

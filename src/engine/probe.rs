@@ -914,7 +914,10 @@ impl Prober {
     /// More arrives than could have under a rate that was bound before, where none is any more; under another rate, as much as that says.
     pub(super) async fn freed(&self, pairs: &[Pair], was: u64, force: &Force, limit: Ms) -> Result<String, Miss> {
         let still = self.bound(pairs, force, limit).await?;
-        let free: Vec<&Pair> = pairs.iter().filter(|pair| pair.rate.is_none()).collect();
+        let free: Vec<&Pair> = pairs
+            .iter()
+            .filter(|pair| pair.rate.is_none() && pair.loss <= 0.0)
+            .collect();
         let chosen = strided_to(&free, MOST_BOUND);
         if chosen.is_empty() {
             return Ok(still);
@@ -923,8 +926,8 @@ impl Prober {
         let freed = looked(limit, || async {
             let mut passed = Vec::new();
             for (range, evidence) in &self.sent(&chosen, volley, force).await? {
-                // Another fault may have bound it meanwhile.
-                if range.rate.0.is_none() {
+                // Another fault may have bound it meanwhile, or lose what would pass.
+                if range.rate.0.is_none() && range.loss.1 <= 0.0 {
                     passed.push(more_than(was, evidence, volley)?);
                 }
             }

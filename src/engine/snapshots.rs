@@ -3,7 +3,6 @@
 use super::Desk;
 use super::steps::{Failure, Network};
 use crate::backend::{Copying, Digest, NodeOps};
-use crate::chain::adapter;
 use crate::model::verdict::Class;
 use crate::model::{NodeName, Snapshot};
 use crate::record::{NodeEvent, Record};
@@ -11,7 +10,7 @@ use crate::record::{NodeEvent, Record};
 impl Network {
     /// Makes copies, or puts them back.
     pub(super) async fn snapshot(&self, snapshot: &Snapshot) -> Result<(), Failure> {
-        let signed = adapter(self.plan.network.chain).signed().unwrap_or_default();
+        let signed = self.adapter.signed().unwrap_or_default();
         for node in &snapshot.nodes {
             let done = if snapshot.restore {
                 put_back((&*self.ops, &self.desk), node, &snapshot.id, signed).await

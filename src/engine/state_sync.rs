@@ -9,7 +9,7 @@ use super::probe::until;
 use super::steps::Network;
 use crate::backend::{NodeSpec, Trouble};
 use crate::chain::rpc::Rpc;
-use crate::chain::{RPC, Trusted, adapter};
+use crate::chain::{RPC, Trusted};
 use crate::model::{Node, NodeName, SyncBy};
 
 /// By how many others a node checks what it is offered; CometBFT takes no fewer than two.
@@ -21,7 +21,7 @@ impl Network {
     /// # Errors
     /// When the others do not agree on a block.
     pub(super) async fn synced(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, Trouble> {
-        let chain = adapter(self.plan.network.chain);
+        let chain = self.adapter;
         let (Some(settings), Some(made)) = (chain.state_sync(), &self.made) else {
             return Ok(Vec::new());
         };

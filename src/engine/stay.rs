@@ -114,6 +114,7 @@ impl Hand {
         let revisions = super::steps::revisions(&plan);
         let network = Network {
             plan,
+            adapter,
             desk,
             rpc,
             keys: std::sync::Mutex::new(rendered.keys.clone()),
@@ -121,6 +122,7 @@ impl Hand {
             faults,
             over: CancellationToken::new(),
             played: CancellationToken::new(),
+            loads: std::sync::Mutex::default(),
             current: AtomicUsize::new(0),
             series: std::sync::Mutex::default(),
             later: BTreeMap::new(),

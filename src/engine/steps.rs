@@ -12,8 +12,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::faults::{Faults, Keeper, Request, all_links};
-use super::load::Untaken;
+use super::faults::{Faults, Keeper, RELEASE, Request, all_links};
+use super::load::{Following, Untaken};
 use super::probe::{Prober, until};
 use super::repeat::Series;
 use super::upgrade::{Later, Revision, alarms, later};
@@ -84,6 +84,7 @@ pub(super) struct Lead {
 /// A network that has been started.
 pub(super) struct Network {
     pub(super) plan: Arc<Plan>,
+    pub(super) adapter: &'static dyn ChainAdapter,
     pub(super) desk: Desk,
     pub(super) rpc: BTreeMap<NodeName, Rpc>,
     /// The consensus keys of nodes that have others than the seed gives them.
@@ -94,6 +95,8 @@ pub(super) struct Network {
     pub(super) over: CancellationToken,
     /// Cancelled when the steps and the rehearsal are over, but for the load of the whole run.
     pub(super) played: CancellationToken,
+    /// The loads that have begun.
+    pub(super) loads: Mutex<Vec<Following>>,
     /// The step that the steps have come to.
     pub(super) current: AtomicUsize,
     /// What steps repeat, by the id of the first fault.
@@ -266,6 +269,7 @@ impl Lead {
         if let Err(seen) = network.faults.ask(Request::EndAll).await.and_then(|ended| ended) {
             tracing::warn!("{seen}");
         }
+        network.loads_known(limits.settle).await;
         // What is missing after the limit is the judge's to say, who answers then too: by its own clock, which may be behind ours.
         let _settled = self.desk.ask_within(limits.settle + BEHIND, Message::Settled).await;
         Ok(())
@@ -423,6 +427,8 @@ impl Lead {
             faults,
             over,
             played: CancellationToken::new(),
+            loads: Mutex::default(),
+            adapter: self.adapter,
             current: AtomicUsize::new(0),
             series: Mutex::default(),
             later: self.later.get().cloned().unwrap_or_default(),
@@ -451,7 +457,9 @@ impl Lead {
         if let Some(network) = network {
             network.over.cancel();
             let release = network.faults.ask(Request::Release);
-            drop(tokio::time::timeout(TEARDOWN_GRACE.duration(), release).await);
+            // The keeper may be in the middle of something else.
+            let release = tokio::time::timeout((RELEASE + TEARDOWN_GRACE).duration(), release);
+            drop(self.cancel.kill.run_until_cancelled(release).await);
         }
         let at_once = Teardown {
             grace: Ms(0),

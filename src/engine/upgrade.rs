@@ -10,7 +10,7 @@ use super::probe::{Away, Prober, until};
 use super::steps::{Failure, Network};
 use super::{Desk, lock, snapshots};
 use crate::backend::{Copying, NodeSpec, Trouble};
-use crate::chain::{ChainAdapter, ChainError, RPC, Rendered, adapter, validator_key};
+use crate::chain::{ChainAdapter, ChainError, RPC, Rendered, validator_key};
 use crate::judge::GateSeen;
 use crate::model::upgrade::{Batch, Gate, KeyMove, OnFailure, Settings, Upgrade};
 use crate::model::verdict::Class;
@@ -288,7 +288,7 @@ impl Network {
     ) -> Result<Move, Failure> {
         let spec = self.later.get(&(node.clone(), to.by)).cloned();
         let spec = spec.ok_or_else(|| undone(upgrade, format!("nobody has made {node} as version {}", to.version)))?;
-        let signed = adapter(self.plan.network.chain).signed().unwrap_or_default();
+        let signed = self.adapter.signed().unwrap_or_default();
         Ok(Move {
             id: upgrade.id.clone(),
             node: node.clone(),

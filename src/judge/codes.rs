@@ -188,8 +188,8 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "expect/load",
-        "none of a load's transactions was accepted",
-        "The counts stand in the finding: the nodes that the load is sent to were down, or refused everything. Whether all of a load was accepted is not judged. Send it to nodes without a fault, or look at why they refuse.",
+        "none of a load's transactions was accepted, or committed",
+        "The counts stand in the finding: the nodes that the load is sent to were down, or refused everything. Or they took them, and of those that were followed, each for a minute at most, none was committed with success by the end of the run. Whether all of a load was accepted or committed is not judged. Send it to nodes without a fault, or look at why they refuse.",
     ),
     // Evidence.
     (
@@ -235,7 +235,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "evidence/starved",
         "trialnet was starved of CPU",
-        "Polls came late by more than a fifth of the limit that was to be judged, so the limit says nothing of the chain. Use fewer nodes or slower blocks on this machine.",
+        "Polls came late by more than a fifth of the limit that was to be judged, so the limit says nothing of the chain. In a cluster the same holds when trialnet's own process beside a node answers late: its container gets no processor, or the way there is slow. Use fewer nodes or slower blocks on this machine.",
     ),
     (
         "evidence/load-short",

@@ -1,6 +1,6 @@
 //! Expectations: when each is decided, and how.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::faults::Life;
@@ -32,7 +32,9 @@ pub(super) struct StepTrack {
     origin: Ms,
     /// Of a load: what became of its transactions so far.
     pub(super) load: Option<LoadCounts>,
-    /// And how long those that were looked at took to their commit.
+    /// How many of them were looked at.
+    followed: usize,
+    /// And how long those took to their commit.
     committed: Vec<Ms>,
     /// What nodes have said of all balances, after the block of which height.
     balances: BTreeMap<usize, (u64, BalancesTold)>,
@@ -44,18 +46,24 @@ impl StepTrack {
         let Some(load) = &self.load else { return String::new() };
         let mut times = self.committed.clone();
         times.sort_unstable();
+        let words = match self.followed {
+            0 => load.words(),
+            followed => format!(
+                "{}; {} of {followed} followed were committed",
+                load.words(),
+                times.len()
+            ),
+        };
         let Some(last) = times.len().checked_sub(1) else {
-            return load.words();
+            return words;
         };
         // That which so many of a hundred did not exceed.
         let within = |share: usize| times[(times.len() * share).div_ceil(100).clamp(1, last + 1) - 1];
         format!(
-            "{}; committed after {} (median), {} (p95), {} (p99) where that was looked at, {} times",
-            load.words(),
+            "{words} after {} (median), {} (p95), {} (p99)",
             within(50),
             within(95),
-            within(99),
-            times.len()
+            within(99)
         )
     }
 }
@@ -82,9 +90,12 @@ impl LoadCounts {
 /// What is known of a transaction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TxTrack {
+    hash: String,
     refused: Option<String>,
     /// Height and result code by node.
     committed: BTreeMap<usize, (u64, u64)>,
+    /// Those of them that have started since they said so.
+    stale: BTreeSet<usize>,
     /// A contradiction in what nodes said.
     wrong: Option<String>,
     /// Who had not been started when it was accepted.
@@ -670,6 +681,7 @@ impl Judge {
             return Check::Hopeless;
         }
         match tx.committed.get(&i) {
+            Some((_, 0)) if tx.stale.contains(&i) => Check::Fails,
             Some((_, 0)) => Check::Holds,
             Some(_) => Check::Hopeless,
             None => Check::Fails,
@@ -724,6 +736,13 @@ impl Judge {
     pub(super) fn load(&mut self, id: &str, counts: LoadCounts) {
         if let Some(track) = self.load_track(id) {
             track.load = Some(counts);
+        }
+    }
+
+    /// Takes in that a transaction of a load is looked at.
+    pub(super) fn load_followed(&mut self, id: &str) {
+        if let Some(track) = self.load_track(id) {
+            track.followed += 1;
         }
     }
 
@@ -792,11 +811,44 @@ impl Judge {
         });
     }
 
+    /// The run ends: a load of which nothing is known to be committed by now did not load the chain.
+    pub(super) fn loads_committed(&mut self) {
+        for step in 0..self.steps.len() {
+            let track = &mut self.steps[step];
+            if track.followed == 0 || !track.committed.is_empty() {
+                continue;
+            }
+            let (seen, began) = (track.load_words(), track.began.unwrap_or_default());
+            track.failed = Some(seen.clone());
+            self.find(Draft {
+                expected: "some of the load's transactions are committed".to_owned(),
+                seen,
+                step: Some(step),
+                ..Draft::new("expect/load", Class::ExpectationFailed, began)
+            });
+        }
+    }
+
+    /// A node has started: what it said of transactions was said by another process, maybe of another version.
+    pub(super) fn doubt_txs(&mut self, i: usize) {
+        for tx in self.txs.values_mut().filter(|tx| tx.committed.contains_key(&i)) {
+            tx.stale.insert(i);
+        }
+    }
+
+    /// The hash of a transaction, if the node has started since it said that it has it.
+    #[must_use]
+    pub fn stale_tx(&self, id: &str, node: &str) -> Option<String> {
+        let tx = self.txs.get(id)?;
+        tx.stale.contains(&self.index(node)?).then(|| tx.hash.clone())
+    }
+
     /// Takes in what happened to a transaction.
     pub(super) fn tx(&mut self, id: &str, event: &TxEvent) {
         let tx = self.txs.entry(id.to_owned()).or_default();
         match event {
-            TxEvent::Accepted { .. } => {
+            TxEvent::Accepted { hash, .. } => {
+                tx.hash.clone_from(hash);
                 let later = (0..self.nodes.len()).filter(|i| !self.nodes[*i].started);
                 tx.later = later.collect();
             }
@@ -810,6 +862,7 @@ impl Judge {
                     ));
                 }
                 tx.committed.insert(i, (*height, *code));
+                tx.stale.remove(&i);
             }
             TxEvent::Lost { node } => {
                 let Some(&i) = self.by_name.get(node) else { return };
@@ -952,6 +1005,7 @@ impl Judge {
             return wrong.clone();
         }
         list(nodes.iter().map(|i| match tx.committed.get(i) {
+            Some((_, 0)) if tx.stale.contains(i) => format!("{}: not told since its last start", self.nodes[*i].name),
             Some((height, 0)) => format!("{}: height {height}", self.nodes[*i].name),
             Some((height, code)) => format!("{}: height {height}, code {code}", self.nodes[*i].name),
             None => format!("{}: not committed", self.nodes[*i].name),

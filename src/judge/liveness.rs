@@ -275,7 +275,9 @@ impl Judge {
             ),
             ..Draft::new("liveness/lag", Class::LivenessFailed, since)
         };
-        if self.find_unless_starved(draft, self.plan.invariants.max_stall) == Found::Unclear {
+        // It fell behind before it was seen to be, perhaps while it got no processor.
+        let limit = self.plan.invariants.max_stall;
+        if self.find_unless_starved_since(draft, since.since(limit), limit) == Found::Unclear {
             // It is counted again from the next on.
             self.nodes[i].behind = (0, sent);
         }
@@ -341,6 +343,7 @@ impl Judge {
     }
 
     fn process_started(&mut self, i: usize, generation: u32) {
+        self.doubt_txs(i);
         let by_step = self.start_step_runs(i);
         let excused = by_step || self.restart_excused(i) || self.ready.is_none();
         let settle = self.plan.limits.settle;
@@ -453,8 +456,14 @@ impl Judge {
 
     /// Notes a failure of liveness, or that trialnet itself was starved.
     pub(super) fn find_unless_starved(&mut self, draft: Draft, limit: Ms) -> Found {
+        let since = draft.since;
+        self.find_unless_starved_since(draft, since, limit)
+    }
+
+    /// The same of what may have had its cause before it began.
+    fn find_unless_starved_since(&mut self, draft: Draft, since: Ms, limit: Ms) -> Found {
         let liveness = draft.class == Class::LivenessFailed;
-        let Some(late) = self.starved(draft.since, limit).filter(|_| liveness) else {
+        let Some(late) = self.starved(since, limit).filter(|_| liveness) else {
             self.find(draft);
             return Found::Yes;
         };

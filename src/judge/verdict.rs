@@ -427,6 +427,7 @@ impl Judge {
                 ..Draft::new("evidence/nothing-grew", Class::Inconclusive, ready)
             });
         }
+        self.loads_committed();
         self.states_seen(ready);
         if self.off(Invariant::Coverage) {
             return;

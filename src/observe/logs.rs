@@ -129,7 +129,8 @@ impl Tail {
     }
 
     fn line(&self, bytes: &[u8], counts: &mut [usize], found: &mut Vec<Record>) {
-        let line = String::from_utf8_lossy(bytes);
+        // As people see it: the Cosmos SDK colours its keys also in a file.
+        let line = anstream::adapter::strip_str(&String::from_utf8_lossy(bytes)).to_string();
         for (pattern, count) in self.patterns.iter().zip(counts) {
             let Some(at) = line.find(pattern.as_str()).filter(|_| *count < MOST) else {
                 continue;
@@ -184,6 +185,8 @@ mod tests {
         );
         std::fs::write(&path, "pin\n").unwrap();
         assert_eq!(lines(&tail.read()), ["pin"]);
+        std::fs::write(&path, "pin\n\x1b[36mnee\x1b[0mdle\n").unwrap();
+        assert_eq!(lines(&tail.read()), ["needle"], "colours hide nothing");
     }
 
     #[test]

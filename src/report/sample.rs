@@ -81,6 +81,8 @@ pub(crate) fn plan() -> Plan {
             verdict: Verdict::SafetyViolated,
             code: Some("safety/fork".into()),
             node: Some("validator-1".into()),
+            says: None,
+            also: None,
         }),
     }
 }

@@ -181,6 +181,7 @@ fn of_record(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
         | Record::Log { .. }
         | Record::Balances { .. }
         | Record::Load { .. }
+        | Record::Followed { .. }
         | Record::Committed { .. }
         | Record::Tick
         // The judge makes a finding of it, which is shown.

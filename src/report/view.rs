@@ -187,6 +187,7 @@ impl View {
             | Record::Tx { .. }
             | Record::Balances { .. }
             | Record::Load { .. }
+            | Record::Followed { .. }
             | Record::Committed { .. }
             | Record::Tick
             | Record::Trouble { .. }

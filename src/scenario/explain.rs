@@ -138,7 +138,7 @@ codes! {
         "`on_restart` says what becomes of a fault when another pod or container takes a target's place: \"reapply\" (if left out) lets it go on, \"drop\" ends it \
          for that target as soon as the cluster shows the other one, and records when. Its links are clear then, also at their other ends; with the last target the fault is \
          over. The arithmetic counts such a fault as certain only until a step that may replace one of its targets. A pause is of processes, and nobody halts those \
-         of the next container, and a volume that is read-only is mounted anew there: say \"drop\" where that is meant; else a fault whose container is replaced has vanished, which is `infra/fault-no-effect`.";
+         of the next container: say \"drop\" where that is meant; else a pause whose container is replaced has vanished, which is `infra/fault-no-effect`. A volume that is read-only is writable there until it is locked again, a second later.";
     STRESS = "scenario/stress", "a stress of nothing, or one that would end the program",
         "`stress = { nodes = [\"validator-0\"], cpu = 2, memory = \"128Mi\", for = \"30s\" }` uses processors and memory beside each program of the nodes, in its \
          container, for as long as the fault is on: `cpu` threads that always want a processor, and `memory` that is held. Both count for the limits of the \

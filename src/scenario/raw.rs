@@ -385,6 +385,12 @@ table! {
             code: String,
             /// The node that the finding is about.
             node: String,
+            /// Text that has to stand in what that finding has seen.
+            says: String,
+            /// Nothing else may be found, and every step that no finding is about has to succeed.
+            only: bool,
+            /// As `only`, but findings with these codes may be there too, on the same node.
+            also: Vec<At<String>>,
         }
     }
 }

@@ -328,14 +328,17 @@ impl<'a> Check<'a> {
             verdict,
             code: finding,
             node,
+            says,
+            only,
+            also,
             table: _,
         }) = raw.map(|outcome| &outcome.value)
         else {
             return;
         };
-        if let Some(finding) = finding
-            && crate::codes::find(finding).is_none()
-        {
+        let others = || also.iter().flat_map(|also| also.iter());
+        let named = finding.iter().chain(others());
+        for finding in named.filter(|finding| crate::codes::find(finding).is_none()) {
             let known: Vec<&str> = crate::codes::all().map(|(code, _, _)| *code).collect();
             let help = nearest(finding, &known).map_or_else(
                 || "`trialnet explain` lists all codes".to_owned(),
@@ -352,10 +355,13 @@ impl<'a> Check<'a> {
         }
         let node = node.as_ref().and_then(|node| self.node(node));
         if let Some(verdict) = verdict {
+            let only = also.is_some() || only.as_ref().is_some_and(|only| only.value);
             self.plan.outcome = Some(Outcome {
                 verdict: verdict.0,
                 code: finding.as_ref().map(|finding| finding.value.clone()),
                 node: node.map(|index| self.plan.network.nodes[index].name.clone()),
+                says: says.as_ref().map(|says| says.value.clone()),
+                also: only.then(|| others().map(|code| code.value.clone()).collect()),
             });
         }
     }

@@ -570,3 +570,20 @@ fn money_that_nobody_gave_out() {
     let supply = number(supply.split([',', ';']).next().unwrap());
     assert_eq!(number(sum), supply.map(|supply| supply + 5), "{seen}");
 }
+
+#[test]
+fn a_plan_for_a_height_that_the_chain_has_passed() {
+    if !crate::chain::is_there("simd-0.45.16") {
+        return;
+    }
+    // Blocks come faster than the plan reckons.
+    let text = "format = 1\nname = \"too-late\"\n[network]\nchain = \"cosmos-sdk\"\nversion = \"0.45.16\"\nblock_time = \"1s\"\n\
+        config = { \"consensus.timeout_commit\" = \"100ms\" }\ngroups.validator = { role = \"validator\", count = 1 }\n\
+        [[steps]]\nexpect.log = { contains = \"height=50\", within = \"2m\" }\n\
+        [[steps]]\nid = \"v046\"\nupgrade = { strategy = \"at-height\", height = 45, plan = \"v045-to-v046\" }\n\
+        [[steps]]\nexpect.halt = { of = \"v046\", for = \"5s\" }\n";
+    let ran = run_text(text, "");
+    let shown = format!("{}{}", ran.err, ran.out);
+    assert_eq!((ran.code, ran.kind()), (Some(100), "expectation-failed"), "{shown}");
+    assert_eq!(ran.verdict["findings"][0]["code"], "upgrade/plan", "{shown}");
+}

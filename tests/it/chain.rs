@@ -52,7 +52,14 @@ impl Net {
             node: "validator-0".into(),
         };
         let version = &self.plan.network.version;
-        chain::tx_bytes(&self.plan, &chain::ForeignKeys::new(), &change, version).unwrap()
+        chain::tx_bytes(
+            adapter(self.plan.network.chain),
+            &self.plan,
+            &chain::ForeignKeys::new(),
+            &change,
+            version,
+        )
+        .unwrap()
     }
 
     /// CometBFT validators.

@@ -6,6 +6,8 @@
     reason = "helpers of tests fail and speak as tests do"
 )]
 
+mod effects;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -8,6 +8,7 @@ mod locked;
 mod looks;
 mod membership;
 mod repeat;
+mod reverts;
 mod stress;
 mod toy;
 mod upgrade;
@@ -193,7 +194,7 @@ impl Ended {
 
 /// Runs a plan; `during` sees every event and may act.
 async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> Ended {
-    run_of(trialnet::chain::adapter(ChainKind::Devnode), plan, tamper, during).await
+    run_of(trialnet::chain::adapter(plan.network.chain), plan, tamper, during).await
 }
 
 async fn run_of(

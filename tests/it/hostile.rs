@@ -1,4 +1,4 @@
-//! Input that somebody has broken: scenario files, run folders, and what nodes answer. Whatever stands in it, there is an answer in bounded time, and never a panic.
+//! Input that somebody has broken: scenario files, run folders, and what nodes answer. Whatever stands in it, there is an answer in bounded time and memory, and never a panic.
 //!
 //! Each reader is a fuzz target of bolero with a corpus of its own in `__fuzz__`: `cargo test` tries that and some noise, `cargo bolero test hostile::scenarios` (so for
 //! all) goes on from there for as long as one likes, and keeps what it finds beside it. Besides, a seed breaks good input in a few places, which noise never is: the
@@ -7,9 +7,11 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use nix::sys::resource::{Resource, setrlimit};
 use serde_json::json;
 use trialnet::backend::{kubernetes, local};
 use trialnet::chain::Dialect;
@@ -25,6 +27,39 @@ use crate::trials::{self, Dice};
 
 /// Far more than any of them takes on a busy machine.
 const LIMIT: Duration = Duration::from_secs(20);
+
+/// What a test may allocate at one time, touched or not, in bytes.
+const MEMORY: u64 = 100 << 20;
+
+/// Has a test pass in a process of its own, to which the kernel gives no more than [`MEMORY`]. `false` where it has to be done here: in that process, and
+/// under a fuzzer, which has its own limit.
+fn passed_apart(test: &str) -> bool {
+    const APART: &str = "TRIALNET_HOSTILE_APART";
+    if std::env::vars_os().any(|(name, _)| name.to_string_lossy().contains("BOLERO_")) {
+        return false;
+    }
+    if std::env::var_os(APART).is_some() {
+        setrlimit(Resource::RLIMIT_DATA, MEMORY, MEMORY).unwrap();
+        let mut more = Vec::<u8>::new();
+        let taken = std::hint::black_box(&mut more).try_reserve(usize::try_from(MEMORY).unwrap());
+        assert!(taken.is_err(), "this kernel does not keep to the limit");
+        return false;
+    }
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", &format!("hostile::{test}"), "--nocapture"])
+        .env(APART, "1")
+        // Its symbols would not fit.
+        .env("RUST_BACKTRACE", "0")
+        .output()
+        .unwrap();
+    let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(
+        output.status.success() && said.contains(" 1 passed"),
+        "{}\n{said}\n{errors}",
+        output.status
+    );
+    true
+}
 
 /// So often a target gets noise.
 const NOISE: usize = 50;
@@ -99,6 +134,8 @@ fn broken(text: &[u8], dice: &mut Dice) -> Vec<u8> {
 
 /// Runs something that must neither panic nor take long; says with what, if it does.
 fn bear(what: &str, input: &[u8], act: impl FnOnce()) {
+    // A process that runs out of memory says nothing more.
+    println!("{what}");
     let begun = Instant::now();
     let kept = || {
         let file = std::env::temp_dir().join(format!("trialnet-{}.broken", what.replace(['/', ' '], "-")));
@@ -155,12 +192,18 @@ fn read_scenario(text: &[u8]) {
 
 #[test]
 fn scenarios() {
+    if passed_apart("scenarios") {
+        return;
+    }
     corpus("scenarios", "toml");
     bolero::check!().with_iterations(NOISE).for_each(read_scenario);
 }
 
 #[test]
 fn run_folders() {
+    if passed_apart("run_folders") {
+        return;
+    }
     corpus("run_folders", "jsonl");
     let place = tempfile::tempdir().unwrap();
     let (plan, text, _) = trials::example();
@@ -248,6 +291,9 @@ impl Node {
 
 #[test]
 fn comet_answers() {
+    if passed_apart("comet_answers") {
+        return;
+    }
     let node = AssertUnwindSafe(Node::new(Dialect::Cosmos));
     node.bears(
         "comet_answers",
@@ -272,6 +318,9 @@ fn comet_answers() {
 
 #[test]
 fn eth_answers() {
+    if passed_apart("eth_answers") {
+        return;
+    }
     let node = AssertUnwindSafe(Node::new(Dialect::Eth));
     node.bears(
         "eth_answers",
@@ -298,6 +347,9 @@ fn eth_answers() {
 /// As a file may describe them: by methods, whose result is looked at, or by paths.
 #[test]
 fn custom_answers() {
+    if passed_apart("custom_answers") {
+        return;
+    }
     let dialect = |ask: &str, under: &str| {
         let question = |at: &str| Question {
             ask: Ask::of(ask, json!([])),
@@ -331,6 +383,9 @@ fn custom_answers() {
 
 #[test]
 fn broken_scenarios_are_answered() {
+    if passed_apart("broken_scenarios_are_answered") {
+        return;
+    }
     let mut corpus = files("fixtures/valid", "toml");
     corpus.extend(files("fixtures/invalid", "toml"));
     corpus.extend(files("scenarios", "toml"));
@@ -345,6 +400,9 @@ fn broken_scenarios_are_answered() {
 
 #[test]
 fn broken_run_folders_are_answered() {
+    if passed_apart("broken_run_folders_are_answered") {
+        return;
+    }
     let place = tempfile::tempdir().unwrap();
     let whole = place.path().join("whole");
     let (plan, text, records) = trials::example();
@@ -382,6 +440,9 @@ fn broken_run_folders_are_answered() {
 /// A line that never ends is no reason to read all of it.
 #[test]
 fn an_endless_record_is_refused() {
+    if passed_apart("an_endless_record_is_refused") {
+        return;
+    }
     let place = tempfile::tempdir().unwrap();
     let (plan, text, _) = trials::example();
     drop(Folder::create(&place.path().join("run"), &plan, &text).unwrap());

@@ -1,7 +1,8 @@
 //! Every misbehaviour against the judge, on real devnodes: what a liar does is found with the right code, class, node and height, in so
 //! many polls and on nobody else; what the others have to bear passes; and so does the same network without a liar.
 //!
-//! `cargo xtask liars` prints the table.
+//! `cargo xtask liars` prints the table; `TRIALNET_LIARS=hash,stale` plays only these trials. That what is borne has an effect is shown by a trace in
+//! the logs, or in `devnode/effects.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -18,6 +19,9 @@ use trialnet::report::folder;
 
 /// Networks that are up at the same time; each mostly waits.
 const SIDE_BY_SIDE: &str = "3";
+
+/// A node that answers has a sample for each block, and one each second without any.
+const GAP: Ms = Ms::secs(3);
 
 /// A network with its liars.
 struct Trial {
@@ -244,12 +248,25 @@ const TRIALS: &[Trial] = &[
         "id = \"hello\"\ntx = { value = \"hello=world\" }",
         "continue = true\nexpect.tx = { of = \"hello\", within = \"10s\" }",
         "continue = true\nexpect.progress = { blocks = 3, within = \"10s\" }",
+        "continue = true\nwhen = { height = 12, within = \"10s\" }\nexpect.height = { at_least = 8, within = \"10s\" }",
         "validators = { powers = { honest-0 = 12 }, within = \"10s\" }",
     ], rows: &[
         row("liar-0", true, "silent@8", found("expect/tx", EXPECTATION, "honest-0", 8..=8, 0)),
         row("liar-1", true, "silent@8", of_the_network("expect/progress", LIVENESS)),
         row("liar-2", true, "silent@8", of_the_network("membership/not-in-force", EXPECTATION)),
-        row("liar-3", true, "silent@8", None),
+        row("liar-3", true, "silent@8", of_the_network("run/when", LIVENESS)),
+    ] },
+    // Who has missed that there is another validator does not tell of it, and cannot be given its removal.
+    Trial { name: "stale", honest: 4, settings: "[limits]\nsettle = \"6s\"", steps: &[
+        "expect.height = { at_least = 9, within = \"60s\" }",
+        "tx = { node = \"honest-0\", power = { validator = \"refuses-0\", to = 1 } }",
+        "expect.validators = { nodes = [\"group:honest\"], count = 5, within = \"60s\" }",
+        "continue = true\nexpect.validators = { nodes = [\"stale-0\"], count = 5, within = \"10s\" }",
+        "expect.progress = { blocks = 5, within = \"60s\" }",
+        "tx = { node = \"refuses-0\", power = { validator = \"refuses-0\", to = 0 } }",
+    ], rows: &[
+        row("stale-0", false, "freeze@8", found("expect/validators", EXPECTATION, "stale-0", 8..=9, 0)),
+        row("refuses-0", false, "freeze@8", of_the_network("expect/tx-refused", EXPECTATION)),
     ] },
     // Half of the power says nothing.
     Trial { name: "silent", honest: 2, settings: "[limits]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &["wait = \"8s\""], rows: &[
@@ -310,7 +327,19 @@ impl Trial {
                 writeln!(text, "config = {{ misbehave = \"{}\" }}", row.order).unwrap();
             }
         }
-        for step in self.steps.iter().filter(|step| lying || !step.contains("misbehave =")) {
+        for step in self
+            .steps
+            .iter()
+            .filter(|step| lying || !step.starts_with("misbehave ="))
+        {
+            // An upgrade to a lie becomes one to a setting that does no harm.
+            let step = match step.split_once("config = { misbehave =") {
+                Some((before, lie)) if !lying => {
+                    let (_, after) = lie.split_once('}').unwrap();
+                    format!("{before}config = {{ timeout_propose = \"700ms\" }}{after}")
+                }
+                _ => (*step).to_owned(),
+            };
             writeln!(text, "[[steps]]\n{step}").unwrap();
         }
         text
@@ -408,6 +437,32 @@ impl Ran {
         let ready = self.records.iter().position(|record| record.record == Record::Ready)?;
         let silent = |record: &&Record| matches!(record, Record::Silent { node, .. } if node.starts_with("honest-"));
         self.records[ready..].iter().map(|stamped| &stamped.record).find(silent)
+    }
+
+    /// The longest time of the steps for which there is no sample of a node.
+    fn longest_gap(&self, node: &str) -> Ms {
+        let is_step = |stamped: &&Stamped| matches!(stamped.record, Record::Step { .. });
+        let steps: Vec<Ms> = self.records.iter().filter(is_step).map(|stamped| stamped.at).collect();
+        let (first, last) = (steps[0], steps[steps.len() - 1]);
+        let of_it = |stamped: &&Stamped| matches!(&stamped.record, Record::Sample(sample) if sample.node == node);
+        let heard = self
+            .records
+            .iter()
+            .filter(of_it)
+            .map(|stamped| stamped.at.clamp(first, last));
+        let times: Vec<Ms> = [first].into_iter().chain(heard).chain([last]).collect();
+        times.windows(2).map(|pair| pair[1].since(pair[0])).max().unwrap()
+    }
+
+    /// What the answers of some have cost of the samples of those that behave.
+    fn costs(&self, trial: &Trial) -> Option<String> {
+        if let Some(silent) = self.unheard() {
+            return Some(format!("{silent:?}"));
+        }
+        (0..trial.honest).find_map(|at| {
+            let gap = self.longest_gap(&format!("honest-{at}"));
+            (gap > GAP).then(|| format!("none of honest-{at} for {gap}"))
+        })
     }
 
     fn words(&self) -> String {
@@ -514,7 +569,7 @@ fn slander(trial: &Trial, ran: &Ran) -> Option<String> {
 }
 
 #[test]
-#[ignore = "42 networks side by side take the whole machine: cargo xtask liars"]
+#[ignore = "so many networks side by side take the whole machine: cargo xtask liars"]
 fn each_liar_is_found_and_nobody_else() {
     let place = tempfile::tempdir().unwrap();
     let mut files = Vec::new();
@@ -525,7 +580,7 @@ fn each_liar_is_found_and_nobody_else() {
     };
     // Many networks differ in nothing but their liars, and have one twin.
     let mut twins: BTreeMap<String, String> = BTreeMap::new();
-    for trial in TRIALS {
+    for trial in chosen() {
         write(trial.name, &trial.scenario(trial.name, true));
         if trial.rows.iter().any(|row| row.found.is_some()) {
             let count = twins.len();
@@ -554,7 +609,7 @@ fn each_liar_is_found_and_nobody_else() {
         wrong.push(format!("trialnet used {memory} MiB"));
     }
     println!("{:<40} {:<12} {:<28} outcome", "told", "node", "finding");
-    for trial in TRIALS {
+    for trial in chosen() {
         let ran = read(place.path(), trial.name, &shown);
         for row in trial.rows {
             let (line, problem) = line(trial, row, &ran);
@@ -563,9 +618,9 @@ fn each_liar_is_found_and_nobody_else() {
         }
         wrong.extend(slander(trial, &ran));
         if trial.name == "answers"
-            && let Some(silent) = ran.unheard()
+            && let Some(cost) = ran.costs(trial)
         {
-            wrong.push(format!("what some answer costs the samples of others: {silent:?}"));
+            wrong.push(format!("what some answer costs the samples of others: {cost}"));
         }
         let borne = trial.rows.iter().all(|row| row.found.is_none());
         if borne && ran.report.verdict != Verdict::Passed {
@@ -595,6 +650,13 @@ fn each_liar_is_found_and_nobody_else() {
     assert!(left.is_empty(), "also who ignores SIGTERM has to go: {left:?}");
 }
 
+/// All trials, or those that are asked for.
+fn chosen() -> impl Iterator<Item = &'static Trial> {
+    let names = std::env::var("TRIALNET_LIARS").ok();
+    let named = |names: &str, trial: &Trial| names.split(',').any(|name| name == trial.name);
+    (TRIALS.iter()).filter(move |trial| names.as_deref().is_none_or(|names| named(names, trial)))
+}
+
 /// The most memory that a process had of its own until its end, in MiB.
 fn most_memory(mut child: Child) -> u64 {
     let status = format!("/proc/{}/status", child.id());
@@ -609,7 +671,25 @@ fn most_memory(mut child: Child) -> u64 {
     most
 }
 
-/// Every misbehaviour that there is stands in the table.
+/// Codes that no misbehaviour of a devnode on this machine causes, with the file and the test that show them.
+#[rustfmt::skip]
+const ELSEWHERE: &[(&str, &str, &str)] = &[
+    ("expect/balances", "tests/it/caught.rs", "money_that_nobody_gave_out"),
+    // A file that expects a halt where a quorum is left is refused, and growth without one violates safety.
+    ("expect/halt", "src/judge/tests/expectations.rs", "a_halt_where_a_quorum_is_left_is_a_wrong_expectation"),
+    ("expect/load", "tests/it/engine.rs", "a_load_of_which_nothing_is_accepted_ends_the_steps_unless_it_says_continue"),
+    ("expect/not-refused", "tests/it/engine.rs", "an_eviction_is_refused_as_expected_or_not"),
+    ("liveness/restart", "src/judge/tests/invariants.rs", "a_restart_that_no_step_caused_is_found"),
+    ("membership/refused", "tests/it/engine/membership.rs", "nobody_is_removed_of_whom_it_is_not_known_that_he_validates"),
+    ("run/cut-off", "tests/it/caught.rs", "records_that_end_in_the_middle_can_be_judged"),
+    ("run/interrupted", "src/judge/tests/evidence.rs", "an_interruption_does_not_hide_a_violation"),
+    ("run/join", "tests/it/engine.rs", "a_join_that_takes_too_long_fails"),
+    ("run/limit", "tests/it/engine.rs", "the_run_limit_ends_the_steps"),
+    ("upgrade/plan", "tests/it/caught.rs", "a_plan_for_a_height_that_the_chain_has_passed"),
+    ("upgrade/rollback-failed", "tests/it/engine/upgrade.rs", "the_way_back_may_fail_too"),
+];
+
+/// Every misbehaviour that there is stands in the table; so does every code that is not about trialnet itself, unless another test shows it.
 #[test]
 fn the_table_is_complete() {
     let orders = TRIALS
@@ -624,6 +704,27 @@ fn the_table_is_complete() {
         .map(|known| known.name())
         .collect();
     assert_eq!(told, all);
+
+    for (code, file, test) in ELSEWHERE {
+        let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+        let body = text
+            .split_once(&format!("fn {test}("))
+            .and_then(|(_, rest)| rest.split_once("\n}\n"));
+        assert!(
+            body.is_some_and(|(body, _)| body.contains(code)),
+            "{file}: no {test} that shows {code}"
+        );
+    }
+    let shown = |code: &str| {
+        let mut rows = TRIALS.iter().flat_map(|trial| trial.rows);
+        rows.any(|row| row.found.as_ref().is_some_and(|found| found.is_called(code)))
+            || ELSEWHERE.iter().any(|(known, ..)| *known == code)
+    };
+    let codes = trialnet::judge::codes::CODES.iter().map(|(code, ..)| *code);
+    let missing: Vec<&str> = codes
+        .filter(|code| !code.starts_with("infra/") && !code.starts_with("evidence/") && !shown(code))
+        .collect();
+    assert_eq!(missing, [""; 0], "give each a row, or name its test in ELSEWHERE");
 }
 
 /// A trialnet that got no processor for a while knows nothing of that time, and says so of itself.

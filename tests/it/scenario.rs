@@ -472,3 +472,25 @@ fn action(action: &Action) -> String {
         fault.lasts
     )
 }
+
+#[test]
+fn nothing_builds_on_an_upgrade_that_may_have_gone_back() {
+    let (version, settings) = ("to = '0.38.26'", "env = { A = 'b' }");
+    for (first, go_on, second, refused) in [
+        (version, true, settings, true),
+        (settings, true, version, true),
+        (version, false, settings, false),
+        (version, true, "to = '0.38.17', env = { A = 'b' }", false),
+    ] {
+        let text = format!(
+            "format = 1\nname = 'back'\n[network]\nchain = 'cometbft'\nversion = '0.38.17'\n\
+             [network.groups.validator]\nrole = 'validator'\ncount = 4\n\
+             [[steps]]\nupgrade = {{ {first}, on_failure = 'rollback' }}\ncontinue = {go_on}\n\
+             [[steps]]\nupgrade = {{ {second} }}\n"
+        );
+        match load("back", &text, None) {
+            Ok(_) => assert!(!refused, "{text}"),
+            Err(wrong) => assert!(refused && wrong.to_string().contains("may have failed"), "{wrong}"),
+        }
+    }
+}

@@ -27,6 +27,23 @@ const TRIALS: u64 = 200;
 /// And so many, where long ones are asked for, for each of those that take a minute.
 const EACH: u64 = 100;
 
+/// In place of a script that is refused a trial draws that of a seed so much greater: which seeds are played hangs on no thread.
+const REDRAW: u64 = 1_000_000;
+/// What is seldom drawn, or easily refused, and has to be in some script that was played.
+const RARE: &[&str] = &[
+    "fill =",
+    "cordon =",
+    "machine =",
+    "all-at-once",
+    "at-height",
+    "\"leader\"",
+    "memory =",
+    "between =",
+    "jitter =",
+    "regions =",
+    "load = { rate = 5",
+];
+
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {
@@ -285,7 +302,8 @@ fn runtime() -> tokio::runtime::Runtime {
 enum Outcome {
     /// The loader did not take the scenario: what it had to say against it.
     Refused(Vec<&'static str>),
-    Right,
+    /// With its script.
+    Right(String),
     Wrong(String),
 }
 
@@ -315,7 +333,7 @@ fn trial(seed: u64, shown: bool) -> Outcome {
         }
     }
     match wrong(&plan, defect, &report) {
-        None => Outcome::Right,
+        None => Outcome::Right(text),
         Some(words) => Outcome::Wrong(format!(
             "seed {seed}: {defect:?} {after} after the begin of the steps\n{words}\n\n{text}"
         )),
@@ -327,7 +345,7 @@ fn no_verdict_is_false() {
     if let Ok(seed) = std::env::var("TRIALNET_TRIAL") {
         match trial(seed.parse().unwrap(), true) {
             Outcome::Wrong(words) => panic!("{words}"),
-            Outcome::Right | Outcome::Refused(_) => return,
+            Outcome::Right(_) | Outcome::Refused(_) => return,
         }
     }
     let long = std::env::var("TRIALNET_TRIALS")
@@ -337,36 +355,47 @@ fn no_verdict_is_false() {
     let next = AtomicU64::new(0);
     let refused = AtomicU64::new(0);
     let wrong = Mutex::new(Vec::new());
+    let unplayed = Mutex::new(RARE.to_vec());
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
             scope.spawn(|| {
                 loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= trials || wrong.lock().unwrap().len() >= 5 {
+                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    if number >= trials || wrong.lock().unwrap().len() >= 5 {
                         return;
                     }
-                    match trial(seed, false) {
-                        Outcome::Right => {}
-                        Outcome::Refused(codes) => {
-                            refused.fetch_add(1, Ordering::Relaxed);
-                            // The script speaks the language; only the arithmetic may object, or say beforehand what would fail. That a seed draws no fault for a
-                            // short rehearsal is such an objection.
-                            let known = ["scenario/already-down", "scenario/chaos"];
-                            let ours = |code: &&&str| !code.starts_with("quorum/") && !known.contains(code);
-                            let ours = codes.iter().find(ours);
-                            if let Some(code) = ours {
-                                wrong.lock().unwrap().push(format!("seed {seed} is refused: {code}"));
-                            }
-                        }
-                        Outcome::Wrong(words) => wrong.lock().unwrap().push(words),
+                    match play_one(number, &refused) {
+                        Ok(text) => unplayed.lock().unwrap().retain(|word| !text.contains(word)),
+                        Err(words) => wrong.lock().unwrap().push(words),
                     }
                 }
             });
         }
     });
-    let refused = refused.into_inner();
-    println!("{trials} trials, {refused} of them refused by the arithmetic");
     let wrong = wrong.into_inner().unwrap();
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n=====\n\n"));
-    assert!(refused * 2 < trials, "{refused} of {trials} scripts were refused");
+    let (refused, unplayed) = (refused.into_inner(), unplayed.into_inner().unwrap());
+    println!("{trials} trials were played; {refused} more scripts were refused by the arithmetic");
+    assert!(refused < trials, "most scripts were refused");
+    assert!(trials < TRIALS || unplayed.is_empty(), "never played: {unplayed:?}");
+}
+
+/// Draws until a script is taken, and plays it: its text, or what is wrong.
+fn play_one(number: u64, refused: &AtomicU64) -> Result<String, String> {
+    for seed in (0..50).map(|draw| number + draw * REDRAW) {
+        let codes = match trial(seed, false) {
+            Outcome::Right(text) => return Ok(text),
+            Outcome::Wrong(words) => return Err(words),
+            Outcome::Refused(codes) => codes,
+        };
+        refused.fetch_add(1, Ordering::Relaxed);
+        // The script speaks the language; only the arithmetic may object, or say beforehand what would fail. That a seed draws no fault for a
+        // short rehearsal is such an objection.
+        let known = ["scenario/already-down", "scenario/chaos"];
+        let ours = |code: &&&str| !code.starts_with("quorum/") && !known.contains(code);
+        if let Some(code) = codes.iter().find(ours) {
+            return Err(format!("seed {seed} is refused: {code}"));
+        }
+    }
+    Err(format!("every script of trial {number} is refused"))
 }

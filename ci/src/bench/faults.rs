@@ -198,7 +198,7 @@ pub(super) fn table(repeats: usize, file: Option<&str>, missed: &mut Missed) -> 
          milliseconds. Steps that are over when they are done have no such times: `corrupt` and `restore` change the data of nodes that are held down, which nobody takes back; \
          an `api_outage` strikes no node, and ends by itself; an eviction that has to be refused changes nothing. Of a fault that strikes several times each time counts by itself, from the moment at which \
          it is due. *By trialnet* is what is left of the time to *verified* without the time for which a probe has to watch before it may \
-         say that nothing comes.\n",
+         say that nothing comes; what the kernel does is part of *asked → injected*. A heal begins with a last look at the fault, which has to watch as long again.\n",
     );
     text.push_str(&backend(LOCAL, repeats, missed)?);
     if kubernetes::reached("faults")? {

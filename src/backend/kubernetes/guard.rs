@@ -121,19 +121,7 @@ pub fn run(GuardKubernetesArgs { protocol }: GuardKubernetesArgs) -> ExitCode {
     if protocol != PROTOCOL {
         return ExitCode::from(2);
     }
-    if apart::arrived().is_err() {
-        return ExitCode::FAILURE;
-    }
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-        return ExitCode::FAILURE;
-    };
-    let result = runtime.block_on(Box::pin(guard()));
-    runtime.shutdown_background();
-    if result.is_ok() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    apart::run(Box::pin(guard()))
 }
 
 /// Listens until trialnet asks for the end or is gone.

@@ -1,8 +1,10 @@
 //! Machines of the cluster that take no more pods, or are off, for the time of a fault.
 //!
 //! A machine is cordoned as `kubectl cordon` does it; one of a kind cluster fails when its container is killed or paused. Before that it says in a
-//! label which run does it. So whoever comes after a run that is gone (its guard, or `gc`) finds what has to be mended, and nobody mends what
-//! somebody else has done. It needs no expiry of its own: it is over with the namespace of the run.
+//! label which run does it. So whoever comes after a run that is gone (the holder of its [`lease`], its guard, or `gc`) finds what has to be mended, and nobody mends what
+//! somebody else has done.
+
+pub mod lease;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -340,8 +342,14 @@ async fn switch_on(machine: &str) -> Result<(), Trouble> {
         match container(machine).await? {
             Some((state, _)) if state == RUNS && begun.elapsed() >= STEADY => return Ok(()),
             Some((state, _)) if state == RUNS => tokio::time::sleep(STEADY / 10).await,
-            Some((state, _)) if state == PAUSED => return docker(&["unpause", machine]).await.map(drop),
-            Some(_) => return docker(&["start", machine]).await.map(drop),
+            Some((state, _)) => {
+                let verb = if state == PAUSED { "unpause" } else { "start" };
+                return match docker(&[verb, machine]).await {
+                    // The guard and the holder of the lease may do it at the same time.
+                    Err(_) if container(machine).await?.is_some_and(|(state, _)| state == RUNS) => Ok(()),
+                    done => done.map(drop),
+                };
+            }
             None => {
                 let expected = format!("the container {machine}");
                 return Err(trouble(DOCKER, expected, "there is none on this machine"));
@@ -496,9 +504,11 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use serde_json::Value;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
     use super::super::mock::{Answer, server, status};
     use super::*;
+    use crate::model::Ms;
 
     /// A cluster of one machine, which can be looked at and changed.
     fn machine(labels: Value, unschedulable: bool) -> (Api, Arc<Mutex<Value>>) {
@@ -591,6 +601,35 @@ mod tests {
         let words = sweep(&api, &[], false).await;
         assert_eq!(words.done, ["gave the machine m back, which gone had struck"]);
         assert!(takes_pods(&state));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_machine_is_held_only_while_its_lease_is_renewed() {
+        let (api, state) = machine(json!({ CORDONED: "mine" }), true);
+        let (mut renewals, heard) = tokio::io::duplex(64);
+        let lost = Mutex::new(Vec::new());
+        let holder = lease::hold(&api, "mine", Ms::secs(10), BufReader::new(heard).lines(), |trouble| {
+            assert!(!takes_pods(&state), "it is said before it is done");
+            lost.lock().unwrap().push(trouble.code);
+        });
+        let trialnet = async {
+            let mut silent_for = async |seconds| {
+                renewals.write_all(b"\n").await.unwrap();
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+            };
+            silent_for(9).await;
+            silent_for(9).await;
+            assert!(!takes_pods(&state));
+            silent_for(12).await;
+            assert!(takes_pods(&state));
+            // With nothing struck nothing is lost.
+            silent_for(12).await;
+            cordon(&api, "m", "mine").await.unwrap();
+            drop(renewals);
+        };
+        tokio::join!(holder, trialnet);
+        assert!(takes_pods(&state), "trialnet is gone");
+        assert_eq!(*lost.lock().unwrap(), ["infra/lease-lost"]);
     }
 
     #[tokio::test]

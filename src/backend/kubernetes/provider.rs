@@ -142,6 +142,7 @@ pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> 
         Some(match provider {
             Some(Provider::Minikube) => cluster?.clone(),
             Some(Provider::Existing) => return None,
+            None if is_profile(&kubeconfig, cluster?) => cluster?.clone(),
             Some(Provider::Kind) | None => format!("kind-{}", cluster?),
         })
     };
@@ -188,6 +189,12 @@ pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> 
         created: false,
         node_image: None,
     })
+}
+
+/// Whether this is the name of a profile of minikube, and of no cluster of kind.
+fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
+    Seen::find(kubeconfig, &format!("kind-{name}")).is_err()
+        && Seen::find(kubeconfig, name).is_ok_and(|seen| seen.provider() == Provider::Minikube)
 }
 
 /// Whether the cluster of a context is on this machine: any other is changed only where the command line says so.
@@ -804,6 +811,14 @@ mod tests {
             "kind-work"
         );
         assert_eq!(chosen(both, by_cluster).unwrap().context, "kind-work");
+        let by_profile = Flags {
+            cluster: Some("profile-two".into()),
+            ..Flags::default()
+        };
+        assert_eq!(
+            chosen(Kubernetes::default(), by_profile).unwrap().provider,
+            Provider::Minikube
+        );
     }
 
     #[test]

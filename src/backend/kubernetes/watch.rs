@@ -26,6 +26,8 @@ use crate::model::{Ms, NodeName};
 
 /// How long a pod may find no room before that is trouble: those that are on their way out make some.
 pub const UNSCHEDULABLE: Duration = Duration::from_secs(5);
+/// The same for a pod whose volume is made before it is placed, as minikube's storage class has it: that takes some seconds there.
+const UNBOUND: Duration = Duration::from_secs(30);
 /// How long what the kubelet tries again by itself (a volume, a sandbox) may fail.
 pub const STUCK: Duration = Duration::from_secs(5);
 /// Lines of a crashed container that are shown.
@@ -444,6 +446,14 @@ pub fn waits_for(view: &View) -> String {
     }
 }
 
+/// How long a pod may wait of which the scheduler says this.
+fn patience(message: &str) -> Duration {
+    match message.contains("unbound immediate PersistentVolumeClaims") {
+        true => UNBOUND,
+        false => UNSCHEDULABLE,
+    }
+}
+
 /// What keeps a pod from running, if anything does and waiting will not help.
 #[must_use]
 pub fn verdict<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<Found> {
@@ -458,7 +468,7 @@ pub fn verdict<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: 
         return Some(found);
     }
     if let Some((since, message)) = &pod.unschedulable
-        && (now.saturating_duration_since(*since) >= UNSCHEDULABLE || never_fits(message))
+        && (now.saturating_duration_since(*since) >= patience(message) || never_fits(message))
     {
         let wanted = "a machine of the cluster with room for the pod";
         return Some(pod.trouble("infra/unschedulable", wanted, message));
@@ -1239,6 +1249,11 @@ mod tests {
         let found = verdict(&full, &[], now + UNSCHEDULABLE * 2).unwrap();
         assert_eq!(found.trouble.code, "infra/unschedulable");
         assert!(found.trouble.seen.contains("Insufficient cpu"), "{found:?}");
+        let unbound = given(status(
+            "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
+        ));
+        assert_eq!(verdict(&unbound, &[], now + UNSCHEDULABLE * 2), None);
+        assert!(verdict(&unbound, &[], now + UNBOUND * 2).is_some());
         for (message, at_once) in [
             (
                 "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector. preemption: none",

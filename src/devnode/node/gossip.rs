@@ -52,10 +52,21 @@ impl Host {
     /// Tells a new peer what it may have missed.
     pub(super) fn greet(&mut self, to: &Address) {
         self.send(to, &Message::Tip(self.told_tip()));
+        if self.misbehaves(Misbehaviour::Freeze) {
+            return;
+        }
         self.send_recent(to, Height(0));
         for tx in self.mempool.iter().take(1_000).cloned().collect::<Vec<_>>() {
             self.send(to, &Message::Flood(Flood::Tx(Base64(tx))));
         }
+    }
+
+    /// After a freeze: tells all what was kept from them, and asks for what was not listened to.
+    pub(super) fn thaw(&mut self) {
+        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+            self.greet(&peer);
+        }
+        self.send_all(&Message::WantRecent(self.working), None);
     }
 
     pub(super) fn send_recent(&mut self, to: &Address, from: Height) {
@@ -108,6 +119,9 @@ impl Host {
 
     /// Sends something of our own to all nodes.
     pub(super) fn flood(&mut self, flood: &Flood) {
+        if self.misbehaves(Misbehaviour::Freeze) {
+            return;
+        }
         let message = Message::Flood(flood.clone());
         if let Ok(payload) = serde_json::to_vec(&message) {
             self.seen.note(&payload);

@@ -175,12 +175,13 @@ impl Host {
 
     /// When something has to go out that was held back.
     pub(super) fn next_late(&self) -> Option<Instant> {
-        self.later.iter().map(|late| late.due).min()
+        let next = self.later.iter().map(|late| late.due).min();
+        next.filter(|_| !self.misbehaves(Misbehaviour::Freeze))
     }
 
     /// Sends what was held back and is due.
     pub(super) fn send_late(&mut self) {
-        if self.later.is_empty() {
+        if self.next_late().is_none() {
             return;
         }
         let now = Instant::now();

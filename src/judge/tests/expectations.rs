@@ -946,14 +946,93 @@ fn a_load_says_how_long_its_transactions_took() {
     // The last of them are seen when the load is over.
     for after in (1..=100).rev() {
         let (id, after) = ("l".to_owned(), Ms(after * 10));
+        sim.push(Record::Followed { id: id.clone() });
         sim.push(Record::Committed { id, after });
     }
     let report = sim.finish();
     passes(&report);
     assert_eq!(
         report.steps[load].seen,
-        "sent 100, accepted 100, refused 0; committed after 500ms (median), 950ms (p95), 990ms (p99) where that was looked at, 100 times"
+        "sent 100, accepted 100, refused 0; 100 of 100 followed were committed after 500ms (median), 950ms (p95), 990ms (p99)"
     );
+}
+
+#[test]
+fn a_load_of_which_nothing_was_committed_is_a_failure() {
+    let mut plan = plan(4);
+    let load = plan.with_load(20.0, &[0], 1000);
+    let id = || "l".to_owned();
+    for committed in [false, true] {
+        let mut sim = Sim::up(&plan);
+        sim.began(load);
+        sim.run(1000);
+        (0..3).for_each(|_| sim.push(Record::Followed { id: id() }));
+        sim.push(Record::Load {
+            id: id(),
+            sent: 20,
+            accepted: 20,
+            refused: 0,
+        });
+        sim.ended(load);
+        if committed {
+            sim.push(Record::Committed { id: id(), after: Ms(5) });
+        }
+        let report = sim.finish();
+        if committed {
+            passes(&report);
+            assert!(report.steps[load].seen.contains("1 of 3 followed"));
+            continue;
+        }
+        let finding = only(&report, "expect/load", Class::ExpectationFailed, None);
+        assert_eq!(finding.expected, "some of the load's transactions are committed");
+        assert_eq!(
+            finding.seen,
+            "sent 20, accepted 20, refused 0; 0 of 3 followed were committed"
+        );
+        assert_eq!(finding.step, Some(load));
+        assert_eq!(report.steps[load].state, verdict::StepEnd::Failed);
+    }
+}
+
+#[test]
+fn what_a_node_said_of_a_transaction_before_its_start_does_not_count() {
+    let mut plan = plan(4);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[1], Lasts::UntilHealed);
+    let step = plan.with_expect(What::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+    let tx = |event| Record::Tx {
+        id: "t".to_owned(),
+        event,
+    };
+    let commit = |i: usize| {
+        tx(TxEvent::Committed {
+            node: format!("validator-{i}"),
+            height: 1,
+            code: 0,
+        })
+    };
+    for again in [false, true] {
+        let mut sim = Sim::up(&plan);
+        let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
+        sim.push(tx(TxEvent::Accepted { node, hash }));
+        (0..4).for_each(|i| sim.push(commit(i)));
+        sim.kill(kill, 1);
+        sim.restart("k", 1);
+        sim.run(1000);
+        assert_eq!(sim.judge.stale_tx("t", "validator-0"), None);
+        assert_eq!(sim.judge.stale_tx("t", "validator-1").as_deref(), Some("AB"));
+        if again {
+            sim.push(commit(1));
+        }
+        sim.expect(step, 1200);
+        let report = sim.finish();
+        if again {
+            passes(&report);
+            continue;
+        }
+        let seen = &only(&report, "expect/tx", Class::ExpectationFailed, Some(1)).seen;
+        assert!(seen.contains("validator-0: height 1"), "{seen}");
+        assert!(seen.contains("validator-1: not told since its last start"), "{seen}");
+    }
 }
 
 #[test]

@@ -196,7 +196,7 @@ fn a_node_in_trouble_is_not_judged() {
     }
 }
 
-/// Slow polls leave a doubt about a node that is behind; it is counted again, and found if it stays there.
+/// Slow polls leave a doubt about a node that is behind; it is counted again, and found if it stays there after it had `max_stall` to catch up.
 #[test]
 fn a_node_that_stays_behind_is_found_after_late_polls() {
     let mut sim = Sim::up(&plan(4));
@@ -207,13 +207,13 @@ fn a_node_that_stays_behind_is_found_after_late_polls() {
         by: Ms(700),
         interval: Ms(200),
     });
-    sim.run(6000);
+    sim.run(9000);
     let node = Some("validator-1");
     assert_eq!(
         sim.told(),
         [
             ("evidence/starved", node, Some(7), 3000),
-            ("liveness/lag", node, Some(7), 6000)
+            ("liveness/lag", node, Some(7), 9000)
         ]
     );
 }

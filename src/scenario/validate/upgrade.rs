@@ -67,6 +67,7 @@ impl Check<'_> {
                 self.version(to);
                 let expected = self.called(to, expect_version.as_ref())?;
                 let moved = self.moved(here, Some(to).filter(|_| !set), nodes.as_ref())?;
+                self.builds_on_known(here, &moved, false)?;
                 (to.clone(), expected, moved)
             }
             None if given("to") => return None,
@@ -236,8 +237,28 @@ impl Check<'_> {
         Some(Action::Upgrade(upgrade))
     }
 
+    /// What a node becomes is made before the run, from all its upgrades so far: so it must not take its version or settings from one that may have gone back.
+    fn builds_on_known(&mut self, here: &Here, moved: &Nodes, keeps_version: bool) -> Option<()> {
+        let doubtful = self.names(moved).into_iter().find_map(|name| {
+            let on = self.upgrades_on(&name);
+            let (_, upgrade) = self.plan.upgrades().find(|(step, upgrade)| {
+                let version = keeps_version && on.last() == Some(&upgrade.id);
+                let settings = on.contains(&upgrade.id) && !upgrade.settings.is_empty();
+                step.go_on && upgrade.on_failure != OnFailure::Stop && (version || settings)
+            })?;
+            Some(format!(
+                "`{}` may have failed and gone back, and this would give `{name}` again what it brought",
+                upgrade.id
+            ))
+        });
+        let Some(message) = doubtful else { return Some(()) };
+        let help = "leave `continue` out there, or put this step before it; after one without settings an `upgrade` with `to` will do";
+        self.odd(code::UPGRADE, &here.key, message, "on top of what?", help)
+    }
+
     /// The version of nodes that keep it.
     pub(super) fn one_version(&mut self, here: &Here, moved: &Nodes) -> Option<At<String>> {
+        self.builds_on_known(here, moved, true)?;
         let mut versions: Vec<String> = moved.iter().map(|node| self.runs[*node].clone()).collect();
         versions.sort();
         versions.dedup();

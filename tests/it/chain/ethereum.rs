@@ -98,7 +98,14 @@ async fn sealers_make_blocks_and_take_transfers() {
         assert!(known.contains(&rpc.leader().await.unwrap().address));
         peers(&rpc, &["validator-1", "validator-2"]).await;
 
-        let bytes = chain::tx_bytes(&net.plan, &chain::ForeignKeys::new(), &tx(), "1.13.15").unwrap();
+        let bytes = chain::tx_bytes(
+            chain::adapter(net.plan.network.chain),
+            &net.plan,
+            &chain::ForeignKeys::new(),
+            &tx(),
+            "1.13.15",
+        )
+        .unwrap();
         let hash = rpc.send_tx(&bytes).await.unwrap();
         let refused = rpc.send_tx(&bytes).await.unwrap_err();
         assert!(matches!(refused, chain::rpc::RpcError::Refused { .. }), "{refused}");

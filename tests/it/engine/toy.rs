@@ -54,6 +54,17 @@ impl ChainAdapter for Toy {
             .into()
     }
 
+    /// A load is taken, and never heard of again.
+    fn send_load<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _load: &'a Load,
+        _rpc: &'a trialnet::chain::rpc::Rpc,
+        n: u64,
+    ) -> futures::future::BoxFuture<'a, Result<String, trialnet::chain::rpc::RpcError>> {
+        Box::pin(async move { Ok(n.to_string()) })
+    }
+
     fn volumes(&self, _network: &Network) -> Vec<String> {
         vec!["box".to_owned()]
     }
@@ -141,4 +152,20 @@ async fn a_chain_is_one_file() {
     // Two of four in a ring are too few, and so it is judged, whatever the chain is called.
     let ended = played(&["validator-1", "validator-2"], goes_on()).await;
     ended.verdict(Verdict::LivenessFailed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_is_sent_as_its_chain_says_and_has_to_be_committed() {
+    let load = Action::Load(Load {
+        id: "load".to_owned(),
+        rate: 10.0,
+        lasts: Some(Ms(1000)),
+        size: 16,
+        call: None,
+        nodes: vec!["validator-0".to_owned()],
+    });
+    let ended = played(&["validator-1"], load).await;
+    assert_eq!(ended.codes(), [("expect/load", None)]);
+    let seen = &ended.finished.report.steps[1].seen;
+    assert!(seen.ends_with("0 of 2 followed were committed"), "{seen}");
 }

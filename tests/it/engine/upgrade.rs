@@ -426,3 +426,32 @@ async fn a_key_that_was_used_meanwhile_does_not_start_elsewhere() {
         assert_eq!(restarted(&ended), ["validator-0"]);
     }
 }
+
+#[tokio::test]
+async fn an_upgraded_node_is_asked_for_a_transaction_anew() {
+    let tx = trialnet::model::Tx {
+        id: "t".to_owned(),
+        body: trialnet::model::TxBody::Raw("a=b".to_owned()),
+        node: "validator-0".to_owned(),
+    };
+    let there = || expect(What::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(10)));
+    let roll = upgrade(&[&[1]], OnFailure::Stop);
+    let mut plan = plan(vec![
+        ("t", Action::Tx(tx)),
+        ("", there()),
+        ("roll", roll),
+        ("", there()),
+    ]);
+    plan.versions = plan_of(&[&[1]], OnFailure::Stop).versions;
+    let answers = std::sync::Mutex::new(0);
+    let ended = run_with(plan, Tamper::None, |_, _, event| {
+        if let Event::Record(stamped) = event
+            && let Record::Tx { event, .. } = &stamped.record
+            && matches!(event, trialnet::record::TxEvent::Committed { node, .. } if node == "validator-1")
+        {
+            *answers.lock().unwrap() += 1;
+        }
+    });
+    ended.await.verdict(Verdict::Passed);
+    assert!(*answers.lock().unwrap() >= 2);
+}

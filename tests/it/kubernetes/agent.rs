@@ -2,7 +2,6 @@
 //! reached by nobody else, and go with the last run.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -20,7 +19,7 @@ use trialnet::backend::kubernetes::tunnel;
 
 use super::cluster::{cluster, until};
 use super::leases::{addresses, struck_packets};
-use super::runs::{EXE, GONE, LIMIT, Run, by_itself, four};
+use super::runs::{GONE, LIMIT, Run, Sweeper, by_itself, four};
 use crate::killed::{end_both, signal};
 
 /// For how long faults may be there after everybody is gone who renews their lease of ten seconds: five seconds more where all trials are asked for. A
@@ -153,7 +152,7 @@ async fn cometbft_goes_on_through_narrow_links() {
     let narrow = detail(&run, "narrow", "verified");
     assert!(narrow.contains("1mbit asked"), "{narrow}");
     let back = detail(&run, "narrow", "revert-verified");
-    assert!(back.contains("0.0 % lost in 12 directions"), "{back}");
+    assert!(back.contains("1mbit before"), "{back}");
     println!("{narrow}\n{back}");
 }
 
@@ -225,6 +224,7 @@ async fn an_agent_that_does_nothing_is_caught() {
 async fn after_sigkill_of_trialnet_and_its_guard_the_kernel_ends_the_fault() {
     let Some(api) = cluster().await else { return };
     let text = deaf_for_long();
+    let sweeper = Sweeper::wait().await;
     let mut run = Run::start_with(&api, &text, |command, _| {
         command.env("TRIALNET_EXPIRY", "4");
     });
@@ -272,21 +272,14 @@ async fn after_sigkill_of_trialnet_and_its_guard_the_kernel_ends_the_fault() {
     };
     until("the namespace expires", expired).await;
     let elsewhere = tempfile::tempdir().unwrap();
-    let done = gc(elsewhere.path());
+    let done = sweeper.gc(elsewhere.path(), &[]);
+    drop(sweeper);
     assert!(done.contains(&format!("removed the namespace {namespace}")), "{done}");
     assert!(done.contains("took it off the agents"), "{done}");
-    gc(&run.place.path().join("state"));
+    run.sweep().await;
     run.leaves_nothing().await;
     leaves_the_agents(&api, &run).await;
     run.can_be_judged();
-}
-
-pub(super) fn gc(state: &std::path::Path) -> String {
-    let mut command = Command::new(EXE);
-    let output = command.arg("gc").env("TRIALNET_STATE_DIR", state).output().unwrap();
-    let words = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{words}");
-    words
 }
 
 /// A namespace with a pod that dials an address again and again.
@@ -420,12 +413,14 @@ async fn runs_side_by_side_share_the_agents_and_the_last_one_removes_them() {
     signal(u64::from(first.child.id()), Signal::SIGINT);
     assert_eq!(first.ended(LIMIT).await, Some(3), "{}", first.words());
     assert!(!uses(&api, first).await && uses(&api, second).await);
+    let sweeper = Sweeper::wait().await;
     // A run that died with its guard, and whose namespace somebody has removed.
     let lost = format!("{:08x}", rand::random::<u32>());
     let patch = json!({ "metadata": { "annotations": { format!("{REGISTERED}{lost}"): "trialnet-lost" } } });
     assert_eq!(api.merge::<Namespace>(None, SYSTEM, &patch).await, Ok(true));
     let elsewhere = tempfile::tempdir().unwrap();
-    let done = gc(elsewhere.path());
+    let done = sweeper.gc(elsewhere.path(), &[]);
+    drop(sweeper);
     assert!(done.contains(&format!("run {lost}: took it off the agents")), "{done}");
     assert_eq!(uid().await, before, "the second still needs them");
     signal(u64::from(second.child.id()), Signal::SIGTERM);

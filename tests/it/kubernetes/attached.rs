@@ -14,7 +14,8 @@ use trialnet::backend::kubernetes::provider::{self, Flags};
 use trialnet::env;
 use trialnet::model::Kubernetes;
 
-use super::cluster::{EXE, cluster, until};
+use super::cluster::{cluster, until};
+use super::runs::exe;
 
 const PROGRAM: &str = "cometbft-0.38.17";
 /// What the manifest is made of.
@@ -68,7 +69,7 @@ impl Applied {
         let space = self.namespace.as_str();
         let account = format!("{space}/rehearsal");
         let role = ["rbac", "--attach", space, "--service-account", &account];
-        let role = Command::new(EXE).args(role).args(more).output().unwrap().stdout;
+        let role = Command::new(exe()).args(role).args(more).output().unwrap().stdout;
         self.kubectl(&["-n", space, "create", "serviceaccount", "rehearsal"], "");
         self.kubectl(&["apply", "-f", "-"], &String::from_utf8(role).unwrap());
         let token = self.kubectl(&["-n", space, "create", "token", "rehearsal"], "");
@@ -173,7 +174,7 @@ pub(super) fn program() -> Option<PathBuf> {
 pub(super) fn command(place: &Path, scenario: &str, kubeconfig: &Path) -> Command {
     let file = place.join("attach.toml");
     fs::write(&file, scenario).unwrap();
-    let mut command = Command::new(EXE);
+    let mut command = Command::new(exe());
     command
         .args(["run", "--backend", "kubernetes"])
         .arg(&file)
@@ -203,7 +204,7 @@ async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_t
     let scenario = (head.to_owned() + steps).replace("NAMESPACE", &network.namespace);
     let file = place.path().join("attach.toml");
     fs::write(&file, scenario).unwrap();
-    let mut child = Command::new(EXE)
+    let mut child = Command::new(exe())
         .args(["run", "--backend", "kubernetes"])
         .arg(&file)
         .arg("--run-dir")

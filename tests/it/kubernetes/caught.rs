@@ -3,12 +3,14 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::DeleteParams;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use trialnet::backend::kubernetes::objects::pod_name;
 
-use super::cluster::cluster;
-use super::components::end_from_outside;
+use super::cluster::{cluster, until};
+use super::components::{end_from_outside, process_of};
 use super::runs::{LIMIT, Run, four};
+use crate::killed::signal;
 
 /// Runs a shipped file of `scenarios/caught`; the exit code, and the first finding.
 async fn caught(file: &str) -> Option<(Run, Option<i32>, Value)> {
@@ -75,6 +77,31 @@ async fn a_node_that_dies_by_itself() {
     let log = std::fs::read_to_string(run.folder().join("logs/liar-0.devnode.log")).unwrap();
     assert!(!log.trim().is_empty());
     run.leaves_nothing().await;
+}
+
+/// Halted from outside, a node looks like one that hangs; together with its supervisor, like one whose container gets no processor.
+#[tokio::test]
+async fn a_node_that_hangs_is_told_from_a_container_that_is_starved() {
+    let Some(api) = cluster().await else { return };
+    for (starved, code, exit) in [(false, "liveness/hang", 100), (true, "evidence/starved", 3)] {
+        let mut run = Run::start(&api, &four("[[steps]]\nwait = \"5m\"\n", ""));
+        run.says("\"ready\"").await;
+        let node = process_of(run.entry().unwrap()["run"].as_str().unwrap(), "validator-3", "devnode");
+        let status = std::fs::read_to_string(format!("/proc/{node}/status")).unwrap();
+        let parent = status
+            .lines()
+            .find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok());
+        let halted: Vec<u64> = parent.filter(|_| starved).into_iter().chain([node]).collect();
+        halted.iter().for_each(|pid| signal(*pid, Signal::SIGSTOP));
+        until(code, async || {
+            run.words().contains(code) || run.words().contains("liveness/")
+        })
+        .await;
+        signal(u64::from(run.child.id()), Signal::SIGINT);
+        assert_eq!(run.ended(LIMIT).await, Some(exit), "{}", run.words());
+        assert!(run.verdict()["findings"].to_string().contains(code), "{}", run.words());
+        run.leaves_nothing().await;
+    }
 }
 
 /// Somebody removes the pod of a node that is halted: its next one is not, so the fault is over before its time.

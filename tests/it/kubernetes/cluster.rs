@@ -1,6 +1,5 @@
 //! Objects, namespaces and guards against a real cluster: they are made, they go, and nobody else's are touched.
 
-use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -23,9 +22,10 @@ use trialnet::env;
 use trialnet::model::{Kubernetes, Ms};
 use trialnet::record::Record;
 
+use super::runs::{Sweeper, exe};
+
 /// For a machine that is busy with other tests; what is waited for takes a few seconds.
 const LIMIT: Duration = Duration::from_secs(300);
-pub(super) const EXE: &str = env!("CARGO_BIN_EXE_trialnet");
 
 /// The cluster to test on.
 pub(super) async fn cluster() -> Option<Api> {
@@ -351,6 +351,7 @@ async fn what_is_not_ours_is_never_touched() {
     let left = teardown::remove(&api, &space.name, teardown::LIMIT).await;
     assert!(left[0].contains("was left alone"), "{left:?}");
     let state = tempfile::tempdir().unwrap();
+    let _turn = Sweeper::wait().await;
     let output = trialnet(&state, &["gc"]);
     assert!(!text(&output).contains(&space.name), "{}", text(&output));
     assert!(space.exists().await);
@@ -359,7 +360,7 @@ async fn what_is_not_ours_is_never_touched() {
 }
 
 fn trialnet(state: &tempfile::TempDir, args: &[&str]) -> Output {
-    let mut command = Command::new(EXE);
+    let mut command = Command::new(exe());
     command.args(args).env("TRIALNET_STATE_DIR", state.path());
     command.output().unwrap()
 }
@@ -373,6 +374,7 @@ async fn gc_removes_what_expired_and_ps_shows_it() {
     let Some(api) = cluster().await else { return };
     let state = tempfile::tempdir().unwrap();
     let (over, alive) = (Space::plan(&api, "over"), Space::plan(&api, "alive"));
+    let _turn = Sweeper::wait().await;
     over.make("2020-01-01T00:00:00Z").await;
     alive.make(&expires_in(Ms::secs(600))).await;
 
@@ -425,7 +427,7 @@ async fn a_cluster_that_does_not_answer_is_passed_over_unless_it_is_named() {
         std::fs::write(&kubeconfig, config).unwrap();
         let run = |args: &[&str]| {
             let begun = Instant::now();
-            let mut command = Command::new(EXE);
+            let mut command = Command::new(exe());
             command
                 .args(args)
                 .env("TRIALNET_STATE_DIR", state.path())
@@ -466,12 +468,7 @@ async fn spawn(space: &Space, state: &tempfile::TempDir) -> (Guard, mpsc::Unboun
     let (records, reported) = mpsc::unbounded_channel();
     let setup = setup(space, state, std::process::id());
     let log = state.path().join("guard.log");
-    (
-        Guard::spawn(PathBuf::from(EXE).as_path(), &log, setup, records)
-            .await
-            .unwrap(),
-        reported,
-    )
+    (Guard::spawn(&exe(), &log, setup, records).await.unwrap(), reported)
 }
 
 #[tokio::test]
@@ -548,7 +545,7 @@ impl Stand {
             .unwrap();
         let ask = json!({ "id": 1, "ask": { "Setup": setup(space, state, parent.id()) } });
         std::fs::write(&question, format!("{ask}\n")).unwrap();
-        let guard = Command::new(EXE)
+        let guard = Command::new(exe())
             .args(["guard-kubernetes", "--protocol", "1"])
             .stdin(parent.stdout.take().unwrap())
             .stdout(Stdio::piped())

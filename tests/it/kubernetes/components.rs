@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -18,7 +17,8 @@ use trialnet::backend::{
 };
 use trialnet::model::{self, Ms, Persistence, Resources};
 
-use super::cluster::{EXE, cluster, until};
+use super::cluster::{cluster, until};
+use super::runs::exe;
 
 /// The services of a CITA-Cloud node, each at a port of its own and dialling the next: `network` to its peer's.
 const SERVICES: [(&str, u16); 6] = [
@@ -33,7 +33,7 @@ const NODES: [&str; 2] = ["node-0", "node-1"];
 
 fn options(place: &tempfile::TempDir) -> KubernetesOptions {
     KubernetesOptions {
-        exe: PathBuf::from(EXE),
+        exe: exe(),
         run_dir: place.path().to_path_buf(),
         run_id: format!("{:08x}", rand::random::<u32>()),
         scenario: "six-components".to_owned(),
@@ -93,22 +93,26 @@ async fn greets(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
 
 /// Ends the program of a component by a way of our own: those of a kind cluster are in this machine's table.
 pub(super) fn end_from_outside(run: &str, node: &str, component: &str) {
+    crate::killed::signal(process_of(run, node, component), nix::sys::signal::Signal::SIGKILL);
+}
+
+/// The process of a component in a kind cluster, as this machine knows it.
+pub(super) fn process_of(run: &str, node: &str, component: &str) -> u64 {
     let wanted = [
         format!("TRIALNET_RUN={run}"),
         format!("TRIALNET_NODE={node}"),
         format!("TRIALNET_COMPONENT={component}"),
     ];
-    let mut ended = 0;
+    let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let environ = std::fs::read(entry.path().join("environ")).unwrap_or_default();
         let has = |word: &String| environ.split(|byte| *byte == 0).any(|found| found == word.as_bytes());
         if wanted.iter().all(has) {
-            let pid = entry.file_name().to_str().unwrap().parse().unwrap();
-            crate::killed::signal(pid, nix::sys::signal::Signal::SIGKILL);
-            ended += 1;
+            found.push(entry.file_name().to_str().unwrap().parse().unwrap());
         }
     }
-    assert_eq!(ended, 1, "{component} of {node}");
+    assert_eq!(found.len(), 1, "{component} of {node}");
+    found[0]
 }
 
 async fn network(backend: &Kubernetes) -> Result<(), Trouble> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::runs::{EXE, GONE, four};
+use super::runs::{GONE, exe, four};
 use crate::killed::{end_both, processes, signal};
 
 /// How long a cluster may take to be made, and a network in it.
@@ -27,7 +27,7 @@ impl Run {
         let text = four("[[steps]]\nwait = \"10m\"\n", "").replace("NAME", "created");
         fs::write(&file, format!("{text}\n[limits]\nrun = \"20m\"\n")).unwrap();
         let said = fs::File::create(place.path().join("said")).unwrap();
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         command
             .args(["run", "--backend", "kubernetes", "--create", "--run-dir", "run"])
             .arg(&file)
@@ -153,7 +153,7 @@ fn gc_ends_kind_and_removes_what_it_made_when_the_guard_was_killed_too() {
     end_both(u64::from(run.child.id()), guard);
     run.child.wait().unwrap();
     assert!(!gone(&child) && run.entry().is_some(), "nobody was there to end it");
-    let mut gc = Command::new(EXE);
+    let mut gc = Command::new(exe());
     gc.arg("gc").env("TRIALNET_STATE_DIR", run.path("state"));
     gc.env("KIND_ASKED", run.path("asked"))
         .env("KUBECONFIG", run.path("none"));

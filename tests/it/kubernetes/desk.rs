@@ -34,7 +34,7 @@ impl Space {
     /// A registry folder of its own for each call, as on another machine.
     fn trialnet(&self, arguments: &[&str]) -> (Option<i32>, String) {
         let elsewhere = tempfile::tempdir().unwrap();
-        let output = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+        let output = Command::new(super::runs::exe())
             .args(arguments)
             .current_dir(self.place.path())
             .env("TRIALNET_STATE_DIR", elsewhere.path())

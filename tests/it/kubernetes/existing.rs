@@ -11,7 +11,7 @@ use serde_json::Value;
 const SOON: Duration = Duration::from_secs(60);
 
 fn trialnet(place: &Path, arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    Command::new(super::runs::exe())
         .args(arguments)
         .current_dir(place)
         .env("NO_COLOR", "1")

@@ -1,7 +1,6 @@
 //! Whatever happens to trialnet, nothing is left in the cluster: SIGKILL at random moments, of its guard too, and the polite signals.
 
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use kube::ResourceExt;
@@ -11,11 +10,11 @@ use trialnet::backend::kubernetes::objects::EXPIRES;
 
 use super::agent::leaves_the_agents;
 use super::cluster::cluster;
-use super::runs::{EXE, GONE, LIMIT, Others, Run, STRUCK, four};
+use super::runs::{GONE, LIMIT, Others, Run, STRUCK, Sweeper, four};
 use crate::killed::{end_both, signal};
 
 /// Longer than a run usually takes until all its faults are on.
-const LATEST_MOMENT: u64 = 30_000;
+const LATEST_MOMENT: u64 = 15_000;
 /// As long as a teardown takes at least.
 const TEARDOWN: u64 = 500;
 /// After so many seconds without its guard a namespace is nobody's.
@@ -115,6 +114,7 @@ async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_e
     // As many as the others in full, and one where those are few.
     let count = if trials() < 10 { 1 } else { trials() };
     for trial in 0..count {
+        let sweeper = Sweeper::wait().await;
         let mut run = Run::start_with(&api, &scenario(trial), |command, _| {
             command.env("TRIALNET_EXPIRY", EXPIRY);
         });
@@ -130,17 +130,7 @@ async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_e
         run.child.wait().unwrap();
         // A machine that knows nothing of the run, as when its own is lost.
         let elsewhere = tempfile::tempdir().unwrap();
-        let gc = |arguments: &[&str]| {
-            let mut command = Command::new(EXE);
-            command
-                .arg("gc")
-                .args(arguments)
-                .env("TRIALNET_STATE_DIR", elsewhere.path());
-            let output = command.output().unwrap();
-            let words = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{words}");
-            words
-        };
+        let gc = |arguments: &[&str]| sweeper.gc(elsewhere.path(), arguments);
         let [namespace] = &run.namespaces().await[..] else {
             panic!("the namespace is gone without a guard")
         };
@@ -158,13 +148,8 @@ async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_e
         let words = gc(&[]);
         assert!(words.contains(&format!("removed the namespace {name}")), "{words}");
         // Its own machine forgets it too; what is there is only an entry.
-        let state = run.place.path().join("state");
-        let own = Command::new(EXE)
-            .arg("gc")
-            .env("TRIALNET_STATE_DIR", &state)
-            .output()
-            .unwrap();
-        assert!(own.status.success(), "{own:?}");
+        drop(sweeper);
+        run.sweep().await;
         run.leaves_nothing().await;
         leaves_the_agents(&api, &run).await;
         run.can_be_judged();
@@ -209,6 +194,8 @@ async fn polite_signals_at_any_moment_leave_nothing() {
     let polite = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
     for (trial, polite) in (0..trials()).zip(polite.into_iter().cycle()) {
         let mut run = Run::start(&api, &scenario(trial));
+        // Before its first record it has made nothing, and may not listen for signals yet.
+        run.says("\"record\"").await;
         random_moment(&mut run, 0).await;
         signal(u64::from(run.child.id()), polite);
         let code = run.ended(GONE).await;

@@ -10,7 +10,7 @@ use kube::api::DeleteParams;
 use rand::RngExt;
 use trialnet::backend::kubernetes::api::Api;
 
-use super::agent::{ask, gc, height, leaves_the_agents, outlasts};
+use super::agent::{ask, height, leaves_the_agents, outlasts};
 use super::cluster::{cluster, until};
 use super::lost_agent::end_agents;
 use super::runs::{Run, by_itself, four};
@@ -151,7 +151,7 @@ async fn faults_end_with_their_lease() {
         // Nobody is left who would remove it before it expires.
         let background = DeleteParams::background();
         api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
-        gc(&run.place.path().join("state"));
+        run.sweep().await;
         run.leaves_nothing().await;
         leaves_the_agents(&api, &run).await;
         run.can_be_judged();

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 
-use super::agent::{detail, gc, leaves_the_agents, outlasts};
+use super::agent::{detail, leaves_the_agents, outlasts};
 use super::cluster::{cluster, until};
 use super::runs::{LIMIT, Run, four};
 use crate::killed::end_both;
@@ -122,7 +122,7 @@ async fn after_sigkill_of_trialnet_and_its_guard_the_next_container_can_write() 
     // Nobody is left who would remove it before it expires.
     let background = DeleteParams::background();
     api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
-    gc(&run.place.path().join("state"));
+    run.sweep().await;
     run.leaves_nothing().await;
     leaves_the_agents(&api, &run).await;
 }

@@ -15,9 +15,10 @@ use trialnet::backend::kubernetes::objects::{NODE, pod_name};
 use trialnet::env;
 use trialnet::record::{FaultState, Phase, Record};
 
-use super::agent::leaves_the_agents;
+use super::agent::{leaves_the_agents, outlasts};
 use super::cluster::{cluster, until};
-use super::runs::{EXE, GONE, LIMIT, Run, four};
+use super::runs::{GONE, LIMIT, Run, four};
+use super::stress::called;
 use crate::killed::{end_both, signal};
 use crate::regions;
 
@@ -228,46 +229,59 @@ async fn a_machine_is_cordoned_while_its_node_stays_and_is_given_back() {
     run.leaves_nothing().await;
     all_are_given_back(&api).await;
 
-    // Nobody but its guard is left who could.
+    // A trialnet that is silent is as one that is gone, and hears of it when it is back.
     let mut run = Run::start(&api, &alone(&format!("{closed}[[steps]]\nwait = \"5m\"\n")));
     run.says("\"verified\"").await;
     let machine = host(&api, &run, "validator-0").await.unwrap();
     assert!(!takes_pods(&api, &machine).await);
-    signal(u64::from(run.child.id()), Signal::SIGKILL);
-    run.child.wait().unwrap();
+    signal(u64::from(run.child.id()), Signal::SIGSTOP);
+    within_a_lease(async || takes_pods(&api, &machine).await).await;
+    signal(u64::from(run.child.id()), Signal::SIGCONT);
+    assert_eq!(run.ended(LIMIT).await, Some(96), "{}", run.words());
+    assert!(run.records().contains("machines are given back"), "{}", run.words());
     run.leaves_nothing().await;
     all_are_given_back(&api).await;
 }
 
+/// Waits until a machine is given back, which may take no longer than any other fault outlasts its trialnet.
+async fn within_a_lease(back: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
+    until("the machine is given back", back).await;
+    let took = begun.elapsed();
+    println!("the machine was given back after {took:?}");
+    assert!(took < outlasts(), "{took:?}");
+}
+
 #[tokio::test]
-async fn after_sigkill_of_trialnet_and_its_guard_gc_gives_a_drained_machine_back() {
+async fn after_sigkill_of_trialnet_and_its_guard_a_drained_machine_is_given_back() {
     let Some(api) = machines().await else { return };
-    let mut run = Run::start_with(&api, &drained_for_long(), |command, _| {
-        command.env("TRIALNET_EXPIRY", "4");
-    });
-    run.says("\"ready\"").await;
-    let machine = host(&api, &run, "validator-1").await.unwrap();
-    run.says("takes no pods and has none of the network").await;
-    let guard = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
-    end_both(u64::from(run.child.id()), guard);
-    run.child.wait().unwrap();
-    assert!(!takes_pods(&api, &machine).await);
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    // On a machine that knows nothing of the run, and on its own.
-    let elsewhere = tempfile::tempdir().unwrap();
-    for state in [elsewhere.path().to_owned(), run.place.path().join("state")] {
-        let output = Command::new(EXE)
-            .arg("gc")
-            .env("TRIALNET_STATE_DIR", state)
-            .output()
-            .unwrap();
-        let words = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success(), "{output:?}");
-        println!("{words}");
+    for holder_too in [false, true] {
+        let mut run = Run::start(&api, &drained_for_long());
+        run.says("\"ready\"").await;
+        let machine = host(&api, &run, "validator-1").await.unwrap();
+        run.says("takes no pods and has none of the network").await;
+        let namespace = run.namespaces().await[0].name_any();
+        let holders =
+            called(|words| words.contains(&b"hold-machines".as_slice()) && words.contains(&namespace.as_bytes()));
+        if holder_too {
+            // As when the whole machine is lost: then it takes `gc`.
+            signal(u64::from(run.child.id()), Signal::SIGSTOP);
+            signal(holders[0], Signal::SIGKILL);
+        }
+        end_both(
+            u64::from(run.child.id()),
+            run.entry().unwrap()["guard"]["pid"].as_u64().unwrap(),
+        );
+        run.child.wait().unwrap();
+        if holder_too {
+            assert!(!takes_pods(&api, &machine).await);
+        } else {
+            within_a_lease(async || takes_pods(&api, &machine).await).await;
+        }
+        run.sweep().await;
+        all_are_given_back(&api).await;
+        run.leaves_nothing().await;
     }
-    assert!(takes_pods(&api, &machine).await);
-    all_are_given_back(&api).await;
-    run.leaves_nothing().await;
 }
 
 /// A shipped scenario passes on nodes that are on several machines.
@@ -334,6 +348,12 @@ async fn packets_are_lost_between_machines() {
 }
 
 #[tokio::test]
+async fn cometbft_goes_on_while_the_api_server_is_out() {
+    let Some(api) = machines().await else { return };
+    passes_on_several_machines(&api, "machines/kubernetes-api-outage.toml").await;
+}
+
+#[tokio::test]
 async fn cometbft_goes_on_while_machines_are_off() {
     let Some(api) = machines().await else { return };
     let mut run = Run::start(&api, &shipped("machines/kubernetes-outage.toml"));
@@ -367,9 +387,7 @@ async fn sigkill_of_trialnet_switches_a_machine_on_again() {
         "[[steps]]\nid = \"off\"\nmachine = { how = \"stop\", nodes = [\"validator-1\"] }\n[[steps]]\nwait = \"5m\"\n";
     for guard_too in [false, true] {
         let limits = "[limits]\nstart = \"3m\"\nrun = \"15m\"\n";
-        let mut run = Run::start_with(&api, &four(steps, limits), |command, _| {
-            command.env("TRIALNET_EXPIRY", "4");
-        });
+        let mut run = Run::start(&api, &four(steps, limits));
         run.says("\"ready\"").await;
         let machine = host(&api, &run, "validator-1").await.unwrap();
         run.says("is exited").await;
@@ -381,16 +399,7 @@ async fn sigkill_of_trialnet_switches_a_machine_on_again() {
             signal(child, Signal::SIGKILL);
         }
         run.child.wait().unwrap();
-        if guard_too {
-            tokio::time::sleep(Duration::from_secs(6)).await;
-            assert_eq!(state(&machine), "exited");
-            let output = Command::new(EXE)
-                .arg("gc")
-                .env("TRIALNET_STATE_DIR", run.place.path().join("state"))
-                .output();
-            println!("{}", String::from_utf8_lossy(&output.unwrap().stdout));
-        }
-        until("the machine is on again", async || state(&machine) == "running").await;
+        within_a_lease(async || state(&machine) == "running").await;
         all_are_given_back(&api).await;
         let ready = |node: &Node| {
             let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -403,6 +412,9 @@ async fn sigkill_of_trialnet_switches_a_machine_on_again() {
             machines.iter().all(ready)
         })
         .await;
+        if guard_too {
+            run.sweep().await;
+        }
         run.leaves_nothing().await;
     }
 }

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::cluster;
-use super::runs::{EXE, LIMIT, Run, four};
+use super::runs::{LIMIT, Run, exe, four};
 
 /// What makes the observer a pod.
 const CLUSTER: &str = "[observe]\nfrom = \"cluster\"\n";
@@ -127,7 +127,7 @@ fn answers(records: &[Value]) -> u64 {
 
 /// The folder alone gives the same verdict.
 fn judged_again(run: &Run) {
-    let judged = Command::new(EXE)
+    let judged = Command::new(exe())
         .args(["judge", "--json"])
         .arg(run.folder())
         .output()

@@ -16,11 +16,43 @@ use trialnet::backend::kubernetes::objects::{MANAGED_BY, MANAGER, RUN};
 
 use crate::killed::processes;
 
-pub(super) const EXE: &str = env!("CARGO_BIN_EXE_trialnet");
 /// How long a run may need for what it does by itself on a machine that is busy with others.
 pub(super) const LIMIT: Duration = Duration::from_secs(400);
 /// How long the cluster may take to be as before.
 pub(super) const GONE: Duration = Duration::from_secs(200);
+
+/// The program under test: the one that `TRIALNET` names, else that of this build. It is in every pod, so that an optimised one leaves a small machine
+/// far more room.
+pub(super) fn exe() -> PathBuf {
+    let named = std::env::var_os("TRIALNET").unwrap_or_else(|| env!("CARGO_BIN_EXE_trialnet").into());
+    std::path::absolute(named).unwrap()
+}
+
+/// The turn to call `gc`, which removes what has expired whosever it is. A test that wants to see it remove something has the turn before that is left.
+pub(super) struct Sweeper {
+    /// A lock on a file, since tests may be processes of their own.
+    _turn: fs::File,
+}
+
+impl Sweeper {
+    pub(super) async fn wait() -> Self {
+        let file = fs::File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("gc.lock")).unwrap();
+        let locked = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
+        Self {
+            _turn: locked.await.unwrap().unwrap(),
+        }
+    }
+
+    /// What `trialnet gc` says with this registry and these arguments; it succeeds.
+    pub(super) fn gc(&self, state: &Path, arguments: &[&str]) -> String {
+        let mut command = Command::new(exe());
+        command.arg("gc").args(arguments).env("TRIALNET_STATE_DIR", state);
+        let output = command.output().unwrap();
+        let words = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{words}");
+        words
+    }
+}
 
 /// Whether all trials are asked for, which run by themselves: then limits are those that people are told.
 pub(super) fn by_itself() -> bool {
@@ -78,7 +110,7 @@ impl Run {
         let file = place.path().join("scenario.toml");
         fs::write(&file, scenario.replace("NAME", &name)).unwrap();
         let output = |name: &str| fs::File::create(place.path().join(name)).unwrap();
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         command
             .args(["run", "--backend", "kubernetes"])
             .arg(&file)
@@ -126,6 +158,11 @@ impl Run {
             .map(|file| file.path())
             .find(|path| path.extension().is_some_and(|extension| extension == "json"))?;
         serde_json::from_slice(&fs::read(path).ok()?).ok()
+    }
+
+    /// Removes what it has left, as its own machine does.
+    pub(super) async fn sweep(&self) {
+        Sweeper::wait().await.gc(&self.place.path().join("state"), &[]);
     }
 
     /// What every name begins with that the run has in the cluster.
@@ -237,7 +274,7 @@ impl Run {
         if self.records().is_empty() {
             return;
         }
-        let judged = Command::new(EXE).arg("judge").arg(self.folder()).output().unwrap();
+        let judged = Command::new(exe()).arg("judge").arg(self.folder()).output().unwrap();
         let code = judged.status.code();
         let text = String::from_utf8_lossy(&judged.stdout).into_owned() + &String::from_utf8_lossy(&judged.stderr);
         assert!(matches!(code, Some(3 | 96)), "exit code {code:?}:\n{text}");

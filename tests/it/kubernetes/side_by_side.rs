@@ -10,7 +10,7 @@ use serde_json::Value;
 use trialnet::backend::kubernetes::objects::OWNER;
 
 use super::cluster::{cluster, until};
-use super::runs::{EXE, Others};
+use super::runs::{Others, exe};
 use crate::killed::processes;
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn ten_scenarios_side_by_side_do_not_collide() {
         })
         .collect();
     let begun = Instant::now();
-    let child = Command::new(EXE)
+    let child = Command::new(exe())
         .args(["run", "--jobs", "10", "--backend", "kubernetes", "--run-dir"])
         .arg(place.path().join("runs"))
         .args(&files)

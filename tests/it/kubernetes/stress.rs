@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
 
-use super::agent::{detail, gc, outlasts};
+use super::agent::{detail, outlasts};
 use super::cluster::{cluster, until};
 use super::runs::{LIMIT, Run, four};
 use crate::killed::{end_both, signal};
@@ -120,7 +120,7 @@ async fn after_sigkill_of_trialnet_and_its_guard_the_lease_ends_the_stress() {
     // Nobody is left who would remove it before it expires.
     let background = DeleteParams::background();
     api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
-    gc(&run.place.path().join("state"));
+    run.sweep().await;
     run.leaves_nothing().await;
     run.can_be_judged();
 }

@@ -1,4 +1,10 @@
-//! Scenarios over the whole language, made of episodes: something happens, and what must follow is expected.
+//! Scenarios made of episodes: something happens, and what must follow is expected.
+//!
+//! Not drawn, since all scripts are of devnodes, which the double plays:
+//! - what only other chains have: keys that move (what a devnode has signed is no file of its own), jail, plans of a governance, state sync, balances, components;
+//! - `attach`, and evictions that are refused: the double has no pods of others, and reckons no disruption budget;
+//! - a `fill` below 100 %, of which the double's nodes end too; lies in consensus, of which it has none (`liars.rs` has them);
+//! - other topologies, and a `matrix`: no episode is written for them.
 
 mod changes;
 mod plants;
@@ -81,10 +87,16 @@ pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
         (0..validators).map(|_| 10).collect()
     };
     let block_time = dice.word(&["300ms", "500ms", "1s"]);
+    // Only such volumes can be filled; and since they are lost with their pods, little else is done there.
+    let small = pods && dice.once_in(8);
+    let persistence = if small { "persistence = \"memory\"\n" } else { "" };
     let mut text = format!(
         "format = 1\nname = \"trial\"\n[network]\nchain = \"devnode\"\nversion = \"0.1.0\"\nblock_time = \"{block_time}\"\n\
-         [network.groups.validator]\nrole = \"validator\"\ncount = {validators}\npower = {powers:?}\n"
+         {persistence}[network.groups.validator]\nrole = \"validator\"\ncount = {validators}\npower = {powers:?}\n"
     );
+    if pods {
+        text += "resources = { memory_limit = \"512Mi\" }\n";
+    }
     if full > 0 {
         text += "[network.groups.full]\nrole = \"full\"\n";
     }
@@ -94,11 +106,14 @@ pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
     if lies {
         text += "[network.groups.liar]\nrole = \"full\"\n";
     }
+    if small {
+        text += "[backend.kubernetes]\nstorage = \"16Mi\"\n";
+    }
     if dice.once_in(6) {
         text += "[load]\nrate = 1\n";
     }
     text += "[limits]\nsettle = \"20s\"\n[invariants]\nmax_stall = \"6s\"\nmax_lag = 5\n";
-    if !lies && dice.once_in(8) {
+    if !lies && !small && dice.once_in(8) {
         text += "[chaos]\nduration = \"12s\"\nevery = \"2s\"\nfor = [\"500ms\", \"2s\"]\nmargin = \"2s\"\nrecovery = \"20s\"\n\
                  kinds = { kill = 2, pause = 1, stop = 1, isolate = 1 }\n";
         text += "[[steps]]\nexpect.progress = { blocks = 10, within = \"60s\" }\n";
@@ -123,8 +138,15 @@ pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
         version: "0.1.0".to_owned(),
         versions: 1,
     };
+    if !small && pen.dice.once_in(16) {
+        pen.upgrade_at_height();
+    }
     for _ in 0..pen.dice.from(2, 5) {
-        pen.episode();
+        if small {
+            pen.fill();
+        } else {
+            pen.episode();
+        }
     }
     let planted = lies.then(|| pen.plant());
     pen.end();
@@ -193,7 +215,7 @@ impl Pen<'_> {
     }
 
     fn episode(&mut self) {
-        match self.dice.from(0, 18) {
+        match self.dice.from(0, 23) {
             0..=3 => self.strike(),
             4 => self.hold(),
             5 => self.release(),
@@ -207,6 +229,9 @@ impl Pen<'_> {
             13 | 14 => self.lose(),
             15 | 16 => self.membership(),
             17 => self.misbehave(),
+            18 => self.delay(),
+            19 => self.strike_leader(),
+            20..=22 if self.pods => self.strike_platform(),
             _ => {}
         }
         self.ask();
@@ -238,6 +263,50 @@ impl Pen<'_> {
         } else {
             self.recover(&id);
         }
+    }
+
+    /// A fault, given by its word and keys, that lasts a while; and the recovery from it.
+    fn suffer(&mut self, word: &str, keys: &str) {
+        let (id, time) = (self.id("suffer"), self.secs(1, 5));
+        self.step(&format!("id = \"{id}\"\n{word} = {{ {keys}, for = \"{time}\" }}"));
+        self.recover(&id);
+    }
+
+    fn fill(&mut self) {
+        let victim = self.named();
+        self.suffer("fill", &format!("{victim}, percent = 100"));
+        self.ask();
+    }
+
+    /// Links are slow, and not all alike.
+    fn delay(&mut self) {
+        self.calm();
+        let keys = self.dice.word(&[
+            "between = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]], latency = \"60ms\"",
+            "nodes = [\"group:validator\"], latency = \"50ms\", jitter = \"10ms\"",
+            "regions = { eu = [\"validator-0\", \"validator-1\"], us = [\"validator-2\"], ap = [\"validator-3\"] }, \
+             latency = { eu-us = \"30ms\", eu-ap = \"70ms\", us-ap = \"50ms\" }",
+        ]);
+        self.suffer("delay", keys);
+    }
+
+    fn strike_leader(&mut self) {
+        self.calm();
+        let word = self.dice.word(&["pause", "stop", "isolate"]);
+        self.suffer(word, "nodes = [\"group:validator\"], pick = \"leader\"");
+    }
+
+    /// Something happens to the machine of a pod, or to its memory.
+    fn strike_platform(&mut self) {
+        self.calm();
+        let ways = [
+            ("cordon", ""),
+            ("machine", ", how = \"stop\""),
+            ("machine", ", how = \"pause\""),
+            ("stress", ", memory = \"32Mi\""),
+        ];
+        let (victim, (word, more)) = (self.named(), self.dice.one_of(&ways).unwrap());
+        self.suffer(word, &format!("{victim}{more}"));
     }
 
     fn recover(&mut self, id: &str) {

@@ -37,7 +37,27 @@ impl Pen<'_> {
         ));
     }
 
+    /// Only as the first episode: later nobody knows which height is still to come.
+    pub(super) fn upgrade_at_height(&mut self) {
+        let height = self.dice.from(15, 25);
+        self.upgrade_together(&format!("strategy = \"at-height\", height = {height}"));
+    }
+
+    fn upgrade_together(&mut self, strategy: &str) {
+        self.versions += 1;
+        self.version = format!("0.{}.0", self.versions);
+        self.step(&format!(
+            "upgrade = {{ to = \"{}\", {strategy}, gate = {{ grow = 2, within = \"60s\" }} }}",
+            self.version
+        ));
+        self.expect_version();
+    }
+
     pub(super) fn upgrade(&mut self) {
+        if self.dice.once_in(4) {
+            self.calm();
+            return self.upgrade_together("strategy = \"all-at-once\"");
+        }
         self.release_all();
         let (id, before) = (self.id("upgrade"), self.version.clone());
         self.versions += 1;

@@ -37,7 +37,7 @@ impl Pen<'_> {
     pub(super) fn plant(&mut self) -> Planted {
         self.calm();
         self.step("expect.progress = { blocks = 3, within = \"60s\" }");
-        match self.dice.from(0, 7) {
+        match self.dice.from(0, 8) {
             0 => self.liar(
                 "wrong-hash",
                 lie(&["safety/fork", "safety/hash-change", "safety/parent-link"]),
@@ -61,6 +61,12 @@ impl Pen<'_> {
                 "expect.log = { nodes = [\"liar-0\"], contains = \"what nobody says\", within = \"2s\" }",
                 unmet(&["expect/log"], Some(LIAR)),
             ),
+            7 => {
+                self.step("id = \"deaf\"\nmisbehave = { nodes = [\"liar-0\"], how = \"crash\" }");
+                self.step("load = { rate = 5, for = \"2s\", nodes = [\"liar-0\"] }");
+                self.step("heal = [\"deaf\"]");
+                unmet(&["expect/load"], None)
+            }
             _ => self.unmet(
                 "expect.height = { nodes = [\"liar-0\"], at_most = 2, for = \"2s\" }",
                 unmet(&["expect/height"], Some(LIAR)),

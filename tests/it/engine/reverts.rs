@@ -1,0 +1,92 @@
+//! Faults are reverted in reverse order however a run ends, a revert that fails is tried again, and the records claim nothing that was not done.
+
+use super::*;
+
+/// Two faults on one node, and then this.
+fn struck(last: Action) -> Plan {
+    let on = |id, kind| (id, fault(id, kind, &["validator-3"], Lasts::UntilHealed));
+    plan(vec![
+        on("first", FaultKind::Isolate),
+        on("second", FaultKind::Pause),
+        ("", last),
+    ])
+}
+
+fn reverted(ended: &Ended) -> Vec<&str> {
+    (ended.records.iter())
+        .filter_map(|stamped| match &stamped.record {
+            Record::Fault { id, state, .. } if *state == FaultState::Reverted => Some(id.as_str()),
+            _ => None,
+        })
+        .collect()
+}
+
+/// A run that gets a signal when both faults are on.
+async fn interrupted(tamper: Tamper) -> Ended {
+    run_with(struck(Action::Wait(Ms::secs(20))), tamper, |_, cancel, event| {
+        if matches!(
+            event,
+            Event::Record(Stamped {
+                record: Record::Step { step: 2, .. },
+                ..
+            })
+        ) {
+            cancel.stop("SIGINT");
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_last_fault_is_reverted_first_however_the_run_ends() {
+    let too_many = expect(What::Progress { blocks: 1000 }, Window::Within(Ms(500)));
+    let (passed, failed, signalled, panicked) = tokio::join!(
+        run(struck(progress(2)), Tamper::None),
+        run(struck(too_many), Tamper::None),
+        interrupted(Tamper::None),
+        run(struck(progress(2)), Tamper::PanicAtPause),
+    );
+    passed.verdict(Verdict::Passed);
+    assert_ne!(failed.finished.report.verdict, Verdict::Passed);
+    signalled.verdict(Verdict::Interrupted);
+    panicked.verdict(Verdict::Infrastructure);
+    for ended in [passed, failed, signalled, panicked] {
+        assert_eq!(reverted(&ended), ["second", "first"], "{:?}", ended.codes());
+    }
+}
+
+#[tokio::test]
+async fn a_revert_that_fails_is_tried_again() {
+    let ended = run(struck(progress(2)), Tamper::ResumeFails(2)).await;
+    ended.verdict(Verdict::Passed);
+    assert_eq!(ended.states("second"), WHOLE_LIFE);
+    assert_eq!(
+        reverted(&interrupted(Tamper::ResumeFails(2)).await),
+        ["second", "first"]
+    );
+}
+
+#[tokio::test]
+async fn what_could_not_be_reverted_before_the_teardown_is_not_said_to_be() {
+    let ended = interrupted(Tamper::ResumeFails(u32::MAX)).await;
+    ended.verdict(Verdict::Interrupted);
+    assert_eq!(reverted(&ended), ["first"]);
+    assert_eq!(ended.states("second").last(), Some(&FaultState::RevertFailed));
+}
+
+#[tokio::test]
+async fn a_wipe_that_leaves_the_data_is_infrastructure() {
+    let Action::Fault(kill) = fault("lost", FaultKind::Kill, &["validator-3"], Lasts::UntilHealed) else {
+        unreachable!("it is a fault")
+    };
+    let wipe = Action::Fault(Fault { wipe: true, ..kill });
+    let steps = || plan(vec![("", progress(2)), ("lost", wipe.clone()), ("", progress(2))]);
+    run(steps(), Tamper::None).await.verdict(Verdict::Passed);
+    let ended = run(steps(), Tamper::WipeNothing).await;
+    ended.verdict(Verdict::Infrastructure);
+    let codes = ended.codes();
+    assert!(
+        codes.contains(&("infra/fault-no-effect", Some("validator-3"))),
+        "{codes:?}"
+    );
+}
