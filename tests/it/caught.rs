@@ -577,7 +577,7 @@ fn a_plan_for_a_height_that_the_chain_has_passed() {
         return;
     }
     // Blocks come faster than the plan reckons.
-    let text = "format = 1\nname = \"too-late\"\n[network]\nchain = \"cosmos-sdk\"\nversion = \"0.45.16\"\nblock_time = \"1s\"\n\
+    let text = "format = 1\nname = \"too-late\"\nlimits.start = \"20s\"\n[network]\nchain = \"cosmos-sdk\"\nversion = \"0.45.16\"\nblock_time = \"1s\"\n\
         config = { \"consensus.timeout_commit\" = \"100ms\" }\ngroups.validator = { role = \"validator\", count = 1 }\n\
         [[steps]]\nexpect.log = { contains = \"height=50\", within = \"2m\" }\n\
         [[steps]]\nid = \"v046\"\nupgrade = { strategy = \"at-height\", height = 45, plan = \"v045-to-v046\" }\n\

@@ -1173,3 +1173,35 @@ fn peers_of_before_are_no_evidence() {
         assert_eq!(matches!(answer, Answer::Met(_)), holds, "{answer:?}");
     }
 }
+
+#[test]
+fn who_began_with_a_later_state_is_not_asked_for_a_transaction() {
+    for (sync, start, asked) in [
+        (SyncBy::State, Start::Manual, false),
+        (SyncBy::State, Start::Auto, true),
+        (SyncBy::Blocks, Start::Manual, true),
+    ] {
+        let mut plan = plan(5);
+        let late = &mut plan.network.nodes[4];
+        (late.sync, late.start, late.power) = (sync, start, 0);
+        let step = plan.with_expect(What::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+        let mut sim = Sim::up(&plan);
+        let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
+        let (height, code) = (1, 0);
+        let commits = (names(&[0, 1, 2, 3]).into_iter()).map(|node| TxEvent::Committed { node, height, code });
+        for event in [TxEvent::Accepted { node, hash }].into_iter().chain(commits) {
+            let id = "t".to_owned();
+            sim.push(Record::Tx { id, event });
+        }
+        sim.started(4, 1);
+        sim.mode[4] = Mode::Follows;
+        sim.run(1000);
+        sim.expect(step, 1200);
+        let report = sim.finish();
+        if asked {
+            only(&report, "expect/tx", Class::ExpectationFailed, Some(4));
+        } else {
+            passes(&report);
+        }
+    }
+}

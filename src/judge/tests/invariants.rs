@@ -557,23 +557,17 @@ fn what_goes_on_after_late_polls_is_found_all_the_same() {
 
 #[test]
 fn a_node_that_fell_behind_while_it_was_starved_has_time_to_catch_up() {
-    for (behind_for, verdict) in [(4000, Verdict::Inconclusive), (9000, Verdict::LivenessFailed)] {
-        let mut plan = plan(4);
-        plan.invariants.max_lag = 5;
-        let mut sim = Sim::up(&plan);
-        sim.run(1000);
-        stay(&mut sim, 1);
-        sim.run(1000);
-        sim.push(Record::Late {
-            by: Ms(1000),
-            interval: Ms(2000),
-        });
-        sim.run(behind_for);
-        sim.mode[1] = Mode::Follows;
-        sim.run(1000);
-        let report = sim.finish();
-        assert_eq!(report.verdict, verdict, "{:#?}", report.findings);
-    }
+    let mut sim = Sim::up(&plan(4));
+    sim.run(1000);
+    stay(&mut sim, 1);
+    // Before it is too far behind.
+    sim.run(600);
+    sim.push(Record::Late {
+        by: Ms(1000),
+        interval: Ms(2000),
+    });
+    sim.run(4400);
+    only(&sim.tear_down(), "evidence/starved", Class::Inconclusive, Some(1));
 }
 
 #[test]

@@ -483,3 +483,22 @@ fn what_comes_again_is_counted() {
     let seen = &sim.judge.report().findings[0].seen;
     assert!(seen.ends_with("; and once more, last at height 2"), "{seen}");
 }
+
+/// A node's first start may be heard of when a kill is on its way already; only a later one is the end of that kill.
+#[test]
+fn a_kill_explains_the_end_of_a_first_process_and_of_no_later_one() {
+    let mut plan = plan(4);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[1], Lasts::UntilHealed);
+    for (generation, accused) in [(1, false), (2, true)] {
+        let mut sim = Sim::up(&plan);
+        sim.inject(kill);
+        sim.started(1, generation);
+        sim.exited(1, false);
+        let told = sim.told();
+        assert_eq!(
+            told.iter().any(|(code, ..)| *code == "liveness/exit"),
+            accused,
+            "{told:?}"
+        );
+    }
+}

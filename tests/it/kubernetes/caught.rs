@@ -14,7 +14,7 @@ use crate::killed::signal;
 
 /// Runs a shipped file of `scenarios/caught`; the exit code, and the first finding.
 async fn caught(file: &str) -> Option<(Run, Option<i32>, Value)> {
-    let mut run = start(file, |text| text.replace("start = \"30s\"", "start = \"2m\"")).await?;
+    let mut run = start(file, |text| text.replace("start = \"30s\"", "start = \"1m\"")).await?;
     let code = run.ended(LIMIT).await;
     let finding = run.verdict()["findings"][0].clone();
     run.leaves_nothing().await;

@@ -82,7 +82,7 @@ fn rendered(file: &Path, arguments: &[&str]) -> Option<String> {
         file = place.path().join(file.file_name().unwrap());
         std::fs::write(&file, text.replace(python, &image)).unwrap();
     }
-    let output = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    let output = Command::new(super::runs::exe())
         .arg("render")
         .arg(&file)
         .args(arguments)
@@ -353,7 +353,7 @@ fn version(says: &str) -> Output {
          [[steps]]\nexpect.height = {{ at_least = 2, within = \"30s\" }}\n"
     );
     std::fs::write(&file, text).unwrap();
-    Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    Command::new(super::runs::exe())
         .arg("render")
         .arg(&file)
         .output()
