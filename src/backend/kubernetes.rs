@@ -504,6 +504,8 @@ impl Kubernetes {
             return Ok(state);
         }
         match control.ask(Ask::State, LOOK).await {
+            // A pod that was deleted by force may still answer when its successor is there, of which nothing has been heard yet.
+            Ok(_) if (state.place.as_ref()).is_some_and(|place| place.pod_uid != control.view().pod) => Ok(state),
             Ok(Reply::State { pid, run, .. }) => {
                 state.pid = pid;
                 state.run = run;
@@ -1136,6 +1138,10 @@ impl Shared {
                     .await
                     .map_err(|why| (Silence::Refused, why))?;
                 let bytes = tunnel::connect(client, &namespace, &pod, port).await?;
+                // The way leads to whatever pod has the name.
+                if pods.get(&pod).is_none_or(|found| found.uid != uid) {
+                    return Err((Silence::Opening, format!("{pod} was replaced meanwhile")));
+                }
                 Ok((uid, Box::new(bytes) as Box<dyn Bytes>))
             })
         });

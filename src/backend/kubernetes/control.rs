@@ -52,6 +52,8 @@ pub struct View {
     pub connected: bool,
     /// Whether it ever was.
     pub met: bool,
+    /// The UID of the pod that it led to last.
+    pub pod: String,
     /// Why it is down, if it is.
     pub why: String,
     /// It is down, and nothing is known against its being made again: somebody is there, and the cluster is busy.
@@ -330,7 +332,10 @@ impl Line {
                 tail,
             });
         }
-        self.view.send_modify(|view| view.runs = false);
+        self.view.send_modify(|view| {
+            view.runs = false;
+            view.pod.clone_from(&pod);
+        });
         self.pod = pod;
         self.container = 0;
         self.after = 0;
@@ -702,6 +707,7 @@ mod tests {
             event(&mut heard).await,
             NodeEvent::Started { generation: 4, .. }
         ));
+        assert_eq!(control.view().pod, "pod-b");
         control.doom();
         drop(far);
         let mut far = Far::open(&doors, "pod-c");
