@@ -68,6 +68,10 @@ struct Pen<'a> {
     beside: Vec<String>,
     /// Whether a fault that ends by itself may still be on.
     loose: bool,
+    /// Whether nobody has waited for a pod, which for the plan may be away however long the script waits.
+    unawaited: bool,
+    /// Whether an upgrade may have left a node out, so that a later one has no one version to go back to.
+    mixed: bool,
     /// A node that has not been started.
     late: bool,
     /// The version that the nodes have, and how many there were.
@@ -134,6 +138,8 @@ pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
         held: Vec::new(),
         beside: Vec::new(),
         loose: false,
+        unawaited: false,
+        mixed: false,
         late,
         version: "0.1.0".to_owned(),
         versions: 1,
@@ -260,6 +266,7 @@ impl Pen<'_> {
         self.step(&format!("{when}id = \"{id}\"\n{fault}"));
         if self.dice.once_in(3) {
             self.loose = true;
+            self.unawaited |= self.pods;
         } else {
             self.recover(&id);
         }

@@ -82,8 +82,9 @@ impl Pen<'_> {
         } else {
             self.step(&format!("id = \"{id}\"\n{upgrade}"));
         }
+        let mixed = self.mixed;
         self.expect_version();
-        if self.dice.once_in(3) {
+        if self.dice.once_in(3) && !mixed {
             self.step(&format!("rollback = {{ of = \"{id}\" }}"));
             self.version = before;
             self.expect_version();
@@ -92,7 +93,9 @@ impl Pen<'_> {
 
     fn expect_version(&mut self) {
         // Who may have been down is left out.
-        if self.loose {
+        let left_out = self.loose || self.unawaited;
+        self.mixed |= left_out || self.late;
+        if left_out {
             return;
         }
         self.step(&format!(
