@@ -69,9 +69,9 @@ pub(crate) fn run(words: &[&str]) -> Result<(), String> {
     if wanted("judge") || wanted("report") {
         records::hour(wanted("judge"), wanted("report"))?;
     }
+    // In a cluster each takes a minute and more.
+    let repeats = if quick { 1 } else { repeats };
     if wanted("kubernetes-start") {
-        // Each takes half a minute.
-        let repeats = if quick { 1 } else { repeats };
         kubernetes::start(repeats, names.contains(&"kubernetes-start"), &mut missed)?;
     }
     // Minutes long, so only by its name.

@@ -71,7 +71,7 @@ pub(super) async fn leaves_the_agents(api: &Api, run: &Run) {
             return;
         }
         assert!(begun.elapsed() < GONE, "after {GONE:?} of {}: {others:?}", run.name);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(super::runs::POLL).await;
     }
 }
 

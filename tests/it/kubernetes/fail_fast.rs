@@ -51,7 +51,7 @@ async fn fails(api: &Api, mut run: Run, fact: &str, code: &str, words: &[&str]) 
         assert!(begun.elapsed() < LIMIT, "no {code}:\n{}", run.words());
         let over = run.child.try_wait().unwrap().is_some() && !run.records().contains(&trouble);
         assert!(!over, "it ended without {code}:\n{}", run.words());
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(super::runs::POLL).await;
     }
     // Between two looks the run may have come to know it and have ended.
     let kept = std::fs::read_to_string(run.folder().join("events.jsonl")).unwrap_or_default();

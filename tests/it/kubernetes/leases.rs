@@ -145,6 +145,7 @@ async fn faults_end_with_their_lease() {
                 format!("heights {now:?} after {tip}, {interval:?} between blocks, {packets:?}, {held:?} hold {bytes}");
             let limit = if over.is_some() { outlasts() * 2 } else { outlasts() };
             assert!(begun.elapsed() < limit, "{over:?}: {seen}");
+            tokio::time::sleep(super::runs::POLL).await;
         }
         let moves = begun.elapsed();
         println!("the faults were over {over:?} and the chain moved {moves:?} after SIGKILL; before: {seen}");

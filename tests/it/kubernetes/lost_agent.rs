@@ -67,6 +67,7 @@ async fn agents_that_are_killed_at_random_moments_make_no_run_pass_falsely() {
                 break;
             }
             last = now.max(last);
+            tokio::time::sleep(super::runs::POLL).await;
         }
         let code = run.ended(LIMIT).await;
         println!("{}: exit code {code:?}; height {tip:?}, then {last:?}", run.name);

@@ -237,7 +237,7 @@ async fn a_chain_that_stops_in_an_outage_is_found() {
     let scenario = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\nblock_time = \"500ms\"\n\
          [network.groups.honest]\nrole = \"validator\"\ncount = 2\n\
          [network.groups.liar]\nrole = \"validator\"\ncount = 2\nconfig = { misbehave = \"silent@26\" }\n\
-         [invariants]\nmax_stall = \"6s\"\n[observe]\nfrom = \"cluster\"\n\
+         [invariants]\nmax_stall = \"6s\"\n[limits]\nsettle = \"5s\"\n[observe]\nfrom = \"cluster\"\n\
          [[steps]]\nexpect.height = { at_least = 2, within = \"60s\" }\n[[steps]]\nwait = \"60s\"\n";
     let Some((run, code, outage)) = over_an_outage(scenario, 12).await else {
         return;

@@ -240,6 +240,7 @@ fn the_budget_of_four_validators_keeps_three() {
 
 #[test]
 fn every_shipped_scenario_keeps_to_the_policy() {
+    let mut folders = std::collections::BTreeSet::new();
     for (file, run) in scenarios() {
         let run = run.iter().map(String::as_str);
         let hidden: Vec<&str> = run.chain(["--seed", "1"]).collect();
@@ -247,7 +248,6 @@ fn every_shipped_scenario_keeps_to_the_policy() {
         let Some(stream) = rendered(&file, &shown) else {
             continue;
         };
-        assert_eq!(stream, render(&file, &shown), "the same text again");
         let objects = documents(&stream);
         assert_eq!(complaints(&objects), [""; 0], "{}", file.display());
         assert_eq!(objects[0]["kind"], "Namespace", "what others are in comes first");
@@ -268,6 +268,11 @@ fn every_shipped_scenario_keeps_to_the_policy() {
             !known || keys.len() >= nodes,
             "a key for each node, in a Secret: {keys:?}"
         );
+        // What follows is the same for every file, and each rendering sums all programs: one of each folder does.
+        if !folders.insert(file.parent().unwrap().to_owned()) {
+            continue;
+        }
+        assert_eq!(stream, render(&file, &shown), "the same text again");
         for secret in documents(&render(&file, &hidden))
             .iter()
             .filter(|object| object["kind"] == "Secret")
@@ -458,23 +463,15 @@ fn a_real_server_takes_every_shipped_scenario() {
         return;
     }
     let (files, space) = (scenarios(), &Space::new());
-    // Most of the time is spent waiting for the server.
-    std::thread::scope(|scope| {
-        for files in files.chunks(files.len().div_ceil(4)) {
-            scope.spawn(move || {
-                for (file, run) in files {
-                    let run = run.iter().map(String::as_str);
-                    let arguments: Vec<&str> = run.chain(["--namespace", &space.0]).collect();
-                    let Some(stream) = rendered(file, &arguments) else {
-                        continue;
-                    };
-                    let (taken, said) = space.dry_run(&stream);
-                    assert!(taken, "{}: {said}", file.display());
-                    assert!(!said.contains("Warning"), "{}: {said}", file.display());
-                }
-            });
-        }
-    });
+    // Many at once: each kubectl begins by reading the server's schemas.
+    for some in files.chunks(16) {
+        let streams = some.iter().filter_map(|(file, run)| {
+            let run = run.iter().map(String::as_str);
+            rendered(file, &run.chain(["--namespace", &space.0]).collect::<Vec<_>>())
+        });
+        let (taken, said) = space.dry_run(&streams.collect::<Vec<_>>().join("---\n"));
+        assert!(taken && !said.contains("Warning"), "{some:?}: {said}");
+    }
     // It would have said so.
     let stream = render(&files[0].0, &["--namespace", &space.0]);
     let (_, said) = space.dry_run(&stream.replace("runAsNonRoot: true", "runAsNonRoot: false"));

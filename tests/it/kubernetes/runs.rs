@@ -21,6 +21,9 @@ pub(super) const LIMIT: Duration = Duration::from_secs(400);
 /// How long the cluster may take to be as before.
 pub(super) const GONE: Duration = Duration::from_secs(200);
 
+/// Between two questions to the cluster while something is waited for: its API server shares the processors with what is tested.
+pub(super) const POLL: Duration = Duration::from_millis(300);
+
 /// The program under test: the one that `TRIALNET` names, else that of this build. It is in every pod, so that an optimised one leaves a small machine
 /// far more room.
 pub(super) fn exe() -> PathBuf {
@@ -238,7 +241,7 @@ impl Run {
                 self.name,
                 left.join("\n")
             );
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(POLL).await;
         }
         println!("nothing of {} is left after {:?}", self.name, begun.elapsed());
         let of_cluster = cluster_scoped(&self.api, |object| object.name_any().contains(&self.name)).await;

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Gets the programs that tests need beside trialnet, unless they are there.
+#
+#   ci/programs.sh browser           Chromium, where it can be had; without it the tests of the pages are passed over and say so
+#   ci/programs.sh chains FOLDER     the chains' programs, by FOLDER/chains; the last line names a file to source
+#   ci/programs.sh cluster FOLDER    all that a kind cluster is made of, by FOLDER/up
+set -euo pipefail
+here=$(dirname "$0")
+
+# Go's compiler spends much of its time on garbage, on debug information that is stripped afterwards, and a third of it on inlining (measured on
+# Kubernetes' client). The standard library keeps that. Only the compiler is made nice: a docker that is started on the way must not be.
+quick_go() {
+  GOFLAGS="$(PATH=$PATH:/usr/local/go/bin go env GOFLAGS) '-gcflags=all=-dwarf=false -l' -gcflags=std=-dwarf=false '-toolexec=nice -n 19'"
+  export GOGC=400 GOFLAGS
+}
+
+case ${1:-}:$# in
+  browser:1)
+    if command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]; then
+      { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium; } || true
+    fi
+    ;;
+  chains:2)
+    quick_go
+    told=$("$2/chains" | tail -n 1)
+    "$here/abci-cli.sh" "$(dirname "$(. "$told" && command -v cometbft-0.38.17)")"
+    echo "$told"
+    ;;
+  cluster:2)
+    quick_go
+    "$here/cluster.sh" "$2/up" --tools-only
+    ;;
+  *)
+    sed -n '2,6s/^# \{0,1\}//p' "$0" >&2
+    exit 2
+    ;;
+esac
