@@ -95,6 +95,27 @@ pub trait ChainAdapter: Send + Sync {
         false
     }
 
+    /// What an upgrade can change of the genesis, as the files of a node have it, in words; `None`: nothing that its nodes tell.
+    fn genesis_given(&self, _spec: &NodeSpec) -> Option<String> {
+        None
+    }
+
+    /// The same as a running node tells it: the same words if it runs by those files.
+    fn genesis_told<'a>(&'a self, _rpc: &'a Rpc) -> Answer<'a, String> {
+        let words = "nodes of this chain do not tell their genesis".to_owned();
+        Box::pin(async { Err(RpcError::Refused { code: 0, words }) })
+    }
+
+    /// Whether its application may be a program of its own, beside the chain's (`[network.app]`).
+    fn takes_app(&self) -> bool {
+        false
+    }
+
+    /// Whether its program can make a validator's key where the node runs (`keys = "in-place"`).
+    fn makes_keys(&self) -> bool {
+        false
+    }
+
     /// Who dials whom, as pairs of indices into the nodes.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)>;
 
@@ -106,8 +127,13 @@ pub trait ChainAdapter: Send + Sync {
         None
     }
 
-    /// Whether the chain takes the power of validators that sign too few blocks, soon enough to be waited for.
-    fn jails(&self, _network: &Network) -> bool {
+    /// Whether the chain takes the power of validators by itself: of those that sign twice, or too few blocks.
+    fn jails(&self) -> bool {
+        false
+    }
+
+    /// Whether it does so with those that sign too few blocks soon enough to be waited for.
+    fn jails_soon(&self, _network: &Network) -> bool {
         false
     }
 
@@ -125,6 +151,11 @@ pub trait ChainAdapter: Send + Sync {
     /// older data may sign twice.
     fn signed(&self) -> Option<&'static [&'static str]> {
         None
+    }
+
+    /// The files that go with a consensus key to another node; `None`: it could sign twice there.
+    fn moves_with_key(&self) -> Option<&'static [&'static str]> {
+        self.signed()
     }
 
     /// How its validators decide on upgrade plans; `None`: they do not.

@@ -266,6 +266,8 @@ enum Message {
     Stands(crate::model::NodeName, u64, oneshot::Sender<Result<(), String>>),
     /// Reply when the process of this node is known to be gone.
     Ended(crate::model::NodeName, oneshot::Sender<()>),
+    /// Reply when this node has ended by itself, from now on and without an excuse.
+    Crashed(crate::model::NodeName, oneshot::Sender<()>),
     /// Reply when it is known what becomes of this node, which left a request unanswered: its silence is a finding, or it answers others.
     Unheard(crate::model::NodeName, oneshot::Sender<()>),
     /// Reply at once whether this fault of the rehearsal may strike now.
@@ -364,6 +366,8 @@ enum Waiter {
     Halted(crate::model::NodeName, u64, oneshot::Sender<Result<(), String>>),
     Stands(crate::model::NodeName, u64, oneshot::Sender<Result<(), String>>),
     Ended(crate::model::NodeName, oneshot::Sender<()>),
+    /// With how often it had when that was asked.
+    Crashed(crate::model::NodeName, Option<u64>, oneshot::Sender<()>),
     /// With the moment when it was asked.
     Unheard(crate::model::NodeName, Ms, oneshot::Sender<()>),
 }
@@ -449,6 +453,10 @@ impl Dispatcher<'_> {
             Message::Halted(node, height, reply) => self.waiting.push(Waiter::Halted(node, height, reply)),
             Message::Stands(node, height, reply) => self.waiting.push(Waiter::Stands(node, height, reply)),
             Message::Ended(node, reply) => self.waiting.push(Waiter::Ended(node, reply)),
+            Message::Crashed(node, reply) => {
+                let before = self.judge.restarts(&node);
+                self.waiting.push(Waiter::Crashed(node, before, reply));
+            }
             Message::Unheard(node, reply) => self.waiting.push(Waiter::Unheard(node, self.last, reply)),
             Message::Room(id, reply) => drop(reply.send(self.judge.room_for(&id))),
             Message::StaleTx(id, node, reply) => drop(reply.send(self.judge.stale_tx(&id, &node))),
@@ -511,6 +519,12 @@ impl Dispatcher<'_> {
                 Waiter::Moved(of, nodes, reply) if self.judge.moved_of(&of) >= nodes => drop(reply.send(())),
                 Waiter::Free(nodes, reply) if self.judge.are_free(&nodes) => drop(reply.send(())),
                 Waiter::Ended(node, reply) if self.judge.is_gone(&node) => drop(reply.send(())),
+                Waiter::Crashed(_, _, reply) if reply.is_closed() => {}
+                Waiter::Crashed(node, before, reply)
+                    if self.judge.restarts(&node) > before && self.judge.is_gone(&node) =>
+                {
+                    let _heard = reply.send(());
+                }
                 Waiter::Unheard(node, since, reply) if self.judge.knows_of(&node, since) => drop(reply.send(())),
                 Waiter::Power(node, power, reply) => match self.judge.power_in_force(&node, power) {
                     Some(height) => drop(reply.send(height)),

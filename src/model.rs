@@ -192,6 +192,9 @@ pub struct Network {
     /// How its consensus counts.
     #[serde(default)]
     pub engine: Engine,
+    /// Whether the chain takes the power of validators by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub jails: bool,
     /// What the file says of a chain that no adapter knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub custom: Option<custom::Custom>,

@@ -516,6 +516,11 @@ pub enum UpgradeState {
         /// What it calls itself.
         reports: String,
     },
+    /// It was given another genesis, and says that it runs by that.
+    Genesis {
+        /// What it says of it.
+        reports: String,
+    },
     /// It is with the others again, and the network has grown.
     Gated {
         /// The quorum's height then.

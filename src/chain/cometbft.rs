@@ -123,6 +123,14 @@ impl ChainAdapter for Cometbft {
         config::check(Family::of(version), key, value).map(|_| ())
     }
 
+    fn takes_app(&self) -> bool {
+        true
+    }
+
+    fn makes_keys(&self) -> bool {
+        true
+    }
+
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         topology::both_ways(nodes, SMALL)
     }

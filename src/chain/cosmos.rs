@@ -151,8 +151,12 @@ impl ChainAdapter for CosmosSdk {
         Some(ChangedBy::Transaction)
     }
 
+    fn jails(&self) -> bool {
+        true
+    }
+
     /// Only where the file says after how many blocks: see `genesis::suited`.
-    fn jails(&self, network: &Network) -> bool {
+    fn jails_soon(&self, network: &Network) -> bool {
         network
             .config
             .contains_key(&format!("{GENESIS}{}", genesis::SIGNED_WINDOW))

@@ -58,12 +58,9 @@ impl ChainAdapter for Custom {
         Ms::secs(1)
     }
 
-    fn check_config(&self, _version: &str, key: &str, _value: &Value) -> Result<(), ConfigProblem> {
-        Err(ConfigProblem {
-            message: format!("nobody knows what `{key}` would be to this chain"),
-            help: Some("say it in `args`, `env` or `files` of `[network.custom]`".into()),
-            key: true,
-        })
+    /// Its keys are placeholders, of which the file says what they mean.
+    fn check_config(&self, _version: &str, _key: &str, _value: &Value) -> Result<(), ConfigProblem> {
+        Ok(())
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
@@ -151,7 +148,11 @@ fn node_spec(
             "block_time_ms" => block.to_string(),
             "nodekey" => ethereum::node_key(plan.seed, &node.name).0,
             "peers" => peers.join(&described.separator),
-            port => reserved.ports.get(port)?.to_string(),
+            word => match node.config.get(word).or_else(|| plan.network.config.get(word)) {
+                Some(Value::String(text)) => text.clone(),
+                Some(value) => value.to_string(),
+                None => reserved.ports.get(word)?.to_string(),
+            },
         })
     };
     let args = described.args.iter().flat_map(|arg| {
@@ -307,6 +308,17 @@ mod tests {
             panic!("{:?}", nodes[0].program);
         };
         assert_eq!(program, "chaind");
+    }
+
+    #[test]
+    fn configuration_keys_are_placeholders() {
+        let files = [("genesis".to_owned(), r#"{"fork":{fork},"by":"{by}"}"#.to_owned())].into();
+        let mut plan = network(2, Described { files, ..described() });
+        plan.network.config = [("fork".into(), 1000.into()), ("by".into(), "us".into())].into();
+        plan.network.nodes[1].config = [("fork".into(), 20.into())].into();
+        let (_, nodes) = rendered(&plan);
+        assert_eq!(nodes[0].files[0].content, br#"{"fork":1000,"by":"us"}"#);
+        assert_eq!(nodes[1].files[0].content, br#"{"fork":20,"by":"us"}"#);
     }
 
     #[test]

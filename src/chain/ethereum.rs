@@ -12,6 +12,7 @@
 //! ([`crate::quorum::Engine::depth`]).
 
 mod config;
+mod forks;
 pub(super) mod keys;
 mod knock;
 mod rlp;
@@ -42,6 +43,8 @@ pub struct Ethereum;
 
 /// A node's only component.
 const COMPONENT: &str = "geth";
+/// Its configuration, below its home.
+const CONFIG: &str = "config.toml";
 /// The version taken when the file names none: the last one with Clique.
 const DEFAULT_VERSION: &str = "1.13.15";
 /// Up to this many nodes all are peers of one another.
@@ -55,19 +58,6 @@ const GAS_LIMIT: i64 = 30_000_000;
 const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
 /// Blocks between two that name all sealers, as EIP-225 suggests.
 const EPOCH: i64 = 30_000;
-/// The forks that are in force from the first block on.
-const FORKS: [&str; 10] = [
-    "Homestead",
-    "EIP150",
-    "EIP155",
-    "EIP158",
-    "Byzantium",
-    "Constantinople",
-    "Petersburg",
-    "Istanbul",
-    "Berlin",
-    "London",
-];
 
 /// A sealer whose turn it is not waits up to so long for each of the majority (`consensus/clique/clique.go`, `wiggleTime`).
 const WIGGLE: u64 = 500;
@@ -117,7 +107,30 @@ impl ChainAdapter for Ethereum {
     }
 
     fn is_shared(&self, key: &str) -> bool {
-        key.starts_with("Eth.Genesis.")
+        key.starts_with("Eth.Genesis.") && !forks::is_scheduled(key)
+    }
+
+    fn genesis_given(&self, spec: &NodeSpec) -> Option<String> {
+        forks::given(spec)
+    }
+
+    fn genesis_told<'a>(&'a self, rpc: &'a Rpc) -> Answer<'a, String> {
+        Box::pin(async { Ok(forks::told(&rpc.chain_config().await?)) })
+    }
+
+    fn alarms(&self) -> &'static [&'static str] {
+        &[
+            "Fatal: ",
+            "panic: ",
+            "Rewinding chain to upgrade configuration",
+            "Error: invalid ",
+            "Error: header is missing",
+        ]
+    }
+
+    /// A sealer remembers nothing but its blocks: to seal again at a height is what it does whenever one of them is replaced (EIP-225).
+    fn moves_with_key(&self) -> Option<&'static [&'static str]> {
+        Some(&[])
     }
 
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
@@ -328,7 +341,7 @@ fn begins(plan: &Plan, key: &Key) -> bool {
     sealers.len() > 1 && sealers[1] == key.account()
 }
 
-/// The keys of the configuration that make up the genesis, the same on all nodes.
+/// The keys of the configuration that make up the genesis but for its forks, the same on all nodes.
 fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
     // 32 bytes for anybody, the sealers in the order of their addresses, and 65 for a signature that the first block does not need.
     let extra = [vec![0; 32], sealers(plan).concat(), vec![0; 65]].concat();
@@ -346,7 +359,6 @@ fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
     ]
     .map(|(key, value): (&str, toml::Value)| (format!("Eth.Genesis.{key}"), value))
     .into();
-    keys.extend(FORKS.map(|fork| (format!("Eth.Genesis.Config.{fork}Block"), 0.into())));
     let funded = funded(plan).into_iter();
     let balance = |account| {
         let key = format!("Eth.Genesis.Alloc.0x{account}.Balance");
@@ -375,12 +387,12 @@ fn node_spec(
     let node_key = Key::derive(plan.seed, Purpose::Node, &node.name);
     let config = config_toml(plan, addresses, index, node, genesis)?;
     let mut files = vec![
-        file("config.toml", config.into_bytes(), false),
+        file(CONFIG, config.into_bytes(), false),
         file("nodekey", node_key.private().into_bytes(), true),
     ];
     let mut args: Vec<String> = [
         "--config",
-        &format!("{home}/config.toml"),
+        &format!("{home}/{CONFIG}"),
         "--nodekey",
         &format!("{home}/nodekey"),
         "--networkid",
@@ -398,7 +410,7 @@ fn node_spec(
     .into();
     // Who seals later has its key from the beginning; until the others let it, nobody takes its blocks.
     if plan.ever_validates(node) {
-        let key = Key::derive(plan.seed, Purpose::Validator, &node.name);
+        let key = Key::derive(plan.seed, Purpose::Validator, node.key_of());
         files.push(file(
             "keystore/sealer.json",
             json_file(&key.file(begins(plan, &key))),
@@ -449,7 +461,7 @@ fn config_toml(
         })
         .collect();
     let rpc = listen(node, reserved, RPC)?;
-    let account = Key::derive(plan.seed, Purpose::Validator, &node.name).address();
+    let account = Key::derive(plan.seed, Purpose::Validator, node.key_of()).address();
     let id = i64::try_from(network_id(plan)).unwrap_or(1);
     let modules = ["admin", "clique", "eth", "net", "txpool", "web3"];
     let mut document = toml::Table::new();
@@ -484,7 +496,7 @@ fn config_toml(
     for (key, value) in settings {
         insert(&mut document, key, value);
     }
-    for (key, value) in genesis {
+    for (key, value) in genesis.iter().chain(&forks::keys(plan, node)) {
         insert(&mut document, key, value.clone());
     }
     for (key, value) in plan.network.config.iter().chain(&node.config) {

@@ -396,6 +396,14 @@ impl Rpc {
         }
     }
 
+    /// The rules by which the node runs, as the `config` of an Ethereum genesis has them.
+    pub async fn chain_config(&self) -> Result<serde_json::Value, RpcError> {
+        match &*self.dialect {
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("admin_nodeInfo")),
+            Dialect::Eth => eth::chain_config(self).await,
+        }
+    }
+
     /// What these accounts (40 digits in hex each) hold together after the block of this height.
     pub async fn held(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
         match &*self.dialect {

@@ -59,6 +59,7 @@ pub(crate) fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
         network: Network {
             chain,
             engine: adapter.engine(),
+            jails: false,
             custom: None,
             block_time: adapter.default_block_time(),
             persistence: Persistence::Volume,

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -810,7 +811,8 @@ impl Keeper {
                 self.desk.record(record);
             }
             changes.push(self.changes.begin());
-            verifications.push((active.clone(), self.revert(&active).await));
+            let crashed = self.crashed(&active);
+            verifications.push((active.clone(), self.revert(&active).await, crashed));
             if active.fault.kind.ends_processes() {
                 self.remind(&active.targets);
             }
@@ -821,16 +823,20 @@ impl Keeper {
         let raise = move |node: &str| say(&requests, Request::Raise(node.to_owned()));
         let jobs: Vec<_> = verifications
             .into_iter()
-            .map(|(active, done)| (self.back(&active), active, done))
+            .map(|(active, done, crashed)| (self.back(&active), active, done, crashed))
             .collect();
         self.jobs.spawn(async move {
-            let verified = join_all(jobs.into_iter().map(|(back, active, done)| {
+            let verified = join_all(jobs.into_iter().map(|(back, active, done, crashed)| {
                 let (desk, prober, raise) = (&desk, &prober, &raise);
                 async move {
                     let record =
                         |state, seen| desk.record(fault_record(&active.fault.id, state, &active.targets, seen));
                     let seen = match done {
-                        Ok(()) => back.verify(prober, limit, raise).await,
+                        Ok(()) => tokio::select! {
+                            biased;
+                            seen = back.verify(prober, limit, raise) => seen,
+                            Some(node) = crashed => Err(format!("{node} was started, and has ended by itself")),
+                        },
                         Err(trouble) => Err(trouble),
                     };
                     match seen {
@@ -847,6 +853,19 @@ impl Keeper {
             drop(changes);
             drop(reply.send(verified.into_iter().collect()));
         });
+    }
+
+    /// The first of the nodes that a fault has held down which ends by itself from now on: nobody has to wait for its answer any more.
+    fn crashed(&self, active: &Active) -> impl Future<Output = Option<NodeName>> + use<> {
+        let held = matches!(active.fault.kind, FaultKind::Kill | FaultKind::Stop) && !active.comes_back;
+        let ask = |node: NodeName| {
+            let (reply, answer) = oneshot::channel();
+            self.desk.tell(super::Message::Crashed(node.clone(), reply));
+            async move { answer.await.ok().map(|()| node) }
+        };
+        let nodes = self.up(&active.targets).into_iter().filter(|_| held);
+        let mut asked: FuturesUnordered<_> = nodes.map(ask).collect();
+        async move { asked.next().await.flatten() }
     }
 
     /// Takes a fault's effect back (it is no longer in the set): nodes and links become what the set says.

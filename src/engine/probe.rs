@@ -672,10 +672,7 @@ impl Prober {
             let seen = self.ops.probe_links(&asked, look).await?;
             let left: Vec<LinkEvidence> = seen.into_iter().filter(slow).collect();
             *lock(&missing) = left.iter().map(|evidence| evidence.link.clone()).collect();
-            let of_links = || {
-                left.iter()
-                    .filter(|evidence| evidence.past.is_some() || evidence.first_byte.is_some())
-            };
+            let of_links = || left.iter().filter(|evidence| is_the_links(evidence));
             let words = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
                 None => format!("no byte from {} to {}", link.to, link.from),
                 Some(time) => format!("still {time} from {} to {}", link.to, link.from),
@@ -686,7 +683,10 @@ impl Prober {
                     besides: ends(of_links().map(|evidence| &evidence.link)),
                     ..Miss::from(words(first))
                 }),
-                (None, Some(first)) => Err(Miss::blind(format!("{}, nor past the link", words(first)))),
+                (None, Some(first)) => Err(Miss::blind(format!(
+                    "{}, and little better past the link",
+                    words(first)
+                ))),
             }
         });
         let opened = opened.await;
@@ -1087,6 +1087,11 @@ fn delayed<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> Result<Vec<
     Ok(times)
 }
 
+/// Whether it is the link's doing that a byte came late or not at all: past the link one came, and far sooner. Else it may be the node's, or a busy machine's.
+fn is_the_links(LinkEvidence { first_byte, past, .. }: &LinkEvidence) -> bool {
+    past.is_some_and(|past| first_byte.is_none_or(|time| past.0 * TURNS < time.0))
+}
+
 /// The nodes at the ends of links, the one with the most of them first.
 fn ends<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
     let mut counts = BTreeMap::<&NodeName, usize>::new();
@@ -1361,6 +1366,12 @@ mod tests {
         let told = |open, accepted| still(&before, &[look(open, accepted)]).unwrap_err();
         assert_eq!(told(6, 7), "1 bytes moved from b to a on an open connection");
         assert_eq!(told(5, 10), "3 bytes moved from a to b on an open connection");
+    }
+
+    #[test]
+    fn a_busy_machine_is_no_delay_that_has_stayed() {
+        assert!(is_the_links(&seen(90, 2)));
+        assert!(!is_the_links(&seen(90, 45)));
     }
 
     #[test]

@@ -143,11 +143,13 @@ pub(super) struct Move {
     back: bool,
     /// What it calls itself afterwards; `None`: that is not known.
     called: Option<String>,
+    /// What it has to tell of its genesis afterwards, where that is another than before.
+    genesis: Option<String>,
     spec: NodeSpec,
     /// It stops by itself before.
     stop: Option<Stop>,
-    /// The files in which it remembers what it has signed, where that changes places with the consensus key.
-    signed: &'static [&'static str],
+    /// Its consensus key changes places with another's, and with it these files, in which it remembers what it has signed.
+    with_key: Option<&'static [&'static str]>,
     /// Its data are copied before it moves, and the copy is put back on the way back, but for these files, in which it remembers what it has signed.
     copies: Option<&'static [&'static str]>,
 }
@@ -289,6 +291,8 @@ impl Network {
         let spec = self.later.get(&(node.clone(), to.by)).cloned();
         let spec = spec.ok_or_else(|| undone(upgrade, format!("nobody has made {node} as version {}", to.version)))?;
         let signed = self.adapter.signed().unwrap_or_default();
+        let before = self.later.get(&(node.clone(), from.by));
+        let before = before.and_then(|spec| self.adapter.genesis_given(spec));
         Ok(Move {
             id: upgrade.id.clone(),
             node: node.clone(),
@@ -296,12 +300,13 @@ impl Network {
             to: to.version,
             back,
             called,
+            genesis: self
+                .adapter
+                .genesis_given(&spec)
+                .filter(|now| Some(now) != before.as_ref()),
             spec,
             stop: None,
-            signed: match upgrade.keys {
-                Some(_) => signed,
-                None => &[],
-            },
+            with_key: self.adapter.moves_with_key().filter(|_| upgrade.keys.is_some()),
             copies: (upgrade.on_failure == OnFailure::Restore).then_some(signed),
         })
     }
@@ -317,11 +322,16 @@ impl Network {
         }
         let (asked, all) = (fault.clone(), moves.to_vec());
         let replaced = self.faults.ask(|reply| Request::Replace(asked, all, reply)).await;
-        let outcome = match replaced.map_err(Unmoved::Undone).and_then(|replaced| replaced) {
-            Ok(()) => self.gate(fault, gate).await,
-            Err(unmoved) => Err(unmoved),
+        let outcome = async {
+            replaced.map_err(Unmoved::Undone)??;
+            let others = join_all(moves.iter().map(|one| self.other_genesis(one))).await;
+            let others: Vec<Shortfall> = others.into_iter().flatten().collect();
+            if !others.is_empty() {
+                return Err(Unmoved::Failed(others));
+            }
+            self.gate(fault, gate).await
         };
-        match outcome {
+        match outcome.await {
             Ok(height) => {
                 for one in moves {
                     one.record(&self.desk, UpgradeState::Gated { height });
@@ -339,6 +349,26 @@ impl Network {
             }
             Err(undone) => Err(undone),
         }
+    }
+
+    /// Asks a node whose genesis was changed by which one it runs; what it said, if not that.
+    async fn other_genesis(&self, one: &Move) -> Option<Shortfall> {
+        let (given, rpc) = (one.genesis.as_ref()?, self.rpc.get(&one.node)?);
+        let ask = || async { self.adapter.genesis_told(rpc).await.map_err(|error| error.to_string()) };
+        let seen = match until(self.plan.limits.start, ask).await {
+            Ok(reports) if reports == *given => {
+                one.record(&self.desk, UpgradeState::Genesis { reports });
+                return None;
+            }
+            Ok(reports) => format!("it says: {reports}"),
+            Err(seen) => format!("it does not say: {seen}"),
+        };
+        Some(Shortfall {
+            code: "upgrade/genesis",
+            node: Some(one.node.clone()),
+            expected: format!("{} runs by the genesis that it was given: {given}", one.node),
+            seen,
+        })
     }
 
     /// Records what a node did not do.
@@ -431,7 +461,7 @@ pub(super) async fn replace(
     let halted = join_all(stops.map(|(node, stop)| stop.missed(desk, node))).await;
     let halted: Vec<Shortfall> = halted.into_iter().flatten().collect();
     let what = match moves.first() {
-        Some(one) if !one.signed.is_empty() => "their keys change places".to_owned(),
+        Some(one) if one.with_key.is_some() => "their keys change places".to_owned(),
         one => format!("to {}", one.map(|one| one.to.as_str()).unwrap_or_default()),
     };
     record(FaultState::Planned, what);
@@ -465,7 +495,7 @@ pub(super) async fn replace(
         copied.map_err(Unmoved::Undone)?;
     }
     match moves {
-        [from, to] if !from.signed.is_empty() => change_keys(prober, from, to).await.map_err(broken)?,
+        [from, to] if from.with_key.is_some() => change_keys(prober, from, to).await.map_err(broken)?,
         _ => drop(
             try_join_all(moves.iter().map(|one| prober.ops.replace(&one.spec)))
                 .await
@@ -509,7 +539,7 @@ async fn change_keys(prober: &Prober, from: &Move, to: &Move) -> Result<(), Trou
     };
     let generation = || async { prober.generation(&from.node).await.map_err(refused) };
     let before = generation().await?;
-    for file in from.signed {
+    for file in from.with_key.unwrap_or_default() {
         let text = ops.read(&from.node, file).await?;
         let write = Copying::Write {
             file: (*file).to_owned(),

@@ -101,6 +101,11 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "Over RPC it does not say what its version `reports`, or what `expect_version` says: another program runs than the one that was meant, or it carries the number of another release.",
     ),
     (
+        "upgrade/genesis",
+        "an upgraded node does not run by the genesis that it was given",
+        "The upgrade changed its genesis, such as the height of a hard fork, and over RPC it tells another or none: its program has kept what was in its data, or an argument overrules the file.",
+    ),
+    (
         "upgrade/halt",
         "a node did not stop at the height that it was given",
         "With `strategy = \"at-height\"` every node's own configuration says after which block it ends, in good order (exit code 0). This one ran on, ended otherwise, or was beyond that height. With a `plan` it has to stand still at exactly that height while its process lives and its RPC answers.",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::effects::{is_quorum, weight};
 use crate::model::verdict::Class;
-use crate::model::{ChainKind, Invariant, Ms, NodeName, Plan, Start};
+use crate::model::{Invariant, Ms, NodeName, Plan, Start};
 use crate::record::{Sample, Silence};
 
 use super::agreement::Noted;
@@ -418,7 +418,7 @@ impl Judge {
 
     /// Validators that have lost their power although no step takes it: the chain has jailed them, and no sum that was made beforehand holds any more.
     fn jailed(&mut self) {
-        if self.plan.network.chain != ChainKind::CosmosSdk || self.misfits {
+        if !self.plan.network.jails || self.misfits {
             return;
         }
         let voting = self.plan.network.nodes.iter().zip(&self.net.powers);

@@ -84,6 +84,7 @@ fn plan(nodes: usize) -> Plan {
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
+            jails: false,
             custom: None,
             version: "1".to_owned(),
             block_time: Ms(BLOCK),

@@ -38,6 +38,7 @@ pub(super) struct Moving {
     replaced: Option<Ms>,
     verified: Option<Ms>,
     reports: Option<String>,
+    genesis: Option<String>,
     gated: Option<Ms>,
     failed: Option<(Ms, String)>,
 }
@@ -77,6 +78,7 @@ impl Judge {
                 replaced: None,
                 verified: None,
                 reports: None,
+                genesis: None,
                 gated: None,
                 failed: None,
             });
@@ -103,6 +105,7 @@ impl Judge {
                 one.verified = Some(now);
                 one.reports = Some(reports.clone());
             }
+            UpgradeState::Genesis { reports } => one.genesis = Some(reports.clone()),
             UpgradeState::Gated { .. } => {
                 one.gated = Some(now);
                 self.gated(step, i, back);
@@ -347,6 +350,12 @@ impl Judge {
         self.index(node).is_some_and(|i| self.nodes[i].alive == Some(false))
     }
 
+    /// How often a node has ended without a cause in the plan.
+    #[must_use]
+    pub fn restarts(&self, node: &str) -> Option<u64> {
+        Some(self.nodes[self.index(node)?].restarts)
+    }
+
     /// What became of an upgrade in a few words.
     pub(super) fn upgrade_words(&self, step: usize, upgrade: &Upgrade) -> String {
         let moved = self.moved_of(&upgrade.id);
@@ -405,6 +414,7 @@ impl Judge {
                     replaced_ms: one.replaced.map(ms),
                     verified_ms: one.verified.map(ms),
                     reports: one.reports.clone(),
+                    genesis: one.genesis.clone(),
                     gated_ms: one.gated.map(ms),
                     failed_ms: one.failed.as_ref().map(|(at, _)| ms(*at)),
                 })

@@ -198,6 +198,9 @@ pub struct MoveReport {
     pub verified_ms: Option<i64>,
     /// What it called itself.
     pub reports: Option<String>,
+    /// What it said of its genesis, where it was given another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub genesis: Option<String>,
     /// It was with the others again and the network had grown.
     pub gated_ms: Option<i64>,
     /// It did not come so far.

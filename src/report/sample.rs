@@ -44,6 +44,7 @@ pub(crate) fn plan() -> Plan {
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
+            jails: false,
             custom: None,
             version: "1".into(),
             block_time: Ms(200),

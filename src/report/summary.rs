@@ -378,7 +378,12 @@ fn upgrade_life(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
         let time = between(first, last)
             .map(|time| format!(" in {time}"))
             .unwrap_or_default();
-        parts.push(format!("{} to {to}{time}", names(&done)));
+        let what = if nodes.iter().all(|one| one.from == one.to) {
+            "other settings"
+        } else {
+            to
+        };
+        parts.push(format!("{} to {what}{time}", names(&done)));
     }
     let failed = of(&|one| !one.back && one.failed_ms.is_some());
     if !failed.is_empty() {
@@ -391,6 +396,10 @@ fn upgrade_life(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
     let stuck = of(&|one| one.back && one.failed_ms.is_some());
     if !stuck.is_empty() {
         parts.push(format!("not back: {}", names(&stuck)));
+    }
+    let open = of(&|one| one.gated_ms.is_none() && one.failed_ms.is_none());
+    if !open.is_empty() {
+        parts.push(format!("not through the gate: {}", names(&open)));
     }
     format!("{id}: {}", parts.join("; "))
 }

@@ -304,6 +304,7 @@ fn of_upgrade(node: &str, (from, to): (&str, &str), back: bool, state: &UpgradeS
         // The life of the fault says so.
         UpgradeState::Replaced => return Vec::new(),
         UpgradeState::Verified { reports } => format!("{word}: {node} is up again and says that it is {reports}"),
+        UpgradeState::Genesis { reports } => format!("{word}: {node} says of its genesis: {reports}"),
         UpgradeState::Gated { height } => {
             let word = paint::good(if back { "rolled back" } else { "upgraded" });
             format!("{node} {word} to {to}, the network is at height {height}")
@@ -321,7 +322,7 @@ fn of_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &UpgradeSt
         UpgradeState::Begun if gets => format!("validators: {to} is to get the key of {from}"),
         UpgradeState::Begun => format!("validators: {from} is to give its key to {to}"),
         // The life of the fault says so.
-        UpgradeState::Replaced => return Vec::new(),
+        UpgradeState::Replaced | UpgradeState::Genesis { .. } => return Vec::new(),
         UpgradeState::Verified { .. } => format!("validators: {node} is up again"),
         UpgradeState::Gated { height } => {
             let how = if gets {

@@ -202,7 +202,7 @@ codes! {
          JSON-RPC); behind `#` a JSON pointer leads to the value. What has no question is not judged, and the report says so. In `args`, `env` and `files` these stand for what \
          a run decides: `{ip}` and the names of the ports, such as `{rpc}`: where the node has to listen; `{home}`: its folder; `{name}`, `{index}`, `{version}`; `{peers}`: whom it dials, each \
          written as `peer` says; `{peer}`: the same, with one argument for each; `{nodekey}`: a secp256k1 key of its own, whose public half is `{enode}` in `peer`; \
-         `{chain_id}`, `{seed}`, `{block_time_s}`, `{block_time_ms}`. Nodes know each other if there is a port `p2p`. `engine` says how their consensus counts; without it nothing is \
+         `{chain_id}`, `{seed}`, `{block_time_s}`, `{block_time_ms}`; and each key of `[network.config]`, to which a group or an `upgrade` may give another value. Nodes know each other if there is a port `p2p`. `engine` says how their consensus counts; without it nothing is \
          forecast, and `expect` decides alone. A chain whose last blocks may be replaced needs `engine = \"longest-chain\"` and a `depth`.";
     ATTACH = "scenario/attach", "something that found nodes cannot have",
         "With `attach` the nodes are somebody else's: trialnet gives them no configuration, application, keys or late start, and \

@@ -773,7 +773,7 @@ table! {
             /// The version to which they move: one that the chain's adapter knows, or one of `versions`. Left out: they stay what they are, and only their
             /// settings change.
             to: String,
-            /// Configuration keys that they have from then on, over those that they had.
+            /// Configuration keys that they have from then on, over those that they had; of the genesis those that a running chain takes, as the heights of Ethereum's hard forks.
             config: Config,
             /// The environment that their program has from then on, over what it had.
             env: Named<String>,

@@ -184,6 +184,7 @@ impl<'a> Check<'a> {
             network: Network {
                 chain: ChainKind::Devnode,
                 engine: Engine::default(),
+                jails: false,
                 custom: None,
                 version: String::new(),
                 block_time: Ms::default(),

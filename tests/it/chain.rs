@@ -208,6 +208,7 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
         network: Network {
             chain,
             engine: adapter.engine(),
+            jails: false,
             custom: None,
             version: version.into(),
             block_time,

@@ -62,6 +62,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
+            jails: false,
             custom: None,
             version: "0.1.0".to_owned(),
             block_time: Ms(50),

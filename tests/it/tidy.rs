@@ -121,3 +121,18 @@ fn no_module_is_a_mod_rs() {
         .collect();
     assert!(wrong.is_empty(), "{wrong:?}");
 }
+
+/// What differs between real chains is asked of their adapters.
+#[test]
+fn only_adapters_know_real_chains() {
+    let knows = |path: &PathBuf| {
+        let name = path.strip_prefix(root()).unwrap().to_string_lossy();
+        let may = name.starts_with("chain") || name.contains("tests") || name == "scenario/raw.rs";
+        let code = code(path);
+        !may && ["Cometbft", "Ethereum", "CosmosSdk"]
+            .iter()
+            .any(|kind| code.contains(&format!("ChainKind::{kind}")))
+    };
+    let knowing: Vec<PathBuf> = sources(&root()).into_iter().filter(knows).collect();
+    assert!(knowing.is_empty(), "{knowing:?}");
+}

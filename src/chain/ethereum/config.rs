@@ -54,6 +54,8 @@ const KEYS: &[(&str, Kind)] = &[
         Ours("the interval between blocks is `block_time`"),
     ),
     ("Eth.Genesis.Config.Clique.Epoch", Whole(1, MOST)),
+    ("Eth.Genesis.Config.BerlinBlock", Whole(0, MOST)),
+    ("Eth.Genesis.Config.LondonBlock", Whole(0, MOST)),
     ("Eth.Miner.Etherbase", Ours("each sealer has its own account")),
     ("Eth.Miner.GasCeil", Whole(5_000, MOST)),
     ("Eth.Miner.GasPrice", Whole(0, MOST)),

@@ -273,3 +273,27 @@ async fn there_is_what_the_genesis_gave_out_less_what_was_burnt() {
         })
     );
 }
+
+#[test]
+fn a_fork_comes_with_the_one_before_it_unless_it_has_a_height() {
+    let mut plan = network();
+    let nodes = &mut plan.network.nodes;
+    nodes[1]
+        .config
+        .insert("Eth.Genesis.Config.BerlinBlock".into(), json!(7));
+    nodes[2]
+        .config
+        .insert("Eth.Genesis.Config.LondonBlock".into(), json!(9));
+    let nodes = Ethereum
+        .render(&plan, &addresses(&plan), &BTreeMap::new())
+        .unwrap()
+        .nodes;
+    let given = |node: usize| Ethereum.genesis_given(&nodes[node]).unwrap();
+    assert_eq!(given(0), "Berlin at height 0, London at height 0");
+    assert_eq!(given(1), "Berlin at height 7, London at height 7");
+    assert_eq!(given(2), forks::told(&json!({ "berlinBlock": 0, "londonBlock": 9 })));
+    assert_eq!(
+        forks::told(&json!({ "berlinBlock": 0 })),
+        "Berlin at height 0, no London"
+    );
+}

@@ -155,6 +155,14 @@ pub(super) async fn nonce(rpc: &Rpc, account: &str) -> Result<u64, RpcError> {
     quantity(&count)
 }
 
+pub(super) async fn chain_config(rpc: &Rpc) -> Result<Value, RpcError> {
+    let mut info: Value = call(rpc, "admin_nodeInfo", json!([])).await?;
+    let config = info.pointer_mut("/protocols/eth/config").map(Value::take);
+    config
+        .filter(Value::is_object)
+        .ok_or_else(|| RpcError::garbage("no configuration of its chain"))
+}
+
 /// Calls in one batch: what comes back has to stay small.
 const BATCH: usize = 100;
 

@@ -554,16 +554,16 @@ fn a_finding_says_what_the_node_complained_of() {
 /// Where a chain jails, the sums that were made beforehand hold no more: most nodes have to say so, and no step that takes this validator's power.
 #[test]
 fn a_jailing_that_no_step_says_is_told() {
-    for (chain, speakers, said, found) in [
-        (ChainKind::CosmosSdk, 3, None, true),
-        (ChainKind::CosmosSdk, 2, None, false),
-        (ChainKind::CosmosSdk, 3, Some((3, 0)), false),
-        (ChainKind::CosmosSdk, 3, Some((3, 5)), true),
-        (ChainKind::CosmosSdk, 3, Some((1, 0)), true),
-        (ChainKind::Cometbft, 3, None, false),
+    for (jails, speakers, said, found) in [
+        (true, 3, None, true),
+        (true, 2, None, false),
+        (true, 3, Some((3, 0)), false),
+        (true, 3, Some((3, 5)), true),
+        (true, 3, Some((1, 0)), true),
+        (false, 3, None, false),
     ] {
         let mut plan = plan(4);
-        plan.network.chain = chain;
+        plan.network.jails = jails;
         // It never had any.
         plan.network.nodes[2].power = 0;
         if let Some((node, power)) = said {
@@ -586,7 +586,7 @@ fn a_jailing_that_no_step_says_is_told() {
         assert_eq!(
             sim.codes().contains(&"infra/jailed"),
             found,
-            "{chain:?} {speakers} {said:?}"
+            "{jails} {speakers} {said:?}"
         );
     }
 }

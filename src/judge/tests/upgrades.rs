@@ -536,3 +536,27 @@ fn a_vote_goes_with_its_key() {
             .starts_with("validator-4 validates with the key of validator-3")
     );
 }
+
+#[test]
+fn what_a_node_says_of_its_genesis_is_reported() {
+    let mut sim = Sim::up(&rolling(&[&[1]]));
+    sim.began(0);
+    sim.leave("roll.1", &[1], false);
+    sim.return_as("roll.1", &[1], false);
+    let reports = "a fork at 9".to_owned();
+    sim.moved(1, false, UpgradeState::Genesis { reports });
+    assert_eq!(
+        sim.report().upgrades[0].nodes[0].genesis.as_deref(),
+        Some("a fork at 9")
+    );
+}
+
+#[test]
+fn only_ends_without_a_cause_are_counted() {
+    let mut sim = Sim::up(&rolling(&[&[1]]));
+    sim.began(0);
+    sim.leave("roll.1", &[1], false);
+    sim.ends(2, 1);
+    let counted = ["validator-1", "validator-2", "nobody"].map(|node| sim.judge.restarts(node));
+    assert_eq!(counted, [Some(0), Some(1), None]);
+}

@@ -743,7 +743,7 @@
     const rows = (report.upgrades ?? []).flatMap((upgrade) => upgrade.nodes.map((one) => {
       const after = (from, to) => from === null || to === null || from === undefined || to === undefined ? "–" : span(to - from);
       const end = one.failed_ms !== null ? h("span", { class: "bad" }, `failed at ${moment(one.failed_ms)}`) : one.gated_ms !== null ? h("span", { class: "good" }, one.back ? "is back" : "passed its gate") : "–";
-      return [upgrade.id, one.node, `${one.from} → ${one.to}${one.back ? " (back)" : ""}`, moment(one.begun_ms), after(one.begun_ms, one.replaced_ms), after(one.replaced_ms, one.verified_ms), one.reports ?? "–", after(one.verified_ms, one.gated_ms), end];
+      return [upgrade.id, one.node, `${one.from} → ${one.to}${one.back ? " (back)" : ""}`, moment(one.begun_ms), after(one.begun_ms, one.replaced_ms), after(one.replaced_ms, one.verified_ms), [one.reports ?? "–", one.genesis].filter(Boolean).join("; "), after(one.verified_ms, one.gated_ms), end];
     }));
     if (!rows.length) return null;
     const mixed = (report.mixed ?? []).map((one) => h("p", {}, `${one.versions.join(" beside ")}: ${moment(one.from_ms)} to ${one.to_ms === null ? "the end" : moment(one.to_ms)}`));

@@ -30,6 +30,7 @@ pub(super) fn mesh(powers: &[u64]) -> Draft {
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
+            jails: false,
             custom: None,
             version: "1".into(),
             block_time: Ms(500),

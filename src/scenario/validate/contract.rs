@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{Check, Refer};
-use crate::model::{Action, Call, ChainKind, Expect, Step, Tx, TxBody, What};
+use crate::model::{Action, Call, Expect, Step, Tx, TxBody, What};
 use crate::scenario::explain as code;
 use crate::scenario::raw::At;
 
@@ -65,7 +65,7 @@ impl Check<'_> {
     }
 
     fn has_contracts(&mut self, at: &At<String>) -> Option<()> {
-        if self.plan.network.chain == ChainKind::Ethereum {
+        if self.adapter?.contract_tx(&self.plan, "", None, "").is_some() {
             return Some(());
         }
         let message = "trialnet knows contracts only on Ethereum";

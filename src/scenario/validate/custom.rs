@@ -11,7 +11,7 @@ use crate::model::{BackendKind, ChainKind, Corrupt, Told, Version};
 use crate::quorum::Engine;
 use crate::scenario::diag::{Problem, did_you_mean};
 use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Json, Named, Spoken};
+use crate::scenario::raw::{self, At, Config, Json, Named, Spoken};
 
 /// Where RPC listens if the file does not say.
 const RPC_PORT: u16 = 8545;
@@ -107,7 +107,6 @@ impl Check<'_> {
             let help = "after `0x` come two digits for each byte; a text stands as it is";
             let _: Option<()> = self.odd(code::CUSTOM, &knock.at, message, "no bytes", help);
         }
-        self.known_words(custom, &described);
         self.known_peers(custom, &described);
         for (path, _) in files.iter().flat_map(|files| &files.value.0) {
             if !Corrupt::is_path(path) {
@@ -213,13 +212,28 @@ impl Check<'_> {
         all
     }
 
-    /// Complains of words in braces that stand for nothing. Files are left alone: they may be full of braces.
-    fn known_words(&mut self, custom: &At<raw::Custom>, described: &Custom) {
+    /// Complains of words in braces that stand for nothing, and of keys of the network's `config` that stand nowhere. Files may be full of other braces.
+    pub(super) fn known_words(&mut self, custom: &At<raw::Custom>, config: Option<&At<Config>>) {
+        let Some(described) = self.plan.network.custom.clone() else {
+            return;
+        };
         let raw::Custom { args, env, peer, .. } = &custom.value;
         let args = args.iter().flat_map(|args| &args.value);
         let env = env.iter().flat_map(|env| env.value.0.iter().map(|(_, text)| text));
         let ports = described.ports.keys().map(String::as_str);
-        let known: Vec<&str> = WORDS.iter().map(|(word, _)| *word).chain(ports).collect();
+        let mut known: Vec<&str> = WORDS.iter().map(|(word, _)| *word).chain(ports).collect();
+        for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
+            let word = key.value.as_str();
+            if known.contains(&word) {
+                let message = format!("`{{{word}}}` stands for something else");
+                let _: Option<()> = self.odd(code::CONFIG, &key.at, message, "taken", "choose another name");
+            } else if words_of(&described).all(|used| used != word) {
+                let message = format!("nobody knows what `{word}` would be to this chain");
+                let help = "write a key in braces where its value belongs, in `args`, `env` or `files` of `[network.custom]`; it has letters, digits, `_` and `-`";
+                let _: Option<()> = self.odd(code::CONFIG, &key.at, message, "this key", help);
+            }
+            known.push(word);
+        }
         let of_peers: Vec<&str> = PEER_WORDS.iter().map(|(word, _)| *word).collect();
         let texts = args.chain(env).map(|text| (text, &known));
         for (text, known) in texts.chain(peer.iter().map(|text| (text, &of_peers))) {
@@ -233,16 +247,21 @@ impl Check<'_> {
         }
     }
 
+    /// Some nodes can have values of their own only for what the others have one for too.
+    pub(super) fn own_words(&mut self, config: Option<&At<Config>>) {
+        for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
+            let network = &self.plan.network;
+            if network.custom.is_some() && !network.config.contains_key(&key.value) {
+                let message = format!("nothing says what `{}` is otherwise", key.value);
+                let help = "give it a value in `[network.config]` too";
+                let _: Option<()> = self.odd(code::CONFIG, &key.at, message, "this key", help);
+            }
+        }
+    }
+
     /// Whoever is dialled has a port for it, and whoever dials has to be told.
     fn known_peers(&mut self, custom: &At<raw::Custom>, described: &Custom) {
-        let texts = described
-            .args
-            .iter()
-            .chain(described.env.values())
-            .chain(described.files.values());
-        let told = texts
-            .flat_map(|text| placeholders(text))
-            .any(|word| word == "peer" || word == "peers");
+        let told = words_of(described).any(|word| word == "peer" || word == "peers");
         if told == described.dials() || self.plan.network.attach.is_some() {
             return;
         }
@@ -469,6 +488,12 @@ impl Check<'_> {
         let help = "leave it out, or send your own from beside the run";
         self.odd(code::NOT_OFFERED, at, message, "not on this chain", help)
     }
+}
+
+/// The words in braces in all that a node is given.
+fn words_of(Custom { args, env, files, .. }: &Custom) -> impl Iterator<Item = &str> {
+    let texts = args.iter().chain(env.values()).chain(files.values());
+    texts.flat_map(|text| placeholders(text))
 }
 
 fn texts(named: Option<&At<Named<String>>>) -> BTreeMap<String, String> {

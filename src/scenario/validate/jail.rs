@@ -24,7 +24,7 @@ impl Check<'_> {
             let help = "write a step of its own for each";
             return self.odd(code::VALIDATORS, at, message, "too much", help);
         }
-        if !self.adapter?.jails(&self.plan.network) {
+        if !self.adapter?.jails_soon(&self.plan.network) {
             let message = "no validator of this chain is ever jailed while somebody waits";
             let help = "on a chain of the Cosmos SDK say of how many blocks it has to sign half: `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";
             return self.odd(code::NOT_OFFERED, &selectors.key, message, "nobody is jailed", help);

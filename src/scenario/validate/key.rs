@@ -103,7 +103,7 @@ impl Check<'_> {
     fn key_can_move(&mut self, at: &std::ops::Range<usize>) -> Option<()> {
         let adapter = self.adapter?;
         let help = "have another node vote with its own key: `validators = { add = [\"full-0\"], remove = [\"validator-0\"] }`";
-        if adapter.signed().is_none() {
+        if adapter.moves_with_key().is_none() {
             let message = format!(
                 "on {} what a key has signed cannot be told from its node's other data, so that on another node it could sign twice",
                 adapter.name()

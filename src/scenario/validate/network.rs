@@ -40,6 +40,7 @@ impl Check<'_> {
             self.adapter = Some(adapter);
             self.plan.network.chain = chain.0;
             self.plan.network.engine = adapter.engine();
+            self.plan.network.jails = adapter.jails();
             self.plan.network.block_time = adapter.default_block_time();
             adapter.default_version().clone_into(&mut self.plan.network.version);
         }
@@ -65,6 +66,9 @@ impl Check<'_> {
         let version = self.plan.network.version.clone();
         self.plan.network.config = self.config(config, &version);
         self.configs.extend(config.map(|config| (None, config.clone())));
+        if let Some(custom) = custom {
+            self.known_words(custom, config);
+        }
         self.plan.network.app = app.as_ref().and_then(|app| self.app(app));
         if let Some(made) = made {
             self.made(made);
@@ -167,7 +171,7 @@ impl Check<'_> {
             .any(|text| text.trim().is_empty());
         let missing_image = self.options.backend == BackendKind::Kubernetes && binary.is_none() && image.is_none();
         let missing_binary = self.options.backend == BackendKind::Local && binary.is_none();
-        let (message, help) = if self.adapter.is_some() && self.plan.network.chain != ChainKind::Cometbft {
+        let (message, help) = if self.adapter.is_some_and(|adapter| !adapter.takes_app()) {
             (
                 "only CometBFT takes an application of your own",
                 "use `chain = \"cometbft\"`, or leave `app` out",
@@ -221,7 +225,7 @@ impl Check<'_> {
         if self.not_for_found(&made.key, "found nodes are given no keys", help) {
             return;
         }
-        if made.0 == Keys::InPlace && self.adapter.is_some() && self.plan.network.chain != ChainKind::Cometbft {
+        if made.0 == Keys::InPlace && self.adapter.is_some_and(|adapter| !adapter.makes_keys()) {
             let problem = Problem::new(code::NOT_OFFERED, &made.at, "only CometBFT makes its keys in place")
                 .label("not on this chain")
                 .help("use `chain = \"cometbft\"`, or leave `keys` out");
@@ -600,10 +604,11 @@ impl Check<'_> {
                 );
                 Problem::new(code::CONFIG, &key.at, message)
                     .label("would do nothing here")
-                    .help("set it in `[network.config]`")
+                    .help("set it in `[network.config]`; a node reads it once, before its first block, so that no upgrade changes it")
             })
             .collect();
         self.problems.extend(problems);
+        self.own_words(config);
         self.config(config, version)
     }
 

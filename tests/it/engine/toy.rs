@@ -65,6 +65,16 @@ impl ChainAdapter for Toy {
         Box::pin(async move { Ok(n.to_string()) })
     }
 
+    /// Each version comes with a genesis of its own.
+    fn genesis_given(&self, spec: &NodeSpec) -> Option<String> {
+        Some(format!("rules of {}", spec.components[0].version))
+    }
+
+    /// But its nodes keep the one that they began with.
+    fn genesis_told<'a>(&'a self, _rpc: &'a trialnet::chain::rpc::Rpc) -> trialnet::chain::Answer<'a, String> {
+        Box::pin(async { Ok("rules of 0.1.0".to_owned()) })
+    }
+
     fn volumes(&self, _network: &Network) -> Vec<String> {
         vec!["box".to_owned()]
     }
@@ -168,4 +178,17 @@ async fn a_load_is_sent_as_its_chain_says_and_has_to_be_committed() {
     assert_eq!(ended.codes(), [("expect/load", None)]);
     let seen = &ended.finished.report.steps[1].seen;
     assert!(seen.ends_with("0 of 2 followed were committed"), "{seen}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
+    let mut plan = upgrade::plan_of(&[&[0], &[1]], trialnet::model::upgrade::OnFailure::Rollback);
+    plan.network.links = Toy.topology(&plan.network.nodes);
+    let ended = run_of(&Toy, plan, Tamper::None, |_, _, _| {}).await;
+    assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);
+    let report = &ended.finished.report;
+    assert_eq!(report.findings[0].seen, "it says: rules of 0.1.0");
+    let moves = report.upgrades[0].nodes.iter();
+    let told: Vec<_> = moves.map(|one| (one.back, one.genesis.as_deref())).collect();
+    assert_eq!(told, [(false, None), (true, Some("rules of 0.1.0"))]);
 }

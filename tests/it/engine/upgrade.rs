@@ -45,7 +45,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
 }
 
 /// A plan that upgrades, goes on whatever becomes of that, and grows.
-fn plan_of(batches: &[&[usize]], on_failure: OnFailure) -> Plan {
+pub(super) fn plan_of(batches: &[&[usize]], on_failure: OnFailure) -> Plan {
     let mut plan = plan(vec![("roll", upgrade(batches, on_failure)), ("", progress(5))]);
     plan.steps[0].go_on = true;
     for name in ["0.1.0", NEW] {

@@ -133,6 +133,8 @@ async fn a_node_that_does_not_bear_damaged_files() {
     assert_eq!(code, Some(100), "{}", run.words());
     assert_eq!(finding["code"], "liveness/exit", "{finding}");
     assert_eq!(finding["node"], "validator-0", "{finding}");
+    // The heal has not waited to its limit for an answer.
+    assert!(run.records().contains("and has ended by itself"), "{}", run.words());
     // The prober in the pod saw the file before and after.
     let damaged = |line: &&str| line.contains("\"damaged\"") && line.contains("data/blocks.jsonl");
     assert_eq!(run.records().lines().filter(damaged).count(), 1, "{}", run.words());
