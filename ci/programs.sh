@@ -10,8 +10,8 @@ here=$(dirname "$0")
 # Go's compiler spends much of its time on garbage, on debug information that is stripped afterwards, and a third of it on inlining (measured on
 # Kubernetes' client). The standard library keeps that. Only the compiler is made nice: a docker that is started on the way must not be.
 quick_go() {
-  GOFLAGS="$(PATH=$PATH:/usr/local/go/bin go env GOFLAGS) '-gcflags=all=-dwarf=false -l' -gcflags=std=-dwarf=false '-toolexec=nice -n 19'"
-  export GOGC=400 GOFLAGS
+  GOFLAGS="$(PATH=$PATH:/usr/local/go/bin go env GOFLAGS) '-gcflags=all=-dwarf=false -l -c=1' -gcflags=std=-dwarf=false '-toolexec=nice -n 19 env GOGC=off GOMEMLIMIT=2GiB'"
+  export GOFLAGS
 }
 
 case ${1:-}:$# in

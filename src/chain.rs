@@ -90,6 +90,18 @@ pub trait ChainAdapter: Send + Sync {
     /// A message for each key that is wrong, by key, with what would be right.
     fn check_config(&self, version: &str, key: &str, value: &serde_json::Value) -> Result<(), ConfigProblem>;
 
+    /// Checks that the keys of the network, and a node's `own` over them, go together.
+    ///
+    /// # Errors
+    /// Why they do not.
+    fn check_together(
+        &self,
+        _network: &Network,
+        _own: &BTreeMap<String, serde_json::Value>,
+    ) -> Result<(), ConfigProblem> {
+        Ok(())
+    }
+
     /// Whether a configuration key is the network's alone, as those of a genesis that all nodes share: no node can have a value of its own.
     fn is_shared(&self, _key: &str) -> bool {
         false

@@ -84,6 +84,7 @@ pub(crate) fn long() -> Result<(), String> {
                     "cosmos-sdk",
                     "upgrades",
                     "kuberneteth",
+                    "mintnet",
                     "observer",
                     "packets",
                     "stress",

@@ -124,7 +124,8 @@ impl ChainAdapter for Ethereum {
             "panic: ",
             "Rewinding chain to upgrade configuration",
             "Error: invalid ",
-            "Error: header is missing",
+            "invalid baseFee",
+            "missing baseFee",
         ]
     }
 
@@ -135,6 +136,10 @@ impl ChainAdapter for Ethereum {
 
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
         config::check(key, value).map(|_| ())
+    }
+
+    fn check_together(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
+        forks::check(&network.config, own)
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
@@ -496,7 +501,7 @@ fn config_toml(
     for (key, value) in settings {
         insert(&mut document, key, value);
     }
-    for (key, value) in genesis.iter().chain(&forks::keys(plan, node)) {
+    for (key, value) in genesis.iter().chain(&forks::keys(&plan.network.config, &node.config)) {
         insert(&mut document, key, value.clone());
     }
     for (key, value) in plan.network.config.iter().chain(&node.config) {
@@ -504,7 +509,7 @@ fn config_toml(
             what: format!("the configuration of {}", node.name),
             why: format!("`{key}`: {}", problem.message),
         })?;
-        if key != config::VERBOSITY {
+        if key != config::VERBOSITY && !forks::is_scheduled(key) {
             insert(&mut document, key, value);
         }
     }

@@ -658,6 +658,8 @@ impl Prober {
     async fn carrying(&self, links: &[LinkId], below: Option<Ms>, limit: Ms) -> Result<(usize, String), Miss> {
         let links = strided(links);
         let missing = Mutex::new(links.clone());
+        // A busy machine gets more time; but a link that is slow to the end was not seen to be healed.
+        let late = Mutex::new(false);
         let opened = looked(limit, || async {
             let asked = lock(&missing).clone();
             let look = LinkLook {
@@ -672,6 +674,7 @@ impl Prober {
             let seen = self.ops.probe_links(&asked, look).await?;
             let left: Vec<LinkEvidence> = seen.into_iter().filter(slow).collect();
             *lock(&missing) = left.iter().map(|evidence| evidence.link.clone()).collect();
+            *lock(&late) = left.iter().any(|evidence| evidence.first_byte.is_some());
             let of_links = || left.iter().filter(|evidence| is_the_links(evidence));
             let words = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
                 None => format!("no byte from {} to {}", link.to, link.from),
@@ -693,7 +696,7 @@ impl Prober {
         let silent = lock(&missing).len();
         match opened {
             Ok(()) => Ok((links.len(), String::new())),
-            Err(miss) if miss.looks > 0 || silent == links.len() => Err(miss),
+            Err(miss) if miss.looks > 0 || silent == links.len() || *lock(&late) => Err(miss),
             Err(miss) => Ok((
                 links.len() - silent,
                 format!("; of {silent} nobody can tell: {}", miss.seen),

@@ -324,12 +324,14 @@ impl Network {
         let replaced = self.faults.ask(|reply| Request::Replace(asked, all, reply)).await;
         let outcome = async {
             replaced.map_err(Unmoved::Undone)??;
+            // First, since it tells best why a node does not answer.
+            let height = self.gate(fault, gate).await?;
             let others = join_all(moves.iter().map(|one| self.other_genesis(one))).await;
             let others: Vec<Shortfall> = others.into_iter().flatten().collect();
             if !others.is_empty() {
                 return Err(Unmoved::Failed(others));
             }
-            self.gate(fault, gate).await
+            Ok(height)
         };
         match outcome.await {
             Ok(height) => {

@@ -67,7 +67,7 @@ expect.recovery = { of = "frozen", within = "20s" }
 
 /// `trialnet` in a place of its own, as a user calls it.
 fn trialnet(place: &Path, arguments: &[&str], tamper: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    Command::new(crate::exe())
         .args(arguments)
         .current_dir(place)
         .env("TRIALNET_STATE_DIR", place.join("state"))

@@ -1,9 +1,9 @@
 //! A local network that stays while a person works at it; each command is a process of its own.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs};
 
 use serde_json::Value;
 
@@ -39,7 +39,7 @@ impl Space {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_trialnet"));
+        let mut command = Command::new(crate::exe());
         command
             .args(arguments)
             .current_dir(self.path())

@@ -57,7 +57,7 @@ impl Node {
             .append(true)
             .open(self.home.join("log"))
             .unwrap();
-        let program = std::env::var_os("DEVNODE_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_trialnet").into());
+        let program = crate::exe();
         let mut command = Command::new(program);
         command.arg("devnode").arg("--home").arg(&self.home);
         for spec in misbehave {
@@ -892,7 +892,7 @@ fn usage(pid: u32) -> (u64, u64) {
     (ticks(11) + ticks(12), memory)
 }
 
-/// Prints what networks of different sizes cost. `DEVNODE_PROGRAM` may name an optimised build.
+/// Prints what networks of different sizes cost. `TRIALNET` may name an optimised build.
 #[test]
 #[ignore = "a measurement"]
 #[cfg(target_os = "linux")]

@@ -99,7 +99,7 @@ impl Trial {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("struck.toml");
         fs::write(&file, scenario).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+        let child = Command::new(crate::exe())
             .arg("run")
             .arg(&file)
             .arg("--run-dir")
@@ -184,7 +184,7 @@ impl Trial {
             return;
         }
         let ended = records.ends_with("\"record\":\"end\"}\n");
-        let judged = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+        let judged = Command::new(crate::exe())
             .arg("judge")
             .arg(self.folder())
             .output()

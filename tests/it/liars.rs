@@ -347,7 +347,7 @@ impl Trial {
 }
 
 fn trialnet(place: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_trialnet"));
+    let mut command = Command::new(crate::exe());
     command
         .current_dir(place)
         .env("TRIALNET_STATE_DIR", place.join("state"))
@@ -685,6 +685,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("run/interrupted", "src/judge/tests/evidence.rs", "an_interruption_does_not_hide_a_violation"),
     ("run/join", "tests/it/engine.rs", "a_join_that_takes_too_long_fails"),
     ("run/limit", "tests/it/engine.rs", "the_run_limit_ends_the_steps"),
+    ("upgrade/genesis", "tests/it/engine/toy.rs", "a_node_that_keeps_its_genesis_fails_its_upgrade"),
     ("upgrade/plan", "tests/it/caught.rs", "a_plan_for_a_height_that_the_chain_has_passed"),
     ("upgrade/rollback-failed", "tests/it/engine/upgrade.rs", "the_way_back_may_fail_too"),
 ];

@@ -77,7 +77,7 @@ impl Run {
 }
 
 fn trialnet(place: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_trialnet"));
+    let mut command = Command::new(crate::exe());
     command
         .current_dir(place)
         .env("TRIALNET_STATE_DIR", place.join("state"))

@@ -42,7 +42,7 @@ fn blocks_take_longer_between_regions() {
     }
     let place = tempfile::tempdir().unwrap();
     let folder = place.path().join("run");
-    let output = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    let output = Command::new(crate::exe())
         .args(["run", "scenarios/cometbft/regions.toml", "--run-dir"])
         .arg(&folder)
         .current_dir(env!("CARGO_MANIFEST_DIR"))

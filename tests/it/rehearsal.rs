@@ -45,7 +45,7 @@ fn place(bug: bool) -> tempfile::TempDir {
 }
 
 fn trialnet(place: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_trialnet"));
+    let mut command = Command::new(crate::exe());
     command
         .args(arguments)
         .current_dir(place)

@@ -30,7 +30,7 @@ expect.height = {{ at_least = {height}, within = "5s" }}
 }
 
 fn run(place: &Path, flags: &[&str], files: &[PathBuf]) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    Command::new(crate::exe())
         .arg("run")
         .args(flags)
         .arg("--run-dir")

@@ -39,7 +39,7 @@ pub(super) fn start(repeats: usize, must: bool, missed: &mut Missed) -> Result<(
     let many = kept.replace("block_time", "persistence = \"ephemeral\"\nblock_time");
     // The first runs make the images and load them into the cluster; they do not count.
     let objects = api.objects_of(&format!("{comet}[[steps]]\nwait = \"3s\"\n"))?;
-    measure(&many, KUBERNETES)?;
+    measure(&named(&devnodes(1, 0, "500ms")), KUBERNETES)?;
     println!(
         "\nkubernetes-start, {VALIDATORS} CometBFT validators, images loaded (median of {repeats}; bare: `kubectl apply` of the same objects)"
     );

@@ -16,11 +16,13 @@ enum Kind {
     Whole(i64, i64),
     /// A number, not negative.
     Number,
+    /// A height, or `false` for never.
+    Height,
     /// Set by trialnet, for this reason.
     Ours(&'static str),
 }
 
-use Kind::{Flag, Number, Ours, Whole};
+use Kind::{Flag, Height, Number, Ours, Whole};
 
 /// The greatest number that TOML can say.
 const MOST: i64 = i64::MAX;
@@ -54,8 +56,8 @@ const KEYS: &[(&str, Kind)] = &[
         Ours("the interval between blocks is `block_time`"),
     ),
     ("Eth.Genesis.Config.Clique.Epoch", Whole(1, MOST)),
-    ("Eth.Genesis.Config.BerlinBlock", Whole(0, MOST)),
-    ("Eth.Genesis.Config.LondonBlock", Whole(0, MOST)),
+    ("Eth.Genesis.Config.BerlinBlock", Height),
+    ("Eth.Genesis.Config.LondonBlock", Height),
     ("Eth.Miner.Etherbase", Ours("each sealer has its own account")),
     ("Eth.Miner.GasCeil", Whole(5_000, MOST)),
     ("Eth.Miner.GasPrice", Whole(0, MOST)),
@@ -124,6 +126,11 @@ pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProbl
                 .ok_or_else(|| wrong(format!("a whole number, {}", range())))?
                 .into())
         }
+        Height => match value.as_i64() {
+            Some(height @ 0..) => Ok(height.into()),
+            _ if *value == false => Ok(false.into()),
+            _ => Err(wrong("a height, or false for never".into())),
+        },
         Number => {
             let number = value.as_f64().filter(|number| *number >= 0.0);
             Ok(number

@@ -3,10 +3,14 @@
 //! At each start geth takes the heights of the forks from its genesis, as long as the first block stays the same (`core/genesis.go`,
 //! `SetupGenesisBlockWithOverride`). A node that is beyond a height which has changed throws away its blocks from there on.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::backend::NodeSpec;
-use crate::model::{Node, Plan};
+use crate::chain::ConfigProblem;
+
+type Config = BTreeMap<String, Value>;
 
 /// In force from the first block on: the transactions that trialnet sends, and the receipts that it reads, are those of the last.
 const ALWAYS: [&str; 8] = [
@@ -22,19 +26,54 @@ const ALWAYS: [&str; 8] = [
 /// Those that a file may put at a height, in their order. Clique knows no later one that changes anything.
 const SCHEDULED: [&str; 2] = ["Berlin", "London"];
 
-/// The configuration keys of a node's forks with their heights. A fork for which the node has no height comes with the one before it; but one that an upgrade
-/// is to bring does not come until then.
-pub(super) fn keys(plan: &Plan, node: &Node) -> Vec<(String, toml::Value)> {
-    let mut keys: Vec<_> = ALWAYS.map(|fork| (key(fork), 0.into())).into();
-    let mut height = Some(0);
-    for key in SCHEDULED.map(key) {
-        let given = node.config.get(&key).or_else(|| plan.network.config.get(&key));
-        let mut upgrades = plan.upgrades();
-        let later = upgrades.any(|(_, upgrade)| upgrade.settings.config.contains_key(&key));
-        height = given.and_then(Value::as_i64).or(height.filter(|_| !later));
-        keys.extend(height.map(|height| (key, height.into())));
+/// Below this height a fork belongs to how the chain begins: London at 0 makes another first block, and geth takes a change at 1 without a look at the blocks that it has.
+const CHANGEABLE: i64 = 2;
+
+/// The configuration keys of the forks that come, with their heights, for a node with `own` keys over those of the network.
+pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)> {
+    let always = ALWAYS.map(|fork| (fork, Some(0)));
+    let all = always.into_iter().chain(heights(network, own));
+    all.filter_map(|(fork, height)| Some((key(fork), height?.into())))
+        .collect()
+}
+
+/// Whether geth would start with these forks, on the chain that the network's keys begin.
+pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem> {
+    let problem = |message, help| ConfigProblem {
+        message,
+        help: Some(help),
+        key: false,
+    };
+    let now = heights(network, own);
+    for ((fork, first), (_, height)) in heights(network, &Config::new()).into_iter().zip(now) {
+        if first != height && first.into_iter().chain(height).any(|height| height < CHANGEABLE) {
+            return Err(problem(
+                format!("whether the chain begins with {fork} is the same for all nodes, and for good"),
+                format!(
+                    "begin without it, by `\"{}\" = false` in `[network.config]`, and give it a height of {CHANGEABLE} or more here",
+                    key(fork)
+                ),
+            ));
+        }
     }
-    keys
+    let [(earlier, from), (later, height)] = now;
+    if height.is_some_and(|height| from.is_none_or(|from| from > height)) {
+        return Err(problem(
+            format!("{later} cannot come before {earlier}"),
+            format!("give `{}` the same height or a lower one", key(earlier)),
+        ));
+    }
+    Ok(())
+}
+
+/// `false` is never; a fork of which nothing is said comes with the one before it.
+fn heights(network: &Config, own: &Config) -> [(&'static str, Option<i64>); 2] {
+    let mut height = Some(0);
+    SCHEDULED.map(|fork| {
+        let given = own.get(&key(fork)).or_else(|| network.get(&key(fork)));
+        height = given.map_or(height, Value::as_i64);
+        (fork, height)
+    })
 }
 
 /// Whether a configuration key is the height of a fork that a file may set.

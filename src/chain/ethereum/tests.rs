@@ -277,7 +277,13 @@ async fn there_is_what_the_genesis_gave_out_less_what_was_burnt() {
 #[test]
 fn a_fork_comes_with_the_one_before_it_unless_it_has_a_height() {
     let mut plan = network();
+    plan.network
+        .config
+        .insert("Eth.Genesis.Config.BerlinBlock".into(), json!(5));
     let nodes = &mut plan.network.nodes;
+    nodes[3]
+        .config
+        .insert("Eth.Genesis.Config.BerlinBlock".into(), json!(false));
     nodes[1]
         .config
         .insert("Eth.Genesis.Config.BerlinBlock".into(), json!(7));
@@ -289,9 +295,10 @@ fn a_fork_comes_with_the_one_before_it_unless_it_has_a_height() {
         .unwrap()
         .nodes;
     let given = |node: usize| Ethereum.genesis_given(&nodes[node]).unwrap();
-    assert_eq!(given(0), "Berlin at height 0, London at height 0");
+    assert_eq!(given(0), "Berlin at height 5, London at height 5");
+    assert_eq!(given(3), "no Berlin, no London");
     assert_eq!(given(1), "Berlin at height 7, London at height 7");
-    assert_eq!(given(2), forks::told(&json!({ "berlinBlock": 0, "londonBlock": 9 })));
+    assert_eq!(given(2), forks::told(&json!({ "berlinBlock": 5, "londonBlock": 9 })));
     assert_eq!(
         forks::told(&json!({ "berlinBlock": 0 })),
         "Berlin at height 0, no London"

@@ -66,6 +66,7 @@ impl Check<'_> {
         let version = self.plan.network.version.clone();
         self.plan.network.config = self.config(config, &version);
         self.configs.extend(config.map(|config| (None, config.clone())));
+        self.together(config, &[Settings::new()]);
         if let Some(custom) = custom {
             self.known_words(custom, config);
         }
@@ -348,7 +349,8 @@ impl Check<'_> {
         }
         let own = config.as_ref().map(|config| (Some(name.value.clone()), config.clone()));
         self.configs.extend(own);
-        let config = self.config_of_nodes(config.as_ref(), &version);
+        let (place, config) = (config.as_ref(), self.config_of_nodes(config.as_ref(), &version));
+        self.together(place, std::slice::from_ref(&config));
         for (index, power) in (0..count).zip(powers) {
             self.plan.network.nodes.push(Node {
                 name: format!("{}-{index}", name.value),
@@ -610,6 +612,19 @@ impl Check<'_> {
         self.problems.extend(problems);
         self.own_words(config);
         self.config(config, version)
+    }
+
+    /// Complains of a `config` after which the keys of a node do not go together; `nodes` has the own keys of each.
+    pub(super) fn together(&mut self, config: Option<&At<Config>>, nodes: &[Settings]) {
+        let (Some(adapter), Some(config)) = (self.adapter, config) else {
+            return;
+        };
+        let wrong = |own| adapter.check_together(&self.plan.network, own).err();
+        if let Some(wrong) = nodes.iter().find_map(wrong) {
+            let mut problem = Problem::new(code::CONFIG, &config.key, wrong.message).label("with these keys");
+            problem.help = wrong.help;
+            self.problems.push(problem);
+        }
     }
 
     /// The chain's own keys, checked for a version.

@@ -1,6 +1,6 @@
 //! Upgrades: which nodes move to which version, in which batches.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::plain;
 use super::{Check, Here, Refer};
@@ -20,9 +20,9 @@ impl Check<'_> {
     pub(super) fn upgrade(&mut self, here: &Here, upgrade: &At<raw::Upgrade>) -> Option<Action> {
         let raw::Upgrade {
             to,
-            config,
-            env,
-            args,
+            config: _,
+            env: _,
+            args: _,
             nodes,
             strategy,
             height,
@@ -79,18 +79,7 @@ impl Check<'_> {
             }
         };
         self.config_of(&to, &moved);
-        let named = env.iter().flat_map(|env| &env.value.0);
-        let settings = Settings {
-            config: self.config_of_nodes(config.as_ref(), &to.value),
-            env: named
-                .map(|(name, value)| (name.value.clone(), value.value.clone()))
-                .collect(),
-            args: args
-                .iter()
-                .flat_map(|args| args.iter())
-                .map(|arg| arg.value.clone())
-                .collect(),
-        };
+        let settings = self.settings_of(&upgrade.value, &to, &moved);
         let stops = (strategy, height.as_ref(), plan.as_ref());
         let (halt, proposal, on_failure) = self.ends(here, stops, on_failure.as_ref(), &moved)?;
         let names = self.names(&moved);
@@ -119,6 +108,26 @@ impl Check<'_> {
         good.then_some(Action::Upgrade(upgrade))
     }
 
+    /// What the nodes that move are given besides their version.
+    fn settings_of(&mut self, upgrade: &raw::Upgrade, to: &At<String>, moved: &Nodes) -> Settings {
+        let raw::Upgrade { config, env, args, .. } = upgrade;
+        let named = env.iter().flat_map(|env| &env.value.0);
+        let settings = Settings {
+            config: self.config_of_nodes(config.as_ref(), &to.value),
+            env: named
+                .map(|(name, value)| (name.value.clone(), value.value.clone()))
+                .collect(),
+            args: args
+                .iter()
+                .flat_map(|args| args.iter())
+                .map(|arg| arg.value.clone())
+                .collect(),
+        };
+        let after: Vec<_> = moved.iter().map(|node| self.config_after(*node, &settings)).collect();
+        self.together(config.as_ref(), &after);
+        settings
+    }
+
     /// Time that passes for certain between the batches.
     fn pauses(&mut self, here: &Here, upgrade: &Upgrade) {
         let pauses = upgrade.batches.len().saturating_sub(1) as u64;
@@ -136,6 +145,17 @@ impl Check<'_> {
             }
         }
         on
+    }
+
+    /// A node's own configuration keys when it has these settings too.
+    fn config_after(&self, node: usize, settings: &Settings) -> BTreeMap<String, serde_json::Value> {
+        let node = &self.plan.network.nodes[node];
+        let on = self.upgrades_on(&node.name);
+        let earlier = self.plan.upgrades().filter(|(_, upgrade)| on.contains(&upgrade.id));
+        let mut config = node.config.clone();
+        config.extend(earlier.flat_map(|(_, upgrade)| upgrade.settings.config.clone()));
+        config.extend(settings.config.clone());
+        config
     }
 
     /// An upgrade the other way.

@@ -252,7 +252,11 @@ async fn many_may_load_the_same_image_at_once() {
 
 #[tokio::test]
 async fn a_cluster_that_is_not_there_is_told_with_the_programs_words() {
-    if Command::new("docker").arg("ps").output().is_err() {
+    if !Command::new("docker")
+        .arg("ps")
+        .output()
+        .is_ok_and(|output| output.status.success())
+    {
         return;
     }
     let cluster = Cluster {

@@ -263,13 +263,18 @@ fn every_shipped_scenario_keeps_to_the_policy() {
         };
         let nodes = objects.iter().filter(node).count();
         // Nobody knows which keys a chain has that a file describes.
-        let known = !std::fs::read_to_string(&file).unwrap().contains("chain = \"custom\"");
+        let text = std::fs::read_to_string(&file).unwrap();
+        let known = !text.contains("chain = \"custom\"");
         assert!(
             !known || keys.len() >= nodes,
             "a key for each node, in a Secret: {keys:?}"
         );
-        // What follows is the same for every file, and each rendering sums all programs: one of each folder does.
-        if !folders.insert(file.parent().unwrap().to_owned()) {
+        // What follows is the same for every file, and each rendering sums all programs: one for each chain of a folder does.
+        let chain = text
+            .lines()
+            .find(|line| line.starts_with("chain = "))
+            .map(str::to_owned);
+        if !folders.insert((file.parent().unwrap().to_owned(), chain)) {
             continue;
         }
         assert_eq!(stream, render(&file, &shown), "the same text again");

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use trialnet::backend::kubernetes::api::{Api, Manifest};
 use trialnet::backend::kubernetes::objects::{MANAGED_BY, MANAGER, RUN};
 
+pub(super) use crate::exe;
 use crate::killed::processes;
 
 /// How long a run may need for what it does by itself on a machine that is busy with others.
@@ -23,13 +24,6 @@ pub(super) const GONE: Duration = Duration::from_secs(200);
 
 /// Between two questions to the cluster while something is waited for: its API server shares the processors with what is tested.
 pub(super) const POLL: Duration = Duration::from_millis(300);
-
-/// The program under test: the one that `TRIALNET` names, else that of this build. It is in every pod, so that an optimised one leaves a small machine
-/// far more room.
-pub(super) fn exe() -> PathBuf {
-    let named = std::env::var_os("TRIALNET").unwrap_or_else(|| env!("CARGO_BIN_EXE_trialnet").into());
-    std::path::absolute(named).unwrap()
-}
 
 /// The turn to call `gc`, which removes what has expired whosever it is. A test that wants to see it remove something has the turn before that is left.
 pub(super) struct Sweeper {
