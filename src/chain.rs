@@ -113,6 +113,9 @@ pub trait ChainAdapter: Send + Sync {
     }
 
     /// The same as a running node tells it: the same words if it runs by those files.
+    ///
+    /// # Errors
+    /// The node does not answer, or refuses, as all do of a chain that tells none.
     fn genesis_told<'a>(&'a self, _rpc: &'a Rpc) -> Answer<'a, String> {
         let words = "nodes of this chain do not tell their genesis".to_owned();
         Box::pin(async { Err(RpcError::Refused { code: 0, words }) })

@@ -236,7 +236,7 @@ async fn first_question(questions: &mut Questions) -> io::Result<Option<(u64, Se
 }
 
 /// Waits for a moment; for ever where there is none.
-pub(super) async fn sleep_until(moment: Option<Instant>) {
+pub(crate) async fn sleep_until(moment: Option<Instant>) {
     match moment {
         Some(moment) => tokio::time::sleep_until(moment).await,
         None => pending().await,

@@ -350,7 +350,7 @@ impl Judge {
         self.index(node).is_some_and(|i| self.nodes[i].alive == Some(false))
     }
 
-    /// How often a node has ended without a cause in the plan.
+    /// How often a node has ended without a cause in the plan; `None`: there is no such node.
     #[must_use]
     pub fn restarts(&self, node: &str) -> Option<u64> {
         Some(self.nodes[self.index(node)?].restarts)

@@ -166,38 +166,12 @@ fn what_sends_is_funded() {
     let Action::Tx(tx) = &plan.steps[0].action else {
         unreachable!()
     };
-    let bytes = tx_bytes(
-        crate::chain::adapter(plan.network.chain),
-        &plan,
-        &ForeignKeys::new(),
-        tx,
-        "1.13.15",
-    )
-    .unwrap();
+    let signed = |plan: &Plan| tx_bytes(&Ethereum, plan, &ForeignKeys::new(), tx, "1.13.15").unwrap();
+    let bytes = signed(&plan);
     assert!(bytes.windows(3).any(|part| part == b"a=b"), "{bytes:?}");
-    assert_eq!(
-        bytes,
-        tx_bytes(
-            crate::chain::adapter(plan.network.chain),
-            &plan,
-            &ForeignKeys::new(),
-            tx,
-            "1.13.15"
-        )
-        .unwrap()
-    );
+    assert_eq!(bytes, signed(&plan));
     plan.seed += 1;
-    assert_ne!(
-        bytes,
-        tx_bytes(
-            crate::chain::adapter(plan.network.chain),
-            &plan,
-            &ForeignKeys::new(),
-            tx,
-            "1.13.15"
-        )
-        .unwrap()
-    );
+    assert_ne!(bytes, signed(&plan));
 }
 
 #[test]

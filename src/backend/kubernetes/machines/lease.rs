@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, Command};
 use tokio::sync::{Mutex, mpsc};
@@ -18,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::super::api::Api;
 use super::super::provider::{self, Cluster};
 use super::super::teardown;
-use crate::agent::guard::{converse, ignored_signals, tell};
+use crate::agent::guard::{converse, ignored_signals, sleep_until, tell};
 use crate::agent::lease::Lease;
 use crate::agent::{HOLD_MACHINES, apart, trouble};
 use crate::backend::Trouble;
@@ -82,7 +81,7 @@ pub(super) async fn hold(
                 Ok(Some(_)) => lease.hold(lasts),
                 Ok(None) | Err(_) => break,
             },
-            Some(()) = OptionFuture::from(lease.ends().map(tokio::time::sleep_until)) => {
+            () = sleep_until(lease.ends()) => {
                 if lease.is_over() && may_have_struck(api, namespace).await {
                     // Said before it is done: nobody is to take the fault for certain while it ends.
                     let expected = format!("a renewal of the lease within {lasts}");
