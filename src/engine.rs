@@ -240,6 +240,8 @@ async fn remove_all_the_same(deployer: Arc<dyn Deployer>, desk: &Desk, panic: &t
 enum Message {
     /// Reply when the network is ready.
     Ready(oneshot::Sender<()>),
+    /// Reply when every node that was started is with the others.
+    Together(oneshot::Sender<()>),
     /// Reply when Q is at least this.
     Height(u64, oneshot::Sender<()>),
     /// Reply when the judge's answer to a step is final.
@@ -354,6 +356,7 @@ impl Desk {
 #[derive(Debug)]
 enum Waiter {
     Ready(oneshot::Sender<()>),
+    Together(oneshot::Sender<()>),
     Height(u64, oneshot::Sender<()>),
     Answer(usize, oneshot::Sender<Answer>),
     Settled(oneshot::Sender<()>),
@@ -440,6 +443,7 @@ impl Dispatcher<'_> {
     fn hear(&mut self, message: Message) {
         match message {
             Message::Ready(reply) => self.waiting.push(Waiter::Ready(reply)),
+            Message::Together(reply) => self.waiting.push(Waiter::Together(reply)),
             Message::Height(height, reply) => self.waiting.push(Waiter::Height(height, reply)),
             Message::Answer(step, reply) => self.waiting.push(Waiter::Answer(step, reply)),
             Message::Settled(reply) => self.waiting.push(Waiter::Settled(reply)),
@@ -510,6 +514,7 @@ impl Dispatcher<'_> {
         for waiter in std::mem::take(&mut self.waiting) {
             match waiter {
                 Waiter::Ready(reply) if self.judge.is_ready() => drop(reply.send(())),
+                Waiter::Together(reply) if reply.is_closed() || self.judge.is_together() => drop(reply.send(())),
                 Waiter::Height(height, reply) if self.judge.quorum_height() >= height => drop(reply.send(())),
                 Waiter::Settled(reply) if self.judge.settled().is_ok() || self.judge.is_settle_over() => {
                     let _gone = reply.send(());

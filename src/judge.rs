@@ -278,10 +278,24 @@ impl Judge {
         Some(last.height)
     }
 
-    /// Whether the network is ready: Q ≥ 1 and every node that starts by itself answers. The engine records `Ready` then.
+    /// Whether the network can be ready: Q ≥ 1 and every node that starts by itself answers. The engine records `Ready` once it
+    /// [is together](Self::is_together) too, or has had `limits.settle` for that.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.waiting_for_ready().is_none()
+    }
+
+    /// Whether every node that the run has started is with the others, as far as `max_lag` will ask that of it. A quorum does not wait for a pod
+    /// that comes late, and it is not that node's doing that it begins behind.
+    #[must_use]
+    pub fn is_together(&self) -> bool {
+        let mut started = self.nodes.iter().filter(|node| node.alive == Some(true));
+        self.off(Invariant::MaxLag) || started.all(|node| self.has_joined(node.best))
+    }
+
+    /// Whether a node that was started and has this height now is with the others.
+    fn has_joined(&self, height: u64) -> bool {
+        height > 0 && self.heights.q.saturating_sub(height) <= self.plan.invariants.max_lag
     }
 
     /// What *ready* still waits for, in words; `None` once the network is ready.

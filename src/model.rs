@@ -505,11 +505,11 @@ pub struct Version {
 /// How long things may take.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// From the first process to *ready*.
+    /// From the first process until every node answers and there is a block.
     pub start: Ms,
     /// From *ready* to the end of the last step.
     pub run: Ms,
-    /// For the recovery that is judged after the last step.
+    /// For a node that was started to come up with the others, and for the recovery that is judged after the last step.
     pub settle: Ms,
 }
 

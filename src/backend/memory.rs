@@ -117,6 +117,8 @@ pub enum Wrong {
     Mute,
     /// It never has another block.
     Stands,
+    /// It has no block until the others have so many.
+    Late(u64),
     /// It knows no transaction any more.
     Forgets,
 }
@@ -1206,6 +1208,7 @@ impl Rpc {
         }
         let back = wrongs.iter().filter_map(|wrong| match wrong {
             Wrong::Back(blocks) => Some(*blocks),
+            Wrong::Late(until) if height < *until => Some(height),
             _ => None,
         });
         Ok(height.saturating_sub(back.sum()))

@@ -225,6 +225,8 @@ impl Lead {
             let missing = self.desk.ask(Message::Missing).await;
             return Err(start_timeout(limits.start, missing.ready).into());
         }
+        // As long as a node has that a step starts. Who is still behind then is the chain's matter, and the judge names it.
+        self.desk.ask_within(limits.settle, Message::Together).await;
         self.desk.record(Record::Ready);
         if self.stay {
             return Ok(());

@@ -736,7 +736,7 @@ impl Judge {
     /// Counts a sample for the faults whose targets are on their way back.
     pub(super) fn recovering(&mut self, i: usize, height: u64, sent: Ms) {
         let (q, lag) = (self.heights.q, self.plan.invariants.max_lag);
-        if self.nodes[i].join_by.is_some() && height > 0 && q.saturating_sub(height) <= lag {
+        if self.nodes[i].join_by.is_some() && self.has_joined(height) {
             self.nodes[i].join_by = None;
             self.view_stale = true;
         }

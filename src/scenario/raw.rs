@@ -348,11 +348,11 @@ table! {
     Limits "`limits`" {
         needs {}
         may {
-            /// From the first process to ready; 2m if left out.
+            /// From the first process until every node answers and there is a block; 2m if left out.
             start: Time,
             /// From ready to the end of the last step; 10m if left out.
             run: Time,
-            /// For the recovery that is judged after the last step; 30s if left out.
+            /// For a node that was started to come up with the others, and for the recovery that is judged after the last step; 30s if left out.
             settle: Time,
         }
     }

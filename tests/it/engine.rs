@@ -253,6 +253,32 @@ async fn a_healthy_chain_passes() {
         .verdict(Verdict::Passed);
 }
 
+/// Blocks take 50 ms, `max_lag` is 20 and `limits.settle` five seconds.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_begins_behind_is_waited_for_but_not_for_ever() {
+    let late = |until| {
+        run_with(
+            plan(vec![("", progress(100))]),
+            Tamper::None,
+            move |memory, _, event| {
+                if matches!(
+                    event,
+                    Event::Record(Stamped {
+                        record: Record::Begin { .. },
+                        ..
+                    })
+                ) {
+                    memory.go_wrong("validator-1", Wrong::Late(until));
+                }
+            },
+        )
+    };
+    late(90).await.verdict(Verdict::Passed);
+    let ended = late(190).await;
+    ended.verdict(Verdict::LivenessFailed);
+    assert_eq!(ended.codes(), [("liveness/lag", Some("validator-1"))]);
+}
+
 #[tokio::test]
 async fn a_kill_has_five_states_and_heals_by_itself() {
     let steps = vec![

@@ -162,7 +162,7 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
         // What it has forgotten is asked for too.
         Defect::Node(node, Wrong::Back(_)) => any(&on(node, &["safety/height-back", "safety/tx-lost"])),
         Defect::Node(node, Wrong::Mute) => any(&on(node, &["liveness/hang"])),
-        Defect::Node(node, Wrong::Stands) => {
+        Defect::Node(node, Wrong::Stands | Wrong::Late(_)) => {
             let late = &["liveness/lag", "expect/recovery", "expect/lag", "upgrade/gate"];
             any(&on(node, late)) || blocks(plan, node) && any(&|finding| finding.code == "liveness/stall")
         }

@@ -88,6 +88,26 @@ fn a_node_without_a_sample_is_not_left_unsaid() {
 }
 
 #[test]
+fn a_network_is_together_when_each_started_node_has_a_block_and_is_within_max_lag() {
+    let mut plan = plan(5);
+    plan.network.nodes[4].start = Start::Manual;
+    plan.network.nodes[4].power = 0;
+    plan.invariants.max_lag = 3;
+    let together = |plan: &Plan, tip: u64, late: u64| {
+        let mut sim = Sim::begin(plan);
+        sim.mode[3] = Mode::Unseen;
+        sim.run(tip * BLOCK);
+        sim.sample(3, late);
+        assert!(sim.judge.is_ready());
+        sim.judge.is_together()
+    };
+    assert!(together(&plan, 1, 1) && !together(&plan, 1, 0));
+    assert!(together(&plan, 10, 7) && !together(&plan, 10, 6));
+    plan.invariants.off.insert(Invariant::MaxLag);
+    assert!(together(&plan, 10, 0));
+}
+
+#[test]
 fn a_node_that_nobody_started_needs_no_sample() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
