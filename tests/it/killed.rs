@@ -438,8 +438,9 @@ fn a_third_signal_leaves_at_once_and_the_guard_goes_on() {
     let mut trial = Trial::telling(fs::File::create(&told).unwrap().into());
     trial.reaches("\"ready\"");
     let listened = trial.listened();
-    let guard = trial.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
-    // Halted, it ends nothing, however it is asked.
+    let entry = trial.entry().unwrap();
+    let guard = entry["guard"]["pid"].as_u64().unwrap();
+    // Halted, it ends nothing, however it is asked. The kernel lets it go on as soon as trialnet is gone (_exit(2), an orphaned process group).
     signal(guard, Signal::SIGSTOP);
     for words in ["SIGTERM: ", "SIGTERM again: killing everything", "leaving at once"] {
         assert!(trial.child.try_wait().unwrap().is_none(), "gone before: {words}");
@@ -451,7 +452,6 @@ fn a_third_signal_leaves_at_once_and_the_guard_goes_on() {
     }
     assert_eq!(trial.child.wait().unwrap().code(), Some(3));
     let words = fs::read_to_string(&told).unwrap();
-    let entry = trial.entry().unwrap();
     for named in [
         entry["run"].as_str().unwrap(),
         &guard.to_string(),
@@ -459,7 +459,11 @@ fn a_third_signal_leaves_at_once_and_the_guard_goes_on() {
     ] {
         assert!(words.contains(named), "{named} is not in: {words}");
     }
-    signal(guard, Signal::SIGCONT);
+    // Its group is no orphan where a process of this session has adopted it; elsewhere it may be gone by now.
+    let _gone = nix::sys::signal::kill(
+        nix::unistd::Pid::from_raw(i32::try_from(guard).unwrap()),
+        Signal::SIGCONT,
+    );
     trial.leaves_nothing(&listened);
     trial.can_be_judged();
 }

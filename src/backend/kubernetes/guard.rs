@@ -1,4 +1,4 @@
-//! The guard of a namespace: a process of its own session that keeps the namespace from expiring, and removes it when trialnet asks, or is
+//! The guard of a namespace: a process of its own group that keeps the namespace from expiring, and removes it when trialnet asks, or is
 //! gone, by whatever signal. Trialnet's end of the conversation is [`Guard`].
 //!
 //! It speaks JSON, one value on each line, as the guard of local nodes does. It reaches for the cluster only when it has something to do
