@@ -2,8 +2,6 @@
 
 use std::process::Command;
 
-use crate::mutants;
-
 /// Format, lints, documentation and licences.
 pub(crate) fn check() -> Result<(), String> {
     cargo(&["fmt", "--all", "--check"])?;
@@ -60,80 +58,6 @@ pub(crate) fn machines() -> Result<(), String> {
         .args(["test", "--workspace", "--test", "it", "--"])
         .args(["kubernetes::machines", "--test-threads", "1", "--nocapture"])
         .env("TRIALNET_REQUIRE", "cluster,chains,machines"))
-}
-
-/// That, the shipped scenarios of real chains on the cluster that `KUBECONFIG` names, every mutant, and the random trials at their full count.
-pub(crate) fn long() -> Result<(), String> {
-    portable()?;
-    if std::env::var_os("KUBECONFIG").is_some() {
-        // Those that are meant to fail, through the test runner, which honours their `outcome`.
-        run(Command::new("cargo")
-            .args(["test", "--release", "--test", "scenarios", "--", "--test-threads", "2"])
-            .env("TRIALNET_SCENARIOS", "scenarios/caught")
-            .env("TRIALNET_BACKEND", "kubernetes")
-            .env("TRIALNET_REQUIRE", "chains,cluster"))?;
-        // Beside what the tests keep there.
-        let folder = format!("target/trialnet/long-{}", std::process::id());
-        run(Command::new("cargo").args(["build", "--release", "--bin", "trialnet"]))?;
-        run(Command::new("ci/trialnet.sh")
-            .args(["--backend", "kubernetes", "--run-dir"])
-            .arg(folder)
-            .args(
-                [
-                    "cometbft",
-                    "cosmos-sdk",
-                    "upgrades",
-                    "kuberneteth",
-                    "mintnet",
-                    "observer",
-                    "packets",
-                    "stress",
-                    "cita-cloud/kubernetes-chaos-test.toml",
-                    // No image is made of an interpreter and its library, which the other one there needs.
-                    "custom/geth-dev.toml",
-                ]
-                .map(|path| format!("scenarios/{path}")),
-            )
-            .env("TRIALNET", "target/release/trialnet"))?;
-    }
-    mutants::run(&[])?;
-    // So many that an unoptimised build would take hours.
-    run(Command::new("cargo")
-        .args(["test", "--release", "--test", "it", "--", "trials::", "--nocapture"])
-        .env("TRIALNET_TRIALS", "100"))?;
-    let here = [
-        "hostile::",
-        "killed::",
-        "liars::",
-        "rehearsal::",
-        "kills_at_random_moments",
-        "--skip",
-        "kubernetes::",
-    ];
-    all_trials(&here, "chains")?;
-    if std::env::var_os("KUBECONFIG").is_none() {
-        return Ok(());
-    }
-    // One by one: they say how soon something is known or over.
-    let there = [
-        "kubernetes::killed::",
-        "kubernetes::leases::",
-        "kubernetes::lost_agent::",
-        "kubernetes::fail_fast::",
-        "after_sigkill",
-        "--test-threads",
-        "1",
-    ];
-    all_trials(&there, "chains,cluster")
-}
-
-fn all_trials(tests: &[&str], required: &str) -> Result<(), String> {
-    run(Command::new("cargo")
-        .args(["test", "--workspace", "--test", "it", "--"])
-        .args(tests)
-        .args(["--nocapture", "--include-ignored"])
-        .env("TRIALNET_TRIALS", "100")
-        .env("TRIALNET_REQUIRE", required))
 }
 
 fn cargo(arguments: &[&str]) -> Result<(), String> {

@@ -7,6 +7,7 @@
 
 mod bench;
 mod chores;
+mod long;
 mod mutants;
 
 use std::process::ExitCode;
@@ -36,8 +37,8 @@ const CHORES: &[(&str, &str)] = &[
         "drain machines and have them fail, on a cluster of several that KUBECONFIG names",
     ),
     (
-        "long",
-        "portable, mutants, real chains on a cluster where KUBECONFIG names one, and the random trials at their full count",
+        "long [PART…]",
+        "all at its full count: portable, mutants, verdicts, trials; where KUBECONFIG names a cluster kubernetes-scenarios, kubernetes-kills, kubernetes-leases",
     ),
 ];
 
@@ -52,7 +53,7 @@ fn main() -> ExitCode {
         ["mutants", rest @ ..] => mutants::run(rest),
         ["portable"] => chores::portable(),
         ["machines"] => chores::machines(),
-        ["long"] => chores::long(),
+        ["long", rest @ ..] => long::run_parts(rest),
         _ => {
             for (chore, what) in CHORES {
                 eprintln!("cargo xtask {chore:<26} {what}");

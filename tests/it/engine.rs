@@ -257,21 +257,10 @@ async fn a_healthy_chain_passes() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_begins_behind_is_waited_for_but_not_for_ever() {
     let late = |until| {
-        run_with(
-            plan(vec![("", progress(100))]),
-            Tamper::None,
-            move |memory, _, event| {
-                if matches!(
-                    event,
-                    Event::Record(Stamped {
-                        record: Record::Begin { .. },
-                        ..
-                    })
-                ) {
-                    memory.go_wrong("validator-1", Wrong::Late(until));
-                }
-            },
-        )
+        let first = std::sync::Once::new();
+        run_with(plan(vec![("", progress(100))]), Tamper::None, move |memory, _, _| {
+            first.call_once(|| memory.go_wrong("validator-1", Wrong::Late(until)));
+        })
     };
     late(90).await.verdict(Verdict::Passed);
     let ended = late(190).await;
