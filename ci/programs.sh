@@ -4,6 +4,7 @@
 #   ci/programs.sh browser           Chromium, where it can be had; without it the tests of the pages are passed over and say so
 #   ci/programs.sh chains FOLDER     the chains' programs, by FOLDER/chains; the last line names a file to source
 #   ci/programs.sh cluster FOLDER    all that a kind cluster is made of, by FOLDER/up
+#   ci/programs.sh volumes           has that cluster, once it is up, make volumes promptly also while it is busy
 set -euo pipefail
 here=$(dirname "$0")
 
@@ -30,8 +31,14 @@ case ${1:-}:$# in
     quick_go
     "$here/cluster.sh" "$2/up" --tools-only
     ;;
+  volumes:1)
+    # Its provisioner starts kubectl several times a second, which this makes 40 % cheaper. It asks for no processor, and so waited for up to half a minute.
+    kubectl --namespace kube-system patch daemonset podnet --patch '{"spec": {"template": {"spec": {"containers": [{"name": "podnet",
+      "resources": {"requests": {"cpu": "50m"}}, "env": [{"name": "GOGC", "value": "off"}, {"name": "GOMAXPROCS", "value": "1"}]}]}}}}'
+    kubectl --namespace kube-system rollout status daemonset podnet --timeout=2m
+    ;;
   *)
-    sed -n '2,6s/^# \{0,1\}//p' "$0" >&2
+    sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
     exit 2
     ;;
 esac

@@ -41,7 +41,7 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
     }
     let mut arguments = Arguments::from_args();
     // A scenario mostly waits for its nodes.
-    let threads = || std::thread::available_parallelism().map_or(1, |cores| 2 * cores.get());
+    let threads = || std::thread::available_parallelism().map_or(1, |cores| 2 * cores.get() + 1);
     arguments.test_threads.get_or_insert_with(threads);
     let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
     let listed = || -> Result<Vec<Trial>, String> {

@@ -55,7 +55,7 @@ pub(super) fn start(repeats: usize, must: bool, missed: &mut Missed) -> Result<(
     let first = (median(bare.iter().map(|times| times.1)), of_ours(|run| run.height_1));
     ratios(rpc, first, 1.25, missed);
     let all = |text: &str| (0..repeats).map(|_| api.measure(text)).collect::<Result<Vec<_>, _>>();
-    let (runs, with_volumes) = (all(&many)?, all(&kept)?);
+    let runs = all(&many)?;
     println!("{:<34} {:>12} {:>9}", "network", "measured", "reach");
     row(
         "4 CometBFT: pods gone at the end",
@@ -75,12 +75,15 @@ pub(super) fn start(repeats: usize, must: bool, missed: &mut Missed) -> Result<(
         3000,
         missed,
     );
-    row(
-        "20 devnodes with a volume each: all at height 3",
-        median(with_volumes.iter().map(|(run, _)| run.height_3)),
-        15_000,
-        missed,
-    );
+    // Left out of a quick look: it is mostly the cluster's time, and most of a minute.
+    if repeats > 1 {
+        row(
+            "20 devnodes with a volume each: all at height 3",
+            median(all(&kept)?.iter().map(|(run, _)| run.height_3)),
+            15_000,
+            missed,
+        );
+    }
     Ok(())
 }
 
