@@ -43,7 +43,7 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
 }
 
 pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-    let from = from.max((to + 1).saturating_sub(MAX_HEADERS));
+    let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
     let call = |height| ("eth_getBlockByNumber", json!([hex(height), false]));
     let answers = batch_of(rpc, (from..=to).map(call).collect()).await?;
     let mut headers = Vec::with_capacity(answers.len());
@@ -141,6 +141,11 @@ pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcEr
     let tip = quantity(&read::<String>(tip?)?)?;
     let Some(receipt) = receipt else { return Ok(None) };
     let height = quantity(&receipt.block_number)?;
+    // geth 1.13 was seen to go on giving the receipt out of a block that it had replaced eight seconds before.
+    let there = headers(rpc, height, height).await?.pop().map(|header| header.hash);
+    if there != Some(bare(receipt.block_hash)?) {
+        return Ok(None);
+    }
     Ok(Some(Committed {
         height,
         // A receipt says 1 for success.
@@ -348,6 +353,7 @@ impl Block {
 #[serde(rename_all = "camelCase")]
 struct Receipt {
     block_number: String,
+    block_hash: String,
     status: String,
 }
 

@@ -75,8 +75,9 @@ fn geth(method: &str, params: &Value) -> Option<Value> {
             _ => return Some(json!({ "error": { "code": -32000, "message": "nonce too low" } })),
         },
         "eth_getTransactionReceipt" => match params[0].as_str()? {
-            "0xAA" => json!({ "blockNumber": "0x4", "status": "0x1" }),
-            "0xBB" => json!({ "blockNumber": "0x6", "status": "0x0" }),
+            "0xAA" => json!({ "blockNumber": "0x4", "blockHash": block(4)["hash"], "status": "0x1" }),
+            "0xBB" => json!({ "blockNumber": "0x6", "blockHash": block(6)["hash"], "status": "0x0" }),
+            "0xDD" => json!({ "blockNumber": "0x4", "blockHash": block(99)["hash"], "status": "0x1" }),
             _ => Value::Null,
         },
         _ => return Some(json!({ "error": { "code": -32601, "message": "no such method" } })),
@@ -131,6 +132,7 @@ async fn transactions() {
     let failed = rpc.tx("BB").await.unwrap().unwrap();
     assert_eq!((failed.height, failed.code, failed.above), (6, 1, 0));
     assert_eq!(rpc.tx("CC").await.unwrap(), None);
+    assert_eq!(rpc.tx("DD").await.unwrap(), None, "its block was replaced");
     assert!(
         matches!(rpc.app_state(9).await, Err(RpcError::Refused { .. })),
         "it has no such block"
