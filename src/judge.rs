@@ -293,6 +293,12 @@ impl Judge {
         self.off(Invariant::MaxLag) || started.all(|node| self.has_joined(node.best))
     }
 
+    /// Whether the start is over, so that a process that ends is the chain's doing: also while *ready* only waits for a node that is behind.
+    fn has_begun(&self) -> bool {
+        let answered = self.nodes.iter().all(|node| !node.started || node.last.is_some());
+        self.ready.is_some() || self.heights.q > 0 && answered
+    }
+
     /// Whether a node that was started and has this height now is with the others.
     fn has_joined(&self, height: u64) -> bool {
         height > 0 && self.heights.q.saturating_sub(height) <= self.plan.invariants.max_lag

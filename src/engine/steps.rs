@@ -528,7 +528,7 @@ fn start_timeout(limit: Ms, seen: String) -> Trouble {
     Trouble {
         code: "infra/start-timeout".to_owned(),
         node: None,
-        expected: format!("the network is ready within limits.start = {limit}"),
+        expected: format!("every node answers and there is a block within limits.start = {limit}"),
         seen,
     }
 }

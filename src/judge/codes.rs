@@ -317,7 +317,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "infra/exit-at-start",
-        "a process ended before the network was ready",
+        "a process ended while the network started",
         "Its exit code and the last lines of its log stand in the finding: usually a configuration that the program refuses, or an address that is taken.",
     ),
     (

@@ -315,10 +315,10 @@ impl Judge {
                 if self.off(Invariant::Restarts) || self.ground_gone {
                     return;
                 }
-                // Before the network is ready the chain has promised nothing yet.
-                let (code, class) = match self.ready {
-                    Some(_) => ("liveness/exit", Class::LivenessFailed),
-                    None => ("infra/exit-at-start", Class::Infrastructure),
+                // While the network starts the chain has promised nothing yet.
+                let (code, class) = match self.has_begun() {
+                    true => ("liveness/exit", Class::LivenessFailed),
+                    false => ("infra/exit-at-start", Class::Infrastructure),
                 };
                 self.find(Draft {
                     node: Some(i),
@@ -345,7 +345,7 @@ impl Judge {
     fn process_started(&mut self, i: usize, generation: u32) {
         self.doubt_txs(i);
         let by_step = self.start_step_runs(i);
-        let excused = by_step || self.restart_excused(i) || self.ready.is_none();
+        let excused = by_step || self.restart_excused(i) || !self.has_begun();
         let settle = self.plan.limits.settle;
         let known = self.nodes[i].gone;
         let node = &mut self.nodes[i];

@@ -108,6 +108,24 @@ fn a_network_is_together_when_each_started_node_has_a_block_and_is_within_max_la
 }
 
 #[test]
+fn an_exit_is_the_chains_doing_once_all_have_answered_and_there_is_a_block() {
+    let mut plan = plan(5);
+    plan.network.nodes[4].start = Start::Manual;
+    plan.network.nodes[4].power = 0;
+    for (late, blocks, code) in [
+        (Mode::Stays, true, "liveness/exit"),
+        (Mode::Unseen, true, "infra/exit-at-start"),
+        (Mode::Stays, false, "infra/exit-at-start"),
+    ] {
+        let mut sim = Sim::begin(&plan);
+        (sim.mode[3], sim.live) = (late, blocks);
+        sim.run(BLOCK);
+        sim.exited(0, false);
+        assert_eq!(sim.found[0].code, code);
+    }
+}
+
+#[test]
 fn a_node_that_nobody_started_needs_no_sample() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;

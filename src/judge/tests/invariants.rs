@@ -767,8 +767,9 @@ fn a_restart_that_no_step_caused_is_found() {
 }
 
 #[test]
-fn an_exit_before_ready_is_infrastructure() {
+fn an_exit_before_the_first_block_is_infrastructure() {
     let mut sim = Sim::begin(&plan(4));
+    sim.live = false;
     sim.run(200);
     sim.exited(1, false);
     let report = sim.tear_down();
