@@ -298,6 +298,13 @@ pub struct App {
     pub env: BTreeMap<String, String>,
 }
 
+impl App {
+    /// The component of a node that is its application.
+    pub const COMPONENT: &str = "app";
+    /// The component beside it that runs consensus. It ends when it loses its application, and never takes up another.
+    pub const CORE: &str = "core";
+}
+
 /// Where the validators' keys are made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -35,9 +35,6 @@ pub struct Cometbft;
 
 /// A node's only component, where the application is built in.
 const ALONE: &str = "cometbft";
-/// The components of a node with an application of its own.
-const APP: &str = "app";
-const CORE: &str = "core";
 /// The application's socket in the volume [`SOCKETS`].
 const SOCKET: &str = "app.sock";
 /// How long a job that makes or shows a key may take; a pod has to start for it.
@@ -170,7 +167,7 @@ impl ChainAdapter for Cometbft {
 
     fn components(&self, network: &Network) -> Vec<&'static str> {
         match network.app {
-            Some(_) => vec![APP, CORE],
+            Some(_) => vec![App::COMPONENT, App::CORE],
             None => vec![ALONE],
         }
     }
@@ -346,7 +343,7 @@ fn node_spec(
         components.push(app_component(app, node, reserved)?);
     }
     components.push(Component {
-        name: if components.is_empty() { ALONE } else { CORE }.into(),
+        name: if components.is_empty() { ALONE } else { App::CORE }.into(),
         program: program(plan, node)?,
         version: node.version.clone(),
         args: vec!["start".into(), "--home".into(), home(node, reserved)?],
@@ -404,7 +401,7 @@ fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Com
     let from = |text: &String| text.rsplit('/').next().unwrap_or(text).to_owned();
     let version = app.binary.as_ref().or(app.image.as_ref()).map(from).unwrap_or_default();
     Ok(Component {
-        name: APP.into(),
+        name: App::COMPONENT.into(),
         program: Program::Chain {
             binary: app.binary.clone(),
             image: app.image.clone(),

@@ -26,8 +26,8 @@ use crate::backend::{
     rate_queue,
 };
 use crate::model::{
-    BackendKind, DRAIN, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Plan, REMOVAL, Removal, STOP_GRACE, Start,
-    Stress,
+    App, BackendKind, DRAIN, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Plan, REMOVAL, Removal, STOP_GRACE,
+    Start, Stress,
 };
 use crate::record::{FaultState, NodeEvent, Record};
 
@@ -35,6 +35,8 @@ use crate::record::{FaultState, NodeEvent, Record};
 pub(super) const VERIFY: Ms = Ms::secs(5);
 /// The same where a busy machine hides it for a while: of a delay.
 const PATIENT: Ms = Ms::secs(10);
+/// How long a core has to end by itself when its application is gone.
+const CORE_ENDS: Ms = Ms::secs(3);
 /// How long faults may take to be reverted before a network is removed.
 pub(super) const RELEASE: Ms = Ms::secs(5);
 /// The files that are looked for in a volume that was emptied.
@@ -410,7 +412,7 @@ impl Keeper {
         // One that another fault has ended is halted when that starts it again.
         let halted = self.halted(&active.targets);
         let (desk, prober, requests) = (self.desk.clone(), self.prober.clone(), self.requests.clone());
-        let limit = self.plan.limits.start;
+        let (plan, limit) = (Arc::clone(&self.plan), self.plan.limits.start);
         let drawn = self.is_drawn(&active.fault);
         self.jobs.spawn(async move {
             let record =
@@ -451,22 +453,21 @@ impl Keeper {
                 };
                 effect = look.verify(&prober, None).await;
             }
-            let since = Instant::now();
             let seen = match effect {
                 Ok(seen) => seen,
-                Err(miss) => {
-                    return drop(reply.send(Err(unproven(&desk, &active, miss, drawn))));
+                Err(miss) => return drop(reply.send(Err(unproven(&desk, &active, miss, drawn)))),
+            };
+            let seen = match follow_up(&plan, &desk, &prober, &active).await {
+                Ok(more) => joined(seen, more),
+                Err(trouble) => {
+                    desk.record(trouble.clone().into());
+                    return drop(reply.send(Err(trouble.to_string())));
                 }
             };
-            if let Err(trouble) = wipe(&desk, &prober, &active).await {
-                desk.record(trouble.clone().into());
-                drop(reply.send(Err(trouble.to_string())));
-                return;
-            }
             record(FaultState::Verified, active.told(seen));
             let id = active.fault.id.clone();
             let say = |request| say(&requests, request);
-            say(Request::Runs(id.clone(), since));
+            say(Request::Runs(id.clone(), Instant::now()));
             drop(change);
             drop(reply.send(Ok(())));
             if active.comes_back {
@@ -1019,14 +1020,12 @@ impl Keeper {
             ),
             FaultKind::Partition { .. } | FaultKind::Isolate | FaultKind::Delay { .. } => {
                 let links = self.live(self.untouched(links_of(&self.plan, active)));
-                // A link that is still as slow as the fault made it at least is not healed.
-                let below = match &active.fault.kind {
-                    kind @ FaultKind::Delay { jitter, .. } => {
-                        kind.least_latency().map(|least| Ms(least.0.saturating_sub(jitter.0)))
-                    }
-                    _ => None,
+                let kind @ FaultKind::Delay { jitter, .. } = &active.fault.kind else {
+                    return Back::Links(links);
                 };
-                Back::Links(links, below)
+                // A link that is still as slow as the fault made it at least is not healed.
+                let least = |link: &LinkId| (link.clone(), kind.latency(&link.from, &link.to).since(*jitter));
+                Back::Quick(links.iter().map(least).collect())
             }
             FaultKind::Stress(_) => {
                 let up = self.up(&active.targets);
@@ -1368,7 +1367,7 @@ impl Look {
             } => {
                 let passed = prober.bound(bound, force, limit).await?;
                 if !open.is_empty() {
-                    return Ok(joined(passed, prober.open(open, None, limit).await?));
+                    return Ok(joined(passed, prober.open(open, limit).await?));
                 }
                 if all.iter().all(|pair| pair.rate.is_some()) {
                     return Ok(passed);
@@ -1403,8 +1402,10 @@ enum Back {
     Emptied(Vec<NodeName>, String, Vec<NodeName>),
     /// Nodes to whose volumes everybody can write, and those of which whatever ended has to be started.
     Unlocked(Vec<NodeName>, Vec<NodeName>),
-    /// Links that carry bytes, the first within this time where one is given.
-    Links(Vec<LinkId>, Option<Ms>),
+    /// Links that carry bytes.
+    Links(Vec<LinkId>),
+    /// The same, each the first byte sooner than its time.
+    Quick(BTreeMap<LinkId, Ms>),
     /// Links that carry bytes, and what share of the packets is still lost.
     Packets(Vec<LinkId>, (Vec<Pair>, Force)),
     /// Links that carry bytes, and more of them than they could at this rate in bits a second, unless another binds them.
@@ -1421,10 +1422,11 @@ impl Back {
     async fn verify(&self, prober: &Prober, limit: Ms, raise: impl Fn(&str)) -> Result<String, String> {
         let words = |miss: Miss| miss.seen;
         let nodes = match self {
-            Self::Links(links, below) => return prober.open(links, *below, VERIFY).await.map_err(words),
+            Self::Links(links) => return prober.open(links, VERIFY).await.map_err(words),
+            Self::Quick(links) => return prober.quick(links, PATIENT).await.map_err(words),
             Self::Packets(links, (pairs, force)) => {
                 let packets = prober.lost(pairs, force, Samples::Claim, VERIFY).await.map_err(words)?;
-                let bytes = prober.open(links, None, VERIFY).await.map_err(words)?;
+                let bytes = prober.open(links, VERIFY).await.map_err(words)?;
                 return Ok(format!("{packets}; {bytes}"));
             }
             Self::Freed {
@@ -1434,7 +1436,7 @@ impl Back {
                 force,
             } => {
                 let freed = prober.freed(pairs, *was, force, VERIFY).await.map_err(words)?;
-                let bytes = prober.open(links, None, VERIFY).await.map_err(words)?;
+                let bytes = prober.open(links, VERIFY).await.map_err(words)?;
                 return Ok(joined(freed, bytes));
             }
             Self::Resumed(nodes) => {
@@ -1489,6 +1491,33 @@ async fn replaced(prober: &Prober, active: &Active, before: &[NodeState]) -> Res
     let how = (removed, fault.component.as_deref());
     let nodes = targets.iter().zip(before);
     all(nodes.map(|(node, before)| prober.replaced(node, before, how, limit))).await
+}
+
+/// What is still to be done when the effect of a fault was seen; in words, what nobody would expect of it.
+async fn follow_up(plan: &Plan, desk: &Desk, prober: &Prober, active: &Active) -> Result<String, Trouble> {
+    wipe(desk, prober, active).await?;
+    if plan.network.app.is_none() || active.fault.component.as_deref() != Some(App::COMPONENT) {
+        return Ok(String::new());
+    }
+    let ended = try_join_all(active.targets.iter().map(|node| end_core(prober, node))).await?;
+    Ok(ended.into_iter().fold(String::new(), joined))
+}
+
+/// Waits until a core that has lost its application has ended, and kills one that does not: with a request under way CometBFT 0.38 may hang in its
+/// shutdown, and goes on answering over RPC.
+async fn end_core(prober: &Prober, node: &str) -> Result<String, Trouble> {
+    let ended = until(CORE_ENDS, || async {
+        let mut components = prober.state(node).await?.components.into_iter();
+        match components.any(|component| component.name == App::CORE && component.run != RunState::Gone) {
+            true => Err(format!("{} of {node} has not ended with its application", App::CORE)),
+            false => Ok(()),
+        }
+    });
+    let Err(seen) = ended.await else {
+        return Ok(String::new());
+    };
+    prober.ops.kill(node, Some(App::CORE)).await?;
+    Ok(format!("{seen}, and was killed"))
 }
 
 /// Empties the volumes of the targets, if the fault says so; the data of a removed pod go with it.

@@ -633,7 +633,7 @@ impl Prober {
         })
         .await?;
         let connections: usize = now.iter().map(|link| link.open.as_ref().map_or(0, BTreeMap::len)).sum();
-        let (others, but) = match self.carrying(&open, None, limit).await {
+        let (others, but) = match self.carrying(&open, &BTreeMap::new(), limit).await {
             Ok(others) => others,
             Err(miss) if miss.looks == 0 => (0, format!("; of {} nobody can tell: {}", open.len(), miss.seen)),
             Err(miss) => {
@@ -647,15 +647,27 @@ impl Prober {
         ))
     }
 
-    /// A new connection over each link brings bytes, the first one sooner than `below` where that is given. Where a node does not answer past
-    /// its link either, that is no matter of the link, as long as there are others.
-    pub(super) async fn open(&self, links: &[LinkId], below: Option<Ms>, limit: Ms) -> Result<String, Miss> {
-        let (links, but) = self.carrying(links, below, limit).await?;
+    /// A new connection over each link brings bytes. Where a node does not answer past its link either, that is no matter of the link, as long as
+    /// there are others.
+    pub(super) async fn open(&self, links: &[LinkId], limit: Ms) -> Result<String, Miss> {
+        self.quick(&links.iter().map(|link| (link.clone(), Ms(0))).collect(), limit)
+            .await
+    }
+
+    /// The same, over each link the first byte sooner than its time, unless that is less than [`SHORT`].
+    pub(super) async fn quick(&self, below: &BTreeMap<LinkId, Ms>, limit: Ms) -> Result<String, Miss> {
+        let links: Vec<LinkId> = below.keys().cloned().collect();
+        let (links, but) = self.carrying(&links, below, limit).await?;
         Ok(format!("bytes on {links} new connections{but}"))
     }
 
     /// The same: over how many links they came, and what else is to be said.
-    async fn carrying(&self, links: &[LinkId], below: Option<Ms>, limit: Ms) -> Result<(usize, String), Miss> {
+    async fn carrying(
+        &self,
+        links: &[LinkId],
+        below: &BTreeMap<LinkId, Ms>,
+        limit: Ms,
+    ) -> Result<(usize, String), Miss> {
         let links = strided(links);
         let missing = Mutex::new(links.clone());
         // A busy machine gets more time; but a link that is slow to the end was not seen to be healed.
@@ -666,7 +678,7 @@ impl Prober {
                 past: true,
                 ..self.look(&asked, FIRST_BYTE)
             };
-            let slow = |evidence: &LinkEvidence| match (evidence.first_byte, below) {
+            let slow = |evidence: &LinkEvidence| match (evidence.first_byte, below.get(&evidence.link).copied()) {
                 (None, _) => true,
                 (Some(time), Some(below)) => time >= below && below >= SHORT,
                 (Some(_), None) => false,

@@ -536,6 +536,41 @@ fn transfers(geth: &Path) -> String {
     )
 }
 
+#[test]
+fn a_core_that_outlives_its_application_is_killed_and_that_is_said() {
+    if !crate::chain::available("0.38.17") || !crate::chain::is_there("abci-cli-0.38.17") {
+        return;
+    }
+    let place = tempfile::tempdir().unwrap();
+    let hanging = place.path().join("hanging");
+    fs::write(&hanging, "#!/bin/sh\ncometbft-0.38.17 \"$@\"\nexec sleep 600\n").unwrap();
+    fs::set_permissions(&hanging, fs::Permissions::from_mode(0o755)).unwrap();
+    let scenario = format!(
+        r#"
+format = 1
+name = "hanging"
+versions."0.38.17".binary = "{}"
+[network]
+chain = "cometbft"
+version = "0.38.17"
+block_time = "500ms"
+app = {{ binary = "abci-cli-0.38.17", args = ["kvstore", "--address", "unix://{{socket}}"] }}
+groups.validator = {{ role = "validator", count = 1 }}
+groups.full = {{ role = "full" }}
+[[steps]]
+id = "app"
+kill = {{ nodes = ["full-0"], component = "app", down = "1s" }}
+[[steps]]
+expect.recovery = {{ of = "app", within = "60s" }}
+"#,
+        hanging.display()
+    );
+    let ran = run_text(&scenario, "");
+    ran.passed();
+    let said = "core of full-0 has not ended with its application (after 3s), and was killed";
+    assert!(ran.err.contains(said), "{}", ran.err);
+}
+
 /// All nodes are wrong alike, so they agree on every block: only their sum tells.
 #[test]
 fn money_that_nobody_gave_out() {
