@@ -71,6 +71,8 @@ pub enum Tamper {
     PanicAtPause,
     /// `stress` says done and does nothing.
     StressNothing,
+    /// `stress` takes 64 KiB of memory from one look to the next, and no more than so many bytes.
+    StressSlowly(u64),
     /// `stress` never ends what it began.
     StressForEver,
     /// `replace` says done, and starts what was there before.
@@ -170,6 +172,8 @@ struct MemoryNode {
     signed: String,
     /// What is used beside it, by fault.
     stress: BTreeMap<String, Stress>,
+    /// How often that was looked at.
+    looks: u64,
     /// Nobody can write to its volume.
     locked: bool,
     /// What its process was told to do wrong.
@@ -639,6 +643,7 @@ impl Deployer for Memory {
                     file: vec![0; 64],
                     signed: spec.name.clone(),
                     stress: BTreeMap::new(),
+                    looks: 0,
                     locked: false,
                     told: Vec::new(),
                     copies: BTreeMap::new(),
@@ -1076,13 +1081,20 @@ impl NodeOps for Memory {
 
     fn stressed<'a>(&'a self, node: &'a str, fault: &'a str) -> BoxFuture<'a, Result<Vec<StressEvidence>, Trouble>> {
         async move {
-            let stress = self.with(node, |node| node.stress.get(fault).copied())?;
+            let (stress, looks) = self.with(node, |node| {
+                node.looks += 1;
+                (node.stress.get(fault).copied(), node.looks)
+            })?;
+            let held = match self.lock().tamper {
+                Tamper::StressSlowly(most) => most.min(looks << 16),
+                _ => u64::MAX,
+            };
             let took = Ms(100);
             let seen = stress.map(|Stress { cpu, memory, fill, .. }| Stressed {
                 busy: cpu,
                 used: Ms(took.0 * u64::from(cpu)),
                 took,
-                memory,
+                memory: memory.min(held),
                 full: fill.map_or(0, |fill| fill.percent),
             });
             let component = "node".to_owned();

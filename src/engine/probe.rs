@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
@@ -462,14 +462,23 @@ impl Prober {
         .await
     }
 
-    /// So much is used beside each program of a node for a fault.
+    /// So much is used beside each program of a node for a fault. Taking memory or room is work, for which a container may have little of a
+    /// processor: `limit` begins anew for as long as more of what was asked is taken within it.
     pub(super) async fn stressed(&self, node: &str, fault: &str, asked: Stress, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
-            let seen = self.ops.stressed(node, fault).await?;
-            let words = seen.iter().map(|evidence| stress_seen(node, evidence, asked));
-            Ok(words.collect::<Result<Vec<_>, _>>()?.join(", "))
-        })
-        .await
+        let most = AtomicU64::new(0);
+        loop {
+            let before = most.load(Ordering::Relaxed);
+            let looking = looked(limit, || async {
+                let seen = self.ops.stressed(node, fault).await?;
+                most.fetch_max(taken(&seen, asked), Ordering::Relaxed);
+                let words = seen.iter().map(|evidence| stress_seen(node, evidence, asked));
+                Ok(words.collect::<Result<Vec<_>, _>>()?.join(", "))
+            });
+            let seen = looking.await;
+            if seen.is_ok() || most.load(Ordering::Relaxed) == before {
+                return seen;
+            }
+        }
     }
 
     /// Nobody can write to the volume of a node (or, not `locked`, everybody can): its mount says so, and a file cannot be made.
@@ -1001,6 +1010,13 @@ fn only(state: &mut NodeState, node: &str, component: Option<&str>) -> Result<()
         return Err(format!("{node} has no component {name}"));
     }
     Ok(())
+}
+
+/// How far a stress has come: a step for each mebibyte and each percent of a volume, up to what was asked.
+fn taken(seen: &[StressEvidence], asked: Stress) -> u64 {
+    let percent = asked.fill.map_or(0, |fill| fill.percent);
+    let steps = |seen: Stressed| (seen.memory.min(asked.memory) >> 20) + u64::from(seen.full.min(percent));
+    seen.iter().filter_map(|evidence| evidence.seen).map(steps).sum()
 }
 
 /// What is used beside a program, in words.

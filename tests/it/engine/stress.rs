@@ -86,6 +86,21 @@ async fn stress_that_uses_nothing_is_infrastructure() {
 }
 
 #[tokio::test]
+async fn memory_is_waited_for_as_long_as_more_of_it_is_taken() {
+    // More than 300 looks, of which 250 fit into the time that an effect usually has.
+    let asked = 20 << 20;
+    let up_to = |most| {
+        let steps = vec![("full", stress("full", 0, asked, &["validator-0"])), ("", heal("full"))];
+        run(plan(steps), Tamper::StressSlowly(most))
+    };
+    let (slow, stuck) = tokio::join!(up_to(asked), up_to(3 << 20));
+    slow.verdict(Verdict::Passed);
+    assert_eq!(slow.states("full"), WHOLE_LIFE);
+    stuck.verdict(Verdict::Infrastructure);
+    assert_eq!(stuck.codes()[0].0, "infra/fault-no-effect");
+}
+
+#[tokio::test]
 async fn stress_that_ends_before_its_time_is_infrastructure() {
     let steps = vec![
         ("busy", stress("busy", 2, 0, &["validator-0"])),
