@@ -457,7 +457,7 @@ impl Keeper {
                 Ok(seen) => seen,
                 Err(miss) => return drop(reply.send(Err(unproven(&desk, &active, miss, drawn)))),
             };
-            let seen = match follow_up(&plan, &desk, &prober, &active).await {
+            let seen = match follow_up(&plan, &desk, &prober, &requests, &active).await {
                 Ok(more) => joined(seen, more),
                 Err(trouble) => {
                     desk.record(trouble.clone().into());
@@ -1440,7 +1440,9 @@ impl Back {
                 return Ok(joined(freed, bytes));
             }
             Self::Resumed(nodes) => {
-                all(nodes.iter().map(|node| prober.awake(node, VERIFY))).await?;
+                all(nodes.iter().map(|node| prober.awake(node, VERIFY)))
+                    .await
+                    .map_err(words)?;
                 nodes
             }
             Self::Open(fault) => return prober.machines(fault, VERIFY).await.map_err(words),
@@ -1448,7 +1450,9 @@ impl Back {
                 return all(nodes.iter().map(|node| prober.returned(node, limit, &raise))).await;
             }
             Self::Relieved(nodes, fault, up) => {
-                all(nodes.iter().map(|node| prober.relieved(node, fault, VERIFY))).await?;
+                all(nodes.iter().map(|node| prober.relieved(node, fault, VERIFY)))
+                    .await
+                    .map_err(words)?;
                 up
             }
             Self::Unlocked(nodes, up) => {
@@ -1458,7 +1462,9 @@ impl Back {
                 return Ok(joined(open, back));
             }
             Self::Emptied(nodes, fault, up) => {
-                all(nodes.iter().map(|node| prober.relieved(node, fault, VERIFY))).await?;
+                all(nodes.iter().map(|node| prober.relieved(node, fault, VERIFY)))
+                    .await
+                    .map_err(words)?;
                 return all(up.iter().map(|node| prober.returned(node, limit, &raise))).await;
             }
             Self::Nodes(nodes, halted) => {
@@ -1486,7 +1492,8 @@ async fn replaced(prober: &Prober, active: &Active, before: &[NodeState]) -> Res
     let (removed, limit) = match fault.kind {
         FaultKind::Remove(Removal::Delete { grace }) => (true, REMOVAL + grace.unwrap_or_default()),
         FaultKind::Remove(_) | FaultKind::Drain => (true, REMOVAL),
-        _ => (false, VERIFY),
+        // That too is known only when the kubelet has told it.
+        _ => (false, REMOVAL),
     };
     let how = (removed, fault.component.as_deref());
     let nodes = targets.iter().zip(before);
@@ -1494,18 +1501,28 @@ async fn replaced(prober: &Prober, active: &Active, before: &[NodeState]) -> Res
 }
 
 /// What is still to be done when the effect of a fault was seen; in words, what nobody would expect of it.
-async fn follow_up(plan: &Plan, desk: &Desk, prober: &Prober, active: &Active) -> Result<String, Trouble> {
+async fn follow_up(
+    plan: &Plan,
+    desk: &Desk,
+    prober: &Prober,
+    requests: &mpsc::WeakUnboundedSender<Request>,
+    active: &Active,
+) -> Result<String, Trouble> {
     wipe(desk, prober, active).await?;
     if plan.network.app.is_none() || active.fault.component.as_deref() != Some(App::COMPONENT) {
         return Ok(String::new());
     }
-    let ended = try_join_all(active.targets.iter().map(|node| end_core(prober, node))).await?;
+    let ended = try_join_all(active.targets.iter().map(|node| end_core(prober, requests, node))).await?;
     Ok(ended.into_iter().fold(String::new(), joined))
 }
 
 /// Waits until a core that has lost its application has ended, and kills one that does not: with a request under way CometBFT 0.38 may hang in its
 /// shutdown, and goes on answering over RPC.
-async fn end_core(prober: &Prober, node: &str) -> Result<String, Trouble> {
+async fn end_core(
+    prober: &Prober,
+    requests: &mpsc::WeakUnboundedSender<Request>,
+    node: &str,
+) -> Result<String, Trouble> {
     let ended = until(CORE_ENDS, || async {
         let mut components = prober.state(node).await?.components.into_iter();
         match components.any(|component| component.name == App::CORE && component.run != RunState::Gone) {
@@ -1517,6 +1534,8 @@ async fn end_core(prober: &Prober, node: &str) -> Result<String, Trouble> {
         return Ok(String::new());
     };
     prober.ops.kill(node, Some(App::CORE)).await?;
+    // The fault may have been ended by hand meanwhile.
+    say(requests, Request::Raise(node.to_owned()));
     Ok(format!("{seen}, and was killed"))
 }
 

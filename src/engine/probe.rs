@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
@@ -22,6 +22,8 @@ use crate::record::{FaultState, Silence};
 const EVERY: Ms = Ms(20);
 /// How long a new connection over a link has to bring its first byte.
 const FIRST_BYTE: Ms = Ms(250);
+/// The same where it has to bring one and did not at first: a proxy may wait for a processor, while over a cut link none comes however long one waits.
+const LATE_BYTE: Ms = Ms(1000);
 /// How long a node's RPC is silent before a probe takes it for silent.
 const RPC: Ms = Ms(400);
 /// How long it has to answer, or to refuse, where that is waited for: a connection through a cluster's API server may be slow to open.
@@ -465,17 +467,18 @@ impl Prober {
     /// So much is used beside each program of a node for a fault. Taking memory or room is work, for which a container may have little of a
     /// processor: `limit` begins anew for as long as more of what was asked is taken within it.
     pub(super) async fn stressed(&self, node: &str, fault: &str, asked: Stress, limit: Ms) -> Result<String, Miss> {
-        let most = AtomicU64::new(0);
+        let (most, more) = (Mutex::new(None), AtomicBool::new(false));
         loop {
-            let before = most.load(Ordering::Relaxed);
             let looking = looked(limit, || async {
                 let seen = self.ops.stressed(node, fault).await?;
-                most.fetch_max(taken(&seen, asked), Ordering::Relaxed);
+                let (now, mut most) = (taken(&seen, asked), lock(&most));
+                more.fetch_or(most.is_some_and(|most| now > most), Ordering::Relaxed);
+                *most = Some(now).max(*most);
                 let words = seen.iter().map(|evidence| stress_seen(node, evidence, asked));
                 Ok(words.collect::<Result<Vec<_>, _>>()?.join(", "))
             });
             let seen = looking.await;
-            if seen.is_ok() || most.load(Ordering::Relaxed) == before {
+            if seen.is_ok() || !more.swap(false, Ordering::Relaxed) {
                 return seen;
             }
         }
@@ -508,13 +511,12 @@ impl Prober {
     }
 
     /// Nothing is used beside the programs of a node for a fault.
-    pub(super) async fn relieved(&self, node: &str, fault: &str, limit: Ms) -> Result<String, String> {
-        until(limit, || async {
-            let seen = self.ops.stressed(node, fault).await;
-            let seen = seen.map_err(|trouble| trouble.to_string())?;
+    pub(super) async fn relieved(&self, node: &str, fault: &str, limit: Ms) -> Result<String, Miss> {
+        looked(limit, || async {
+            let seen = self.ops.stressed(node, fault).await?;
             match seen.iter().find(|evidence| evidence.seen.is_some()) {
                 Some(StressEvidence { component, .. }) => {
-                    Err(format!("what uses its resources is still beside {component} of {node}"))
+                    Err(format!("what uses its resources is still beside {component} of {node}").into())
                 }
                 None => Ok(String::new()),
             }
@@ -523,14 +525,11 @@ impl Prober {
     }
 
     /// No process of a node is halted.
-    pub(super) async fn awake(&self, node: &str, limit: Ms) -> Result<String, String> {
-        until(limit, || async {
-            let state = self.state(node).await?;
+    pub(super) async fn awake(&self, node: &str, limit: Ms) -> Result<String, Miss> {
+        looked(limit, || async {
+            let state = self.ops.state(node).await?;
             match (state.components.iter()).find(|component| component.run == RunState::Paused) {
-                Some(halted) => Err(format!(
-                    "{} of {node} is still halted, pid {:?}",
-                    halted.name, halted.pid
-                )),
+                Some(halted) => Err(format!("{} of {node} is still halted, pid {:?}", halted.name, halted.pid).into()),
                 None => Ok(format!("{} not halted", pids(&state))),
             }
         })
@@ -681,11 +680,12 @@ impl Prober {
         let missing = Mutex::new(links.clone());
         // A busy machine gets more time; but a link that is slow to the end was not seen to be healed.
         let late = Mutex::new(false);
+        let patience = Mutex::new(FIRST_BYTE);
         let opened = looked(limit, || async {
             let asked = lock(&missing).clone();
             let look = LinkLook {
                 past: true,
-                ..self.look(&asked, FIRST_BYTE)
+                ..self.look(&asked, std::mem::replace(&mut lock(&patience), LATE_BYTE))
             };
             let slow = |evidence: &LinkEvidence| match (evidence.first_byte, below.get(&evidence.link).copied()) {
                 (None, _) => true,
