@@ -2,7 +2,7 @@
 # Gets the programs that tests need beside trialnet, unless they are there.
 #
 #   ci/programs.sh browser           Chromium, where it can be had; without it the tests of the pages are passed over and say so
-#   ci/programs.sh chains FOLDER     the chains' programs, by FOLDER/chains; the last line names a file to source
+#   ci/programs.sh chains FOLDER     the chains' programs, by FOLDER/chains, Go and npm; the last line names a file to source
 #   ci/programs.sh cluster FOLDER    all that a kind cluster is made of, by FOLDER/up
 #   ci/programs.sh volumes           has that cluster, once it is up, make volumes promptly also while it is busy
 set -euo pipefail
@@ -15,6 +15,15 @@ quick_go() {
   export GOFLAGS
 }
 
+# A chain for which trialnet has no adapter (scenarios/custom/anvil.toml): the program itself, without the script that npm puts before it.
+anvil() {
+  local version=1.7.1
+  [ ! -x "$1/anvil-$version" ] || return 0
+  npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$1/anvil.new" "@foundry-rs/anvil@$version" >&2
+  mv "$1"/anvil.new/node_modules/@foundry-rs/anvil-*/bin/anvil "$1/anvil-$version"
+  rm -r "$1/anvil.new"
+}
+
 case ${1:-}:$# in
   browser:1)
     if command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]; then
@@ -24,7 +33,9 @@ case ${1:-}:$# in
   chains:2)
     quick_go
     told=$("$2/chains" | tail -n 1)
-    "$here/abci-cli.sh" "$(dirname "$(. "$told" && command -v cometbft-0.38.17)")"
+    folder=$(dirname "$(. "$told" && command -v cometbft-0.38.17)")
+    "$here/abci-cli.sh" "$folder"
+    anvil "$folder"
     echo "$told"
     ;;
   cluster:2)

@@ -304,7 +304,7 @@ impl Judge {
         height > 0 && self.heights.q.saturating_sub(height) <= self.plan.invariants.max_lag
     }
 
-    /// What *ready* still waits for, in words; `None` once the network is ready.
+    /// What is missing before the network [can be ready](Self::is_ready), in words; `None`: nothing.
     #[must_use]
     pub fn waiting_for_ready(&self) -> Option<String> {
         let auto = |i: &usize| self.plan.network.nodes[*i].start == Start::Auto;

@@ -60,7 +60,7 @@ fn verdicts() -> Result<(), String> {
     run(&mut in_full(&["trials::"]))
 }
 
-/// Broken input, liars, rehearsals and kills on this machine.
+/// Broken input, liars, rehearsals and kills on this machine, and the objects of every shipped scenario.
 fn trials() -> Result<(), String> {
     let tests = [
         "hostile::",
@@ -68,9 +68,10 @@ fn trials() -> Result<(), String> {
         "liars::",
         "rehearsal::",
         "kills_at_random_moments",
+        "keeps_to_the_policy",
     ];
     run(in_full(&tests)
-        .arg("--skip=kubernetes::")
+        .arg("--skip=kubernetes::killed::")
         .env("TRIALNET_REQUIRE", "chains"))
 }
 
@@ -87,8 +88,9 @@ fn kubernetes_scenarios() -> Result<(), String> {
         "packets",
         "stress",
         "cita-cloud/kubernetes-chaos-test.toml",
-        // No image is made of an interpreter and its library, which the other one there needs.
+        // No image is made of an interpreter and its library, which the third one there needs.
         "custom/geth-dev.toml",
+        "custom/anvil.toml",
     ];
     run(optimised("scenarios")
         .arg("--test-threads=4")
@@ -130,9 +132,10 @@ fn in_full(tests: &[&str]) -> Command {
     command
 }
 
-/// A test program, to which arguments can be added; unoptimised, the trials alone would take hours.
+/// A test program, to which arguments can be added; unoptimised, the trials alone would take hours. An overflow panics as in any other test.
 fn optimised(target: &str) -> Command {
     let mut command = Command::new("cargo");
-    command.args(["test", "--release", "--test", target, "--"]);
+    let checked = "profile.release.package.trialnet.overflow-checks=true";
+    command.args(["test", "--release", "--config", checked, "--test", target, "--"]);
     command
 }

@@ -540,6 +540,24 @@ mod tests {
     }
 
     #[test]
+    fn an_operator_has_what_it_will_stake() {
+        let mut plan = plan(ChainKind::CosmosSdk, 1, 1);
+        let all = [
+            power("new", "full-0", 2_000_000),
+            power("gone", "full-0", 0),
+            power("again", "full-0", 3_000_000),
+        ];
+        sends(&mut plan, &all);
+        let rendered = CosmosSdk
+            .render(&plan, &addresses(&plan), &CosmosSdk.stand_ins(&plan))
+            .unwrap();
+        let genesis: Value = serde_json::from_str(text(&rendered.nodes[0], "config/genesis.json")).unwrap();
+        let balances = genesis["app_state"]["bank"]["balances"].as_array().unwrap();
+        let amount = |balance: &Value| balance["coins"][0]["amount"].as_str().unwrap().parse::<u128>().unwrap();
+        assert!(balances.iter().map(amount).min() > Some(5_000_000 * tx::OF_POWER));
+    }
+
+    #[test]
     fn a_power_moves_by_what_is_missing() {
         let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
         let all = [

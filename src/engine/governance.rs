@@ -9,14 +9,14 @@ use crate::chain::rpc::{Rpc, RpcError};
 use crate::chain::{Governance, Stage};
 use crate::model::upgrade::Proposal;
 use crate::model::verdict::Class;
-use crate::model::{Fault, Ms};
+use crate::model::{Fault, Ms, NodeName};
 use crate::record::{FaultState, ProposalState, Record};
 
 impl Network {
-    /// Proposes a plan, has the validators vote for it, and waits until the chain has passed it.
-    pub(super) async fn pass(&self, step: &str, proposal: &Proposal) -> Result<(), Failure> {
+    /// Proposes a plan, has the validators vote for it, and waits until the chain has passed it. `nodes` are those that have to reach its height.
+    pub(super) async fn pass(&self, step: &str, proposal: &Proposal, nodes: &[&NodeName]) -> Result<(), Failure> {
         let within = proposal.voting + self.plan.limits.start;
-        let passed = self.decided(step, proposal, within).await;
+        let passed = self.decided(step, proposal, nodes, within).await;
         passed.map_err(|seen| Failure::Step {
             code: "upgrade/plan",
             class: Class::ExpectationFailed,
@@ -28,7 +28,7 @@ impl Network {
         })
     }
 
-    async fn decided(&self, step: &str, proposal: &Proposal, within: Ms) -> Result<(), String> {
+    async fn decided(&self, step: &str, proposal: &Proposal, nodes: &[&NodeName], within: Ms) -> Result<(), String> {
         let plan = &self.plan;
         let governance: &dyn Governance = self.adapter.governance().ok_or("nobody votes on this chain")?;
         let record = |state| {
@@ -39,12 +39,14 @@ impl Network {
                 state,
             });
         };
-        self.anybody(|rpc| async move { governance.propose(plan, step, proposal, &rpc).await })
-            .await?;
-        let look = || self.anybody(|rpc| async move { governance.stage(plan, step, &rpc).await });
+        self.anybody(nodes, |rpc| async move {
+            governance.propose(plan, step, proposal, &rpc).await
+        })
+        .await?;
+        let look = || self.anybody(nodes, |rpc| async move { governance.stage(plan, step, &rpc).await });
         until(plan.limits.start, look).await?;
         record(ProposalState::Open);
-        self.anybody(|rpc| async move { governance.vote(plan, step, &rpc).await })
+        self.anybody(nodes, |rpc| async move { governance.vote(plan, step, &rpc).await })
             .await?;
         let decided = || async {
             match look().await? {
@@ -58,13 +60,16 @@ impl Network {
         Ok(())
     }
 
-    /// The first answer that any node gives; where none does, what the last one said.
-    async fn anybody<T, Asking>(&self, ask: impl Fn(Rpc) -> Asking) -> Result<T, String>
+    /// The first answer that any node gives; where none does, what the last one said. `first` are asked before the others, of which one may be cut off,
+    /// and take a transaction that nobody ever hears of.
+    async fn anybody<T, Asking>(&self, first: &[&NodeName], ask: impl Fn(Rpc) -> Asking) -> Result<T, String>
     where
         Asking: Future<Output = Result<T, RpcError>>,
     {
         let mut seen = "there is no node to ask".to_owned();
-        for (node, rpc) in &self.rpc {
+        let mut all: Vec<_> = self.rpc.iter().collect();
+        all.sort_by_key(|(node, _)| !first.contains(node));
+        for (node, rpc) in all {
             match ask(rpc.clone()).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => seen = format!("{node}: {error}"),
@@ -75,8 +80,8 @@ impl Network {
 
     /// Has the chain pass a plan for which nobody has the program, and waits until all nodes stand still.
     pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), Failure> {
-        self.pass(&fault.id, proposal).await?;
         let nodes = fault.targets.nodes();
+        self.pass(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
         let stop = Stop {
             height: proposal.height,
             within: self.until_height(proposal.height).await,

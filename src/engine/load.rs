@@ -61,8 +61,11 @@ impl Network {
         let version = self.version_of(&tx.node);
         let bytes = tx_bytes(self.adapter, &self.plan, &lock(&self.keys), tx, &version)
             .map_err(|error| Untaken::Refused(error.to_string()))?;
-        if let TxBody::Power { validator, power: 0 } = &tx.body {
-            self.can_go(rpc, validator).await.map_err(Untaken::Refused)?;
+        if let TxBody::Power { validator, power } = &tx.body {
+            self.confirmed(validator).await.map_err(Untaken::Refused)?;
+            if *power == 0 {
+                self.can_go(rpc, validator).await.map_err(Untaken::Refused)?;
+            }
         }
         let record = |event| {
             self.desk.record(Record::Tx {
@@ -72,6 +75,9 @@ impl Network {
         };
         match rpc.send_tx(&bytes).await {
             Ok(hash) => {
+                if let TxBody::Power { validator, power } = &tx.body {
+                    lock(&self.unconfirmed).insert(validator.clone(), *power);
+                }
                 record(TxEvent::Accepted {
                     node: tx.node.clone(),
                     hash: hash.clone(),
@@ -172,8 +178,6 @@ impl Network {
             proven: CancellationToken::new(),
         };
         lock(&self.loads).push(following.clone());
-        // Evenly, whatever the chain does, so that a stall shows in what it makes slow.
-        let followed = every(load.rate / FOLLOWED.0);
         let mut told = Instant::now();
         let targets: Vec<Rpc> = load
             .nodes
@@ -181,6 +185,7 @@ impl Network {
             .filter_map(|node| self.rpc.get(node))
             .cloned()
             .collect();
+        let mut turns = Turns::new(load.rate, targets.len());
         while !targets.is_empty() && self.is_due(&mut tick, &mut end).await {
             while sending.len() >= IN_FLIGHT {
                 counts.add(sending.join_next().await);
@@ -189,9 +194,8 @@ impl Network {
                 counts.add(Some(done));
             }
             let n = counts.sent;
-            // Whoever sends keeps to one node, which then knows what it has sent.
-            let place = usize::try_from(n % SENDERS).unwrap_or(0);
-            let rpc = targets[place % targets.len()].clone();
+            let (target, followed) = turns.of(n);
+            let rpc = targets[target].clone();
             let (plan, of) = (Arc::clone(&self.plan), load.clone());
             let Following { places, proven } = following.clone();
             let (adapter, desk, over) = (self.adapter, self.desk.clone(), self.over.clone());
@@ -199,7 +203,7 @@ impl Network {
             sending.spawn(async move {
                 let begun = Instant::now();
                 let sent = adapter.send_load(&plan, &of, &rpc, n).await;
-                let place = places.try_acquire_owned().ok().filter(|_| n.is_multiple_of(followed));
+                let place = places.try_acquire_owned().ok().filter(|_| followed);
                 if let (Ok(hash), Some(place)) = (&sent, place) {
                     let seen = committed(
                         of.id,
@@ -270,14 +274,35 @@ async fn final_balances(
     adapter.balances(plan, rpc, height).await
 }
 
-/// One of how many, for a share of one in so many.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a rate has a limit, and is not negative"
-)]
-fn every(share: f64) -> u64 {
-    (share.ceil() as u64).max(1)
+/// Which node gets each transaction of a load, and which of them are followed: the same share of each node's, and evenly whatever the chain does,
+/// so that a stall shows in what it makes slow.
+struct Turns {
+    /// One in so many is followed.
+    every: usize,
+    /// By node: after how many more it is.
+    until: Vec<usize>,
+}
+
+impl Turns {
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a rate has a limit, and is not negative"
+    )]
+    fn new(rate: f64, nodes: usize) -> Self {
+        let every = ((rate / FOLLOWED.0).ceil() as usize).max(1);
+        let until = (0..nodes).map(|node| node * every / nodes).collect();
+        Self { every, until }
+    }
+
+    /// The node of the `n`th transaction, and whether that is followed.
+    fn of(&mut self, n: u64) -> (usize, bool) {
+        // Whoever sends keeps to one node, which then knows what it has sent.
+        let node = usize::try_from(n % SENDERS).unwrap_or(0) % self.until.len();
+        let left = self.until[node].checked_sub(1);
+        self.until[node] = left.unwrap_or(self.every - 1);
+        (node, left.is_none())
+    }
 }
 
 /// The time between two transactions.
@@ -378,5 +403,34 @@ async fn follow(id: String, hash: String, nodes: Vec<(NodeName, Rpc)>, depth: u6
         }
         let wait = if committed.len() == nodes.len() { ASK_AGAIN } else { ASK };
         tokio::time::sleep(wait.duration()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_each_node_transactions_are_followed() {
+        for (rate, nodes) in [
+            (2_u32, 4),
+            (8, 4),
+            (20, 4),
+            (30, 4),
+            (40, 4),
+            (126, 2),
+            (12, 3),
+            (100, 1),
+        ] {
+            let mut turns = Turns::new(rate.into(), nodes);
+            let mut followed = vec![0; nodes];
+            for n in 0..u64::from(rate) * 10 {
+                let (node, follows) = turns.of(n);
+                followed[node] += usize::from(follows);
+            }
+            // Two a second, for ten seconds.
+            let even = |count: &usize| count.abs_diff(20 / nodes) <= 1;
+            assert!(followed.iter().all(even), "{rate} a second: {followed:?}");
+        }
     }
 }

@@ -11,6 +11,9 @@ use crate::model::verdict::Class;
 use crate::model::{Ms, NodeName};
 use crate::record::{MembershipState, Record, Silence};
 
+/// How often sealers are told how to vote: one that was down has not heard it, and one that starts again has forgotten it.
+const VOTE_AGAIN: Ms = Ms::secs(2);
+
 impl Network {
     /// Carries the changes out in their order.
     pub(super) async fn membership(&self, membership: &Membership) -> Result<(), Failure> {
@@ -21,10 +24,7 @@ impl Network {
                 let through = self.ask_for(membership, change).await?;
                 self.changed(membership, change, MembershipState::Asked { through });
             }
-            let left = Ms::from(deadline.saturating_duration_since(Instant::now()));
-            let PowerChange { validator, power } = change;
-            let in_force = |reply| Message::Power(validator.clone(), *power, reply);
-            let height = self.desk.ask_within(left, in_force).await;
+            let height = self.in_force(membership, change, deadline).await;
             // Standing votes would bring back who is removed later.
             self.discard(membership, change).await;
             let Some(height) = height else {
@@ -45,6 +45,42 @@ impl Network {
             };
             self.changed(membership, change, MembershipState::InForce { height });
         }
+        Ok(())
+    }
+
+    /// Waits until the validator set has a change; the height that it belongs to, unless the time is over before.
+    async fn in_force(&self, membership: &Membership, change: &PowerChange, deadline: Instant) -> Option<u64> {
+        let left = || Ms::from(deadline.saturating_duration_since(Instant::now()));
+        let in_force = |reply| Message::Power(change.validator.clone(), change.power, reply);
+        while self.adapter.changes_validators() == Some(ChangedBy::Votes) && left() > VOTE_AGAIN {
+            if let Some(height) = self.desk.ask_within(VOTE_AGAIN, in_force).await {
+                return Some(height);
+            }
+            if let Err(seen) = self.vote(membership, change).await {
+                tracing::debug!("nobody votes about {} now: {seen}", change.validator);
+            }
+        }
+        self.desk.ask_within(left(), in_force).await
+    }
+
+    /// Waits until what a `tx` step has made of a node's power is in force: two changes of one key in a block halt every CometBFT node
+    /// (`processChanges` in its `types/validator_set.go`).
+    ///
+    /// # Errors
+    /// It is not within `limits.settle`.
+    pub(super) async fn confirmed(&self, validator: &NodeName) -> Result<(), String> {
+        let Some(power) = lock(&self.unconfirmed).get(validator).copied() else {
+            return Ok(());
+        };
+        let limit = self.plan.limits.settle;
+        let in_force = |reply| Message::Power(validator.clone(), power, reply);
+        if self.desk.ask_within(limit, in_force).await.is_none() {
+            return Err(format!(
+                "the power {power} that {validator} was given before is not in force after {limit}, and two changes of one key in a block would halt \
+                 every node: it was not sent"
+            ));
+        }
+        lock(&self.unconfirmed).remove(validator);
         Ok(())
     }
 
@@ -74,6 +110,7 @@ impl Network {
 
     /// Hands the transaction to the first node that takes it. It is never sent again: a removal that comes twice would halt every CometBFT node.
     async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, String> {
+        self.confirmed(&change.validator).await?;
         let mut seen = "there is no node to ask".to_owned();
         for (node, rpc) in self.asked(membership) {
             if change.power == 0

@@ -129,6 +129,7 @@ impl Hand {
             made: Some(made.clone()),
             revisions: std::sync::Mutex::new(revisions),
             before: std::sync::Mutex::default(),
+            unconfirmed: std::sync::Mutex::default(),
         };
         Ok(Self { network, addresses })
     }

@@ -107,8 +107,10 @@ pub(super) struct Network {
     pub(super) made: Option<Made>,
     /// What each node is.
     pub(super) revisions: Mutex<BTreeMap<NodeName, Revision>>,
-    /// What each node of an upgrade, by its id, was before.
+    /// What each node that an upgrade has moved, by its id, was before; unless it went back when that failed.
     pub(super) before: Mutex<BTreeMap<(String, NodeName), Revision>>,
+    /// The powers that `tx` steps have asked for, of which it is not known that they are in force.
+    pub(super) unconfirmed: Mutex<BTreeMap<NodeName, u64>>,
 }
 
 /// Why the steps end before their end. What it is about has been recorded.
@@ -229,7 +231,9 @@ impl Lead {
         self.desk.ask_within(limits.settle, Message::Together).await;
         self.desk.record(Record::Ready);
         if self.stay {
-            return Ok(());
+            // A node may have ended while another was waited for, and nobody would judge that later.
+            let found = self.desk.ask(Message::Verdict).await < Verdict::Infrastructure;
+            return if found { Err(Stop::Recorded) } else { Ok(()) };
         }
         self.phase(Phase::Running);
         // Until the run is taken down.
@@ -437,6 +441,7 @@ impl Lead {
             made: self.made.get().cloned(),
             revisions: Mutex::new(revisions(&self.plan)),
             before: Mutex::default(),
+            unconfirmed: Mutex::default(),
         }))
     }
 

@@ -188,10 +188,14 @@ impl Network {
     /// Moves nodes to another version, and back if that fails and the file says so.
     pub(super) async fn upgrade(&self, upgrade: &Upgrade) -> Result<(), Failure> {
         if let Some(proposal) = &upgrade.proposal {
-            self.pass(&upgrade.id, proposal).await?;
+            self.pass(&upgrade.id, proposal, &Vec::from_iter(upgrade.nodes()))
+                .await?;
         }
         let mut done: Vec<&Batch> = Vec::new();
         for batch in &upgrade.batches {
+            if self.is_back(upgrade, batch) {
+                continue;
+            }
             if !done.is_empty() {
                 tokio::time::sleep(upgrade.pause.duration()).await;
             }
@@ -221,6 +225,14 @@ impl Network {
         Ok(())
     }
 
+    /// Whether there is nothing to take back of a batch of a `rollback` step: the upgrade failed before it came to these nodes, or went back by itself.
+    /// To stop them all the same, beside the one on which it failed, could cost the network its quorum.
+    fn is_back(&self, upgrade: &Upgrade, batch: &Batch) -> bool {
+        let before = lock(&self.before);
+        let moved = |of: &String| (batch.nodes().iter()).any(|node| before.contains_key(&(of.clone(), node.clone())));
+        upgrade.undoes.as_ref().is_some_and(|of| !moved(of))
+    }
+
     /// From now on whoever asks for a node's consensus key gets the one that it has.
     fn keys_moved(&self, KeyMove { from, to, .. }: &KeyMove) {
         let mut keys = lock(&self.keys);
@@ -244,7 +256,7 @@ impl Network {
         for batch in done.iter().rev() {
             let moves = self.back(upgrade, batch)?;
             match Box::pin(self.move_batch(&batch.back, &moves, upgrade.gate)).await {
-                Ok(()) => {}
+                Ok(()) => lock(&self.before).retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node)),
                 Err(Unmoved::Undone(seen)) => return Err(undone(upgrade, seen)),
                 Err(Unmoved::Failed(shortfalls)) => return Err(failed(shortfalls, Some(ROLLBACK_FAILED))),
             }

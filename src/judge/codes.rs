@@ -47,7 +47,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "liveness/stall",
         "the quorum's height did not grow for too long",
-        "By the arithmetic of quorums the network had to go on under the faults that may have been on, and did not for longer than `max_stall`. Time begins anew with each change of the faults; but three times `max_stall` is too long however often they change.",
+        "By the arithmetic of quorums the network had to go on under the faults that may have been on, and did not for longer than `max_stall`. Time begins anew with each change of the faults, though not with the batches of an upgrade that the chain has to bear; but three times `max_stall` is too long however often they change.",
     ),
     (
         "liveness/lag",

@@ -98,7 +98,7 @@ pub(super) struct TxTrack {
     stale: BTreeSet<usize>,
     /// A contradiction in what nodes said.
     wrong: Option<String>,
-    /// Who had not been started when it was accepted.
+    /// Who had not been started when it was accepted, or has lost its data since.
     later: Vec<usize>,
 }
 
@@ -834,6 +834,11 @@ impl Judge {
         for tx in self.txs.values_mut().filter(|tx| tx.committed.contains_key(&i)) {
             tx.stale.insert(i);
         }
+    }
+
+    /// A node has lost its data: it begins anew, later than all transactions so far.
+    pub(super) fn begins_after_txs(&mut self, i: usize) {
+        self.txs.values_mut().for_each(|tx| tx.later.push(i));
     }
 
     /// The hash of a transaction, if the node has started since it said that it has it.

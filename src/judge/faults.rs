@@ -495,14 +495,15 @@ impl Judge {
         self.view_stale = true;
     }
 
-    /// Whether a step failed with this code for what a finding about one of its faults says already.
+    /// Whether a step failed with this code for what a finding about one of its faults, or about the ground under their targets, says already.
     pub(super) fn told_of_fault(&self, code: &str, step: usize) -> bool {
         let healed = |life: &Life| match self.plan.steps.get(step).map(|step| &step.action) {
             Some(Action::Heal { faults }) => faults.iter().any(|id| life.is_of(id)),
             _ => false,
         };
+        let troubled = |life: &Life| life.targets.iter().any(|i| self.nodes[*i].troubled);
         self.faults.iter().any(|life| match code {
-            "infra/fault-failed" => life.step == Some(step) && life.no_effect.is_some(),
+            "infra/fault-failed" => life.step == Some(step) && (life.no_effect.is_some() || troubled(life)),
             "infra/revert-failed" => healed(life) && life.stuck.is_some(),
             _ => false,
         })
@@ -634,7 +635,11 @@ impl Judge {
         let slow = Ms(self.slowest().0.saturating_mul(10));
         let grew = self.heights.q_grew > self.view.since;
         let before = if grew { self.view.slow } else { self.view.slow_of_late };
-        let same = set == self.view.set && absent == self.view.absent && self.view.forecast == Some(forecast);
+        // The batches of an upgrade are no change: how long the chain stands still through them is what is rehearsed.
+        let other = |at: &&usize| self.faults[**at].fault.kind != FaultKind::Upgrade;
+        let same = set.iter().filter(other).eq(self.view.set.iter().filter(other))
+            && absent == self.view.absent
+            && self.view.forecast == Some(forecast);
         let goes_on = (forecast == Forecast::MustGoOn).then(|| self.view.goes_on.unwrap_or(now));
         self.view = View {
             since: if same { self.view.since } else { now },

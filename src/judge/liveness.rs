@@ -329,6 +329,7 @@ impl Judge {
                 });
             }
             NodeEvent::Wiped => {
+                self.begins_after_txs(i);
                 let node = &mut self.nodes[i];
                 node.wiped = self.now;
                 node.floor = 0;

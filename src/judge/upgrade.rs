@@ -56,6 +56,12 @@ impl Life {
     pub(super) const fn is_moving(&self) -> bool {
         matches!(self.fault.kind, FaultKind::Upgrade) && self.planned.is_some() && self.gated.is_none()
     }
+
+    /// Whether it has ended or halted a node, and is not over.
+    fn holds_down(&self, node: usize) -> bool {
+        let down = self.fault.kind.ends_processes() || self.fault.kind == FaultKind::Pause;
+        down && self.declared() && self.holds(node)
+    }
 }
 
 impl Judge {
@@ -139,7 +145,7 @@ impl Judge {
         }
     }
 
-    /// A node has passed its gate. With the last of its batch the batch is over; on the way back, so is the batch that had failed.
+    /// A node has passed its gate. With the last of its batch the batch is over, and so is each that had failed on these nodes: by the way back, or by a later step.
     fn gated(&mut self, step: usize, i: usize, back: bool) {
         let now = self.now;
         let done = |one: &Moving| one.gated.is_some();
@@ -152,14 +158,10 @@ impl Judge {
             if !passed {
                 continue;
             }
-            let forth = if back {
-                self.lives_of(step, i, false)
-            } else {
-                Vec::new()
-            };
-            for at in forth.into_iter().chain([at]) {
-                let life = &mut self.faults[at];
-                if life.planned.is_some() {
+            let targets = life.targets.clone();
+            for (other, life) in self.faults.iter_mut().enumerate() {
+                let mended = life.failed.is_some() && life.targets.iter().all(|node| targets.contains(node));
+                if other == at || mended {
                     life.gated = life.gated.or(Some(now));
                     life.failed = None;
                     life.reverted = life.reverted.or(Some(now));
@@ -221,13 +223,7 @@ impl Judge {
             return GateSeen::Waits(None, format!("there is no \"{id}\""));
         };
         let life = &self.faults[at];
-        // Other faults may strike the nodes of a batch meanwhile.
-        let struck = |i: usize| {
-            let ends = |life: &Life| life.fault.kind.ends_processes() || life.fault.kind == FaultKind::Pause;
-            let by = |(other, life): (usize, &Life)| other != at && life.declared() && ends(life) && life.holds(i);
-            self.faults.iter().enumerate().any(by)
-        };
-        let gone = |i: &&usize| self.nodes[**i].alive == Some(false) && !struck(**i);
+        let gone = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.is_struck(**i);
         if let Some(i) = life.targets.iter().find(gone) {
             return GateSeen::Ended(self.nodes[*i].name.clone());
         }
@@ -251,6 +247,12 @@ impl Judge {
                 GateSeen::Waits(name, format!("the quorum's height is {q}; {}", self.heights_words()))
             }
         }
+    }
+
+    /// Whether another fault than an upgrade has taken a node away: they may strike meanwhile, and its end says nothing of the upgrade then.
+    fn is_struck(&self, i: usize) -> bool {
+        let other = |life: &&Life| life.fault.kind != FaultKind::Upgrade;
+        self.faults.iter().filter(other).any(|life| life.holds_down(i))
     }
 
     /// A node has ended by itself: where an upgrade wants that of it, which may be before its step has begun, that is its doing.
@@ -280,10 +282,11 @@ impl Judge {
     }
 
     /// Whether a node that has ended did so by itself, in good order and with the block of this height as its last; what it did instead. `None`: it has not
-    /// ended. Its last block may not have been seen any more.
+    /// ended, or by another fault. Its last block may not have been seen any more.
     #[must_use]
     pub fn halted(&self, node: &str, height: u64) -> Option<Result<(), String>> {
-        let node = &self.nodes[self.index(node)?];
+        let i = self.index(node)?;
+        let node = &self.nodes[i];
         if node.alive != Some(false) {
             return None;
         }
@@ -291,7 +294,7 @@ impl Judge {
         if node.code == Some(0) && near.contains(&node.best) {
             return Some(Ok(()));
         }
-        Some(Err(end_of(node)))
+        (!self.is_struck(i)).then(|| Err(end_of(node)))
     }
 
     /// Where the chain has reached the height of a plan that has passed, it is the doing of the plan's step that it stands still.
@@ -310,9 +313,10 @@ impl Judge {
     /// Whether a node stands still at a height for a plan: it runs, answers, and nobody has gone on for a while; what it does instead. `None`: it is not there yet.
     #[must_use]
     pub fn stands(&self, node: &str, height: u64) -> Option<Result<(), String>> {
-        let node = &self.nodes[self.index(node)?];
+        let i = self.index(node)?;
+        let node = &self.nodes[i];
         if node.alive == Some(false) {
-            return Some(Err(end_of(node)));
+            return (!self.is_struck(i)).then(|| Err(end_of(node)));
         }
         let last = node.last.as_ref()?;
         if last.height > height {
@@ -337,9 +341,8 @@ impl Judge {
     pub fn are_free(&self, nodes: &[NodeName]) -> bool {
         let nodes: Vec<usize> = nodes.iter().filter_map(|node| self.index(node)).collect();
         let holds = |life: &Life| {
-            let down = life.fault.kind.ends_processes() || life.fault.kind == FaultKind::Pause;
             let taken = !life.early || life.injected.is_some();
-            life.declared() && !life.broken() && down && taken && nodes.iter().any(|i| life.holds(*i))
+            !life.broken() && taken && nodes.iter().any(|i| life.holds_down(*i))
         };
         !self.faults.iter().any(holds)
     }

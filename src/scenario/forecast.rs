@@ -354,12 +354,10 @@ impl Check<'_> {
         if !self.counts {
             return;
         }
-        // Whoever a plan stops and the step does not move stays where it is.
-        let view = match upgrade.proposal {
-            Some(_) => View::after(step.index),
-            None => View::before(step.index),
+        let outlook = match upgrade.proposal {
+            Some(_) => self.timeline.outlook_after_plan(step.index),
+            None => self.timeline.outlook(View::before(step.index), 0),
         };
-        let outlook = self.timeline.outlook(view, 0);
         let (code, may) = match outlook.forecast {
             Forecast::MustGoOn => return,
             Forecast::MustHalt => (CONTRADICTION, "cannot"),

@@ -363,7 +363,7 @@ table! {
     Invariants "`invariants`" {
         needs {}
         may {
-            /// The longest time without growth of the quorum's height, outside declared faults.
+            /// The longest time without growth of the quorum's height, wherever the faults that are on leave a quorum.
             max_stall: Time,
             /// The most blocks that a node may be behind the quorum's height, outside declared faults.
             max_lag: u64,

@@ -204,6 +204,16 @@ async fn run_of(
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> Ended {
+    carried(engine::run, adapter, plan, tamper, during).await
+}
+
+async fn carried(
+    by: impl AsyncFnOnce(Setup<'_>) -> Finished,
+    adapter: &'static dyn trialnet::chain::ChainAdapter,
+    plan: Plan,
+    tamper: Tamper,
+    during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
+) -> Ended {
     let plan = Arc::new(plan);
     let (memory, reports, events) = Memory::new(Arc::clone(&plan), tamper);
     let cancel = Cancel::default();
@@ -214,7 +224,7 @@ async fn run_of(
             records.lock().unwrap().push(stamped);
         }
     };
-    let finished = engine::run(Setup {
+    let finished = by(Setup {
         plan,
         run: "test".to_owned(),
         deployer: Arc::new(memory.clone()),
@@ -266,6 +276,26 @@ async fn a_node_that_begins_behind_is_waited_for_but_not_for_ever() {
     let ended = late(190).await;
     ended.verdict(Verdict::LivenessFailed);
     assert_eq!(ended.codes(), [("liveness/lag", Some("validator-1"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_network_does_not_stay_of_which_a_node_has_ended_while_another_was_waited_for() {
+    for ends in [false, true] {
+        let (first, later) = (std::sync::Once::new(), std::sync::Once::new());
+        let during = |memory: &Memory, _: &Cancel, event: &Event| {
+            first.call_once(|| memory.go_wrong("validator-1", Wrong::Late(90)));
+            if let Event::Record(stamped) = event
+                && matches!(&stamped.record, Record::Sample(sample) if ends && sample.height >= 50)
+            {
+                later.call_once(|| memory.die("validator-2", 3));
+            }
+        };
+        let devnode = trialnet::chain::adapter(ChainKind::Devnode);
+        let up = async |setup: Setup<'_>| engine::up(setup).await.0;
+        let ended = carried(up, devnode, plan(Vec::new()), Tamper::None, during).await;
+        assert_eq!(ended.memory.is_empty(), ends);
+        assert_eq!(ended.codes().contains(&("liveness/exit", Some("validator-2"))), ends);
+    }
 }
 
 #[tokio::test]

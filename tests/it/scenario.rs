@@ -474,18 +474,32 @@ fn action(action: &Action) -> String {
 }
 
 #[test]
-fn nothing_builds_on_an_upgrade_that_may_have_gone_back() {
+fn nothing_builds_on_an_upgrade_that_a_node_may_not_have() {
     let (version, settings) = ("to = '0.38.26'", "env = { A = 'b' }");
-    for (first, go_on, second, refused) in [
-        (version, true, settings, true),
-        (settings, true, version, true),
-        (version, false, settings, false),
-        (version, true, "to = '0.38.17', env = { A = 'b' }", false),
+    for (first, on_failure, go_on, second, refused) in [
+        (version, "rollback", true, settings, true),
+        (settings, "rollback", true, version, true),
+        (version, "rollback", false, settings, false),
+        (version, "rollback", true, "to = '0.38.17', env = { A = 'b' }", false),
+        (
+            version,
+            "stop",
+            true,
+            "nodes = ['validator-0'], env = { A = 'b' }",
+            false,
+        ),
+        (
+            version,
+            "stop",
+            true,
+            "nodes = ['validator-1'], env = { A = 'b' }",
+            true,
+        ),
     ] {
         let text = format!(
             "format = 1\nname = 'back'\n[network]\nchain = 'cometbft'\nversion = '0.38.17'\n\
              [network.groups.validator]\nrole = 'validator'\ncount = 4\n\
-             [[steps]]\nupgrade = {{ {first}, on_failure = 'rollback' }}\ncontinue = {go_on}\n\
+             [[steps]]\nupgrade = {{ {first}, on_failure = '{on_failure}' }}\ncontinue = {go_on}\n\
              [[steps]]\nupgrade = {{ {second} }}\n"
         );
         match load("back", &text, None) {
@@ -493,4 +507,34 @@ fn nothing_builds_on_an_upgrade_that_may_have_gone_back() {
             Err(wrong) => assert!(refused && wrong.to_string().contains("may have failed"), "{wrong}"),
         }
     }
+}
+
+#[test]
+fn a_transaction_that_changes_no_power_is_refused() {
+    let text = |to: u64| {
+        format!(
+            "format = 1\nname = 'same'\n[network]\nchain = 'devnode'\n[network.groups.validator]\nrole = 'validator'\ncount = 4\npower = 10\n\
+             [[steps]]\ntx = {{ power = {{ validator = 'validator-0', to = {to} }} }}\n"
+        )
+    };
+    assert!(load("same", &text(11), None).is_ok());
+    let wrong = load("same", &text(10), None).unwrap_err().to_string();
+    assert!(wrong.contains("has this power already"), "{wrong}");
+}
+
+#[test]
+fn a_plan_in_the_background_has_to_move_a_quorum_and_no_more() {
+    let text = |nodes: &str| {
+        format!(
+            "format = 1\nname = 'plan'\n[network]\nchain = 'cosmos-sdk'\nversion = '0.45.16'\n[network.groups.validator]\nrole = 'validator'\ncount = 4\n\
+             [[steps]]\nid = 'u'\nbackground = true\n\
+             upgrade = {{ to = '0.46.16', nodes = [{nodes}], strategy = 'at-height', height = 70, plan = 'v045-to-v046' }}\n\
+             [[steps]]\njoin = {{ id = 'u', within = '3m' }}\n"
+        )
+    };
+    load("plan", &text("'all'"), None).unwrap();
+    let wrong = load("plan", &text("'validator-0', 'validator-1'"), None)
+        .unwrap_err()
+        .to_string();
+    assert!(wrong.contains("pass its gates"), "{wrong}");
 }

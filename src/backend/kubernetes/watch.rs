@@ -493,6 +493,9 @@ pub fn verdict<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: 
                 ("infra/volume", "the pod's volumes mounted")
             }
             "FailedCreatePodSandBox" | "NetworkNotReady" => ("infra/container", "a sandbox for the pod"),
+            // Of a pod whose init container is through, the state says so only when the kubelet looks again, up to 15 s later.
+            "Failed" if event.message.starts_with("Failed to pull image") => ("infra/image", "the pod's images"),
+            "ErrImageNeverPull" => ("infra/image", "the pod's images"),
             _ => return None,
         };
         Some(pod.trouble(code, wanted, &format!("{}: {}", event.reason, event.message)))

@@ -12,7 +12,7 @@ use crate::model::{Node, Plan};
 /// Of so many blocks a validator has to sign some, or it is jailed.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
 
-/// What each account has over what it stakes.
+/// What each account has over what it stakes, and may have to.
 const BALANCE: u128 = 1_000_000_000_000;
 
 /// The `genesis.json` of a plan, from what the chain's program printed of itself.
@@ -66,6 +66,11 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
             .find(staked)
             .map_or(0, |node| u128::from(node.power) * OF_POWER)
     };
+    // What was staked once does not come back in time to be staked again, and a key may move to another node than its operator's.
+    let later: u128 = plan
+        .power_changes()
+        .map(|(_, _, power)| u128::from(power) * OF_POWER)
+        .sum();
     let mut known = Vec::new();
     let mut balances = Vec::new();
     for (number, name) in accounts(plan).iter().enumerate() {
@@ -77,7 +82,7 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
             "account_number": number.to_string(),
             "sequence": "0",
         }));
-        let amount = (BALANCE + stake(name)).to_string();
+        let amount = (BALANCE + stake(name) + later).to_string();
         balances.push(json!({ "address": address, "coins": [{ "denom": STAKE, "amount": amount }] }));
     }
     let chain = chain_id(plan);

@@ -1176,10 +1176,12 @@ fn peers_of_before_are_no_evidence() {
 
 #[test]
 fn who_began_with_a_later_state_is_not_asked_for_a_transaction() {
-    for (sync, start, asked) in [
-        (SyncBy::State, Start::Manual, false),
-        (SyncBy::State, Start::Auto, true),
-        (SyncBy::Blocks, Start::Manual, true),
+    for (sync, start, wiped, asked) in [
+        (SyncBy::State, Start::Manual, false, false),
+        (SyncBy::State, Start::Auto, false, true),
+        (SyncBy::State, Start::Auto, true, false),
+        (SyncBy::Blocks, Start::Manual, false, true),
+        (SyncBy::Blocks, Start::Auto, true, true),
     ] {
         let mut plan = plan(5);
         let late = &mut plan.network.nodes[4];
@@ -1192,6 +1194,9 @@ fn who_began_with_a_later_state_is_not_asked_for_a_transaction() {
         for event in [TxEvent::Accepted { node, hash }].into_iter().chain(commits) {
             let id = "t".to_owned();
             sim.push(Record::Tx { id, event });
+        }
+        if wiped {
+            sim.node(4, NodeEvent::Wiped);
         }
         sim.started(4, 1);
         sim.mode[4] = Mode::Follows;

@@ -616,6 +616,33 @@ fn a_fault_is_over_when_nothing_more_is_heard_of_it() {
     }
 }
 
+/// The cause has to stand first in the verdict, and the step began before it.
+#[test]
+fn a_step_that_fails_for_trouble_with_its_target_says_nothing_more() {
+    for (node, codes) in [(3, &["infra/image"][..]), (2, &["infra/image", "infra/fault-failed"])] {
+        let mut plan = plan(4);
+        plan.with_fault("f", FaultKind::Isolate, &[3], Lasts::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(0);
+        sim.push(Record::Trouble {
+            code: "infra/image".to_owned(),
+            node: Some(format!("validator-{node}")),
+            expected: String::new(),
+            seen: String::new(),
+        });
+        let state = StepState::Failed {
+            code: "infra/fault-failed".to_owned(),
+            class: Class::Infrastructure,
+            expected: String::new(),
+            seen: String::new(),
+        };
+        sim.push(Record::Step { step: 0, state });
+        let mut found = sim.codes();
+        found.sort_unstable_by(|a, b| b.cmp(a));
+        assert_eq!(found, codes);
+    }
+}
+
 /// A step fails for its fault. Where a finding says of the fault what is wrong, the step's own says nothing more.
 #[test]
 fn a_failed_step_is_told_once() {

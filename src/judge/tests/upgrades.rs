@@ -49,9 +49,13 @@ fn rolling(batches: &[&[usize]]) -> Plan {
 
 impl Sim {
     fn moved(&mut self, i: usize, back: bool, state: UpgradeState) {
+        self.moved_by("roll", i, back, state);
+    }
+
+    fn moved_by(&mut self, id: &str, i: usize, back: bool, state: UpgradeState) {
         let (from, to) = if back { ("2", "1") } else { ("1", "2") };
         self.push(Record::Upgrade {
-            id: "roll".to_owned(),
+            id: id.to_owned(),
             node: format!("validator-{i}"),
             from: from.to_owned(),
             to: to.to_owned(),
@@ -437,6 +441,63 @@ fn a_node_that_ends_at_its_height_does_what_it_has_to() {
             sim.fault("roll.1", FaultState::Injected);
             assert!(!sim.judge.are_free(&names(&[1])));
         }
+    }
+}
+
+#[test]
+fn who_is_struck_before_its_height_may_still_get_there() {
+    for (target, waits) in [(1, true), (2, false)] {
+        let mut plan = rolling(&[&[0, 1, 2, 3]]);
+        let other = plan.with_fault("other", FaultKind::Kill, &[target], Lasts::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(other);
+        sim.exited(1, true);
+        assert_eq!(sim.judge.halted("validator-1", 99).is_none(), waits);
+        assert_eq!(sim.judge.stands("validator-1", 99).is_none(), waits);
+    }
+}
+
+/// Two thirds of `max_stall` before a node leaves, and as much again afterwards.
+#[test]
+fn a_stall_is_counted_through_the_batches() {
+    for (by_upgrade, codes) in [(true, vec!["liveness/stall"]), (false, vec![])] {
+        let mut plan = rolling(&[&[0]]);
+        let other = plan.with_fault("other", FaultKind::Isolate, &[0], Lasts::UntilHealed);
+        let time = plan.invariants.max_stall.0 * 2 / 3;
+        let mut sim = Sim::up(&plan);
+        sim.live = false;
+        sim.run(time);
+        match by_upgrade {
+            true => sim.leave("roll.1", &[0], false),
+            false => sim.inject(other),
+        }
+        sim.run(time);
+        assert_eq!(sim.codes(), codes);
+    }
+}
+
+/// A later step has brought a node through its gate, so that its end is no matter of the upgrade that had failed; unless that was of others too.
+#[test]
+fn a_later_step_mends_what_has_failed() {
+    for (first, codes) in [
+        (&[0][..], vec!["upgrade/exited", "liveness/exit"]),
+        (&[0, 1], vec!["upgrade/exited"]),
+    ] {
+        let mut plan = rolling(&[first]);
+        let mut later = upgrade(&[&[0]]);
+        (later.id, later.batches[0].forth.id) = ("mend".to_owned(), "mend.1".to_owned());
+        plan.step(Some("mend"), Action::Upgrade(later));
+        let mut sim = Sim::up(&plan);
+        sim.leave("roll.1", first, false);
+        let (code, expected, seen) = ("upgrade/exited".to_owned(), String::new(), String::new());
+        sim.moved(0, false, UpgradeState::Failed { code, expected, seen });
+        sim.fault("mend.1", FaultState::Planned);
+        sim.started(0, 2);
+        for state in [UpgradeState::Begun, UpgradeState::Gated { height: 3 }] {
+            sim.moved_by("mend", 0, false, state);
+        }
+        sim.ends(0, 1);
+        assert_eq!(sim.codes(), codes);
     }
 }
 

@@ -224,6 +224,17 @@ impl<'a> Timeline<'a> {
         reckon(&self.nets[version], &effects)
     }
 
+    /// When the nodes that a step upgrades by a plan are back, also in the background: whom the plan stops and the step does not move stays where it is.
+    pub(super) fn outlook_after_plan(&mut self, step: usize) -> Outlook {
+        let view = View::after(step);
+        let mut on: Vec<On> = self.parts.iter().map(|part| self.part_on(part, view, 0)).collect();
+        // The first part of an upgrade is its batch.
+        if let Some(batch) = self.parts.iter().position(|part| part.step == Some(step)) {
+            on[batch] = On::Off;
+        }
+        self.reckon(view, 0, &on)
+    }
+
     /// Whether the network goes on under the faults of the steps, but need not together with the rehearsal: why not.
     pub(super) fn beyond_with_rehearsal(&mut self, outlook: &Outlook) -> Option<String> {
         if self.rehearsed.is_empty() || outlook.at_worst.forecast == Forecast::MustGoOn {

@@ -827,6 +827,13 @@ impl Check<'_> {
                 format!("`{name}` is the last validator; without it there is no quorum"),
                 "give another node a power first",
             ))
+        } else if to == self.powers[index] {
+            Some((
+                format!(
+                    "`{name}` has this power already: nobody could tell when the change is through, and two of one key in a block halt every node"
+                ),
+                "give it another power, or leave this step out",
+            ))
         } else {
             None
         };

@@ -257,19 +257,25 @@ impl Check<'_> {
         Some(Action::Upgrade(upgrade))
     }
 
-    /// What a node becomes is made before the run, from all its upgrades so far: so it must not take its version or settings from one that may have gone back.
+    /// What a node becomes is made before the run, from all its upgrades so far: so it must not take its version or settings from one that may have gone back, or never have come to it.
     fn builds_on_known(&mut self, here: &Here, moved: &Nodes, keeps_version: bool) -> Option<()> {
         let doubtful = self.names(moved).into_iter().find_map(|name| {
             let on = self.upgrades_on(&name);
             let (_, upgrade) = self.plan.upgrades().find(|(step, upgrade)| {
                 let version = keeps_version && on.last() == Some(&upgrade.id);
                 let settings = on.contains(&upgrade.id) && !upgrade.settings.is_empty();
-                step.go_on && upgrade.on_failure != OnFailure::Stop && (version || settings)
+                let first = (upgrade.batches.first()).is_some_and(|batch| batch.nodes().contains(&name));
+                step.go_on && !(first && upgrade.on_failure == OnFailure::Stop) && (version || settings)
             })?;
-            Some(format!(
-                "`{}` may have failed and gone back, and this would give `{name}` again what it brought",
-                upgrade.id
-            ))
+            let id = &upgrade.id;
+            Some(match upgrade.on_failure {
+                OnFailure::Stop => format!(
+                    "`{id}` may have failed before it came to `{name}`, and this would give it what that brought"
+                ),
+                OnFailure::Rollback | OnFailure::Restore => {
+                    format!("`{id}` may have failed and gone back, and this would give `{name}` again what it brought")
+                }
+            })
         });
         let Some(message) = doubtful else { return Some(()) };
         let help = "leave `continue` out there, or put this step before it; after one without settings an `upgrade` with `to` will do";

@@ -169,6 +169,32 @@ async fn what_was_moved_goes_back_in_reverse() {
     );
 }
 
+/// The others have never moved, and the chain needs them while the first is down.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_step_takes_back_only_what_is_still_on() {
+    for on_failure in [OnFailure::Stop, OnFailure::Rollback] {
+        let mut plan = plan_of(&[&[0], &[1], &[2], &[3]], on_failure);
+        let Action::Upgrade(mut undo) = upgrade(&[&[3], &[2], &[1], &[0]], OnFailure::Stop) else {
+            unreachable!()
+        };
+        for fault in undo
+            .batches
+            .iter_mut()
+            .flat_map(|batch| [&mut batch.forth, &mut batch.back])
+        {
+            fault.id = fault.id.replace("roll", "undo");
+        }
+        (undo.id, undo.undoes) = ("undo".to_owned(), Some("roll".to_owned()));
+        (undo.to, undo.expect_version) = ("0.1.0".to_owned(), "0.1.0".to_owned());
+        plan.steps[1].action = Action::Upgrade(undo);
+        let ended = run_wrong(plan, |memory| memory.flaw(None, NEW, Flaw::Dies)).await;
+        assert_eq!(ended.codes(), [("upgrade/exited", Some("validator-0"))]);
+        let back = ("validator-0", "0.1.0", on_failure == OnFailure::Rollback, true);
+        assert_eq!(moves(&ended), [("validator-0", NEW, false, false), back]);
+        assert_eq!(ended.finished.report.steps[1].state, StepEnd::Ok);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stands_still_does_not_pass_its_gate() {
     let mut plan = plan_of(&[&[0], &[1]], OnFailure::Stop);

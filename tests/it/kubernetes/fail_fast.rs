@@ -119,6 +119,27 @@ async fn an_image_that_nobody_has() {
     fails(&api, run, "ErrImageNeverPull", "infra/image", &words).await;
 }
 
+/// The pod of the new revision never runs, and is not waited for.
+#[tokio::test]
+async fn an_upgrade_to_an_image_that_nobody_has() {
+    let Some(api) = cluster().await else { return };
+    let steps = "[[steps]]\nupgrade = { to = \"0.38.26\", nodes = [\"full-0\"] }\n";
+    let scenario = format!(
+        "format = 1\nname = \"NAME\"\n[versions.\"0.38.26\"]\nimage = \"localhost:1/nobody/nothing:2\"\n\
+         [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\n\
+         groups = {{ validator.role = \"validator\", full.role = \"full\" }}\n{steps}"
+    );
+    let words = ["localhost:1/nobody/nothing:2", "objects/pod.full-0"];
+    fails(
+        &api,
+        Run::start(&api, &scenario),
+        "Failed to pull image",
+        "infra/image",
+        &words,
+    )
+    .await;
+}
+
 #[tokio::test]
 async fn a_quota_that_is_too_small() {
     let Some(api) = cluster().await else { return };

@@ -269,12 +269,13 @@ fn every_shipped_scenario_keeps_to_the_policy() {
             !known || keys.len() >= nodes,
             "a key for each node, in a Secret: {keys:?}"
         );
-        // What follows is the same for every file, and each rendering sums all programs: one for each chain of a folder does.
+        // Each rendering sums all programs, which takes long: but for the long trials, one file for each chain of a folder has to do.
         let chain = text
             .lines()
             .find(|line| line.starts_with("chain = "))
             .map(str::to_owned);
-        if !folders.insert((file.parent().unwrap().to_owned(), chain)) {
+        if !folders.insert((file.parent().unwrap().to_owned(), chain)) && std::env::var_os("TRIALNET_TRIALS").is_none()
+        {
             continue;
         }
         assert_eq!(stream, render(&file, &shown), "the same text again");
