@@ -43,6 +43,8 @@ impl Network {
                     ),
                 });
             };
+            // Whatever was asked before is behind it, also where the chain has jailed the node since.
+            lock(&self.unconfirmed).remove(&change.validator);
             self.changed(membership, change, MembershipState::InForce { height });
         }
         Ok(())

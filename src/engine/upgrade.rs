@@ -233,7 +233,7 @@ impl Network {
         upgrade.undoes.as_ref().is_some_and(|of| !moved(of))
     }
 
-    /// From now on whoever asks for a node's consensus key gets the one that it has.
+    /// From now on whoever asks for a node's consensus key gets the one that it has, and a power that was asked for a key goes with it.
     fn keys_moved(&self, KeyMove { from, to, .. }: &KeyMove) {
         let mut keys = lock(&self.keys);
         let of = |node| validator_key(&self.plan, &keys, node);
@@ -241,6 +241,13 @@ impl Network {
             keys.insert(to.clone(), old);
             keys.insert(from.clone(), new);
         }
+        let mut unconfirmed = lock(&self.unconfirmed);
+        let powers = [(to, unconfirmed.remove(from)), (from, unconfirmed.remove(to))];
+        unconfirmed.extend(
+            powers
+                .into_iter()
+                .filter_map(|(node, power)| Some((node.clone(), power?))),
+        );
     }
 
     /// How long the chain may take to a height: three times as long as its blocks do, and the limit of a start besides.

@@ -98,7 +98,7 @@ pub(super) struct TxTrack {
     stale: BTreeSet<usize>,
     /// A contradiction in what nodes said.
     wrong: Option<String>,
-    /// Who had not been started when it was accepted, or has lost its data since.
+    /// Who had not been started when it was accepted, or was wiped since.
     later: Vec<usize>,
 }
 
@@ -836,9 +836,11 @@ impl Judge {
         }
     }
 
-    /// A node has lost its data: it begins anew, later than all transactions so far.
+    /// A node has lost its data: unless it has got older ones for them, it begins anew, later than all transactions so far.
     pub(super) fn begins_after_txs(&mut self, i: usize) {
-        self.txs.values_mut().for_each(|tx| tx.later.push(i));
+        if (self.faults.iter()).any(|life| life.fault.wipe && life.declared() && life.holds(i)) {
+            self.txs.values_mut().for_each(|tx| tx.later.push(i));
+        }
     }
 
     /// The hash of a transaction, if the node has started since it said that it has it.

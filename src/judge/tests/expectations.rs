@@ -1176,16 +1176,26 @@ fn peers_of_before_are_no_evidence() {
 
 #[test]
 fn who_began_with_a_later_state_is_not_asked_for_a_transaction() {
-    for (sync, start, wiped, asked) in [
-        (SyncBy::State, Start::Manual, false, false),
-        (SyncBy::State, Start::Auto, false, true),
-        (SyncBy::State, Start::Auto, true, false),
-        (SyncBy::Blocks, Start::Manual, false, true),
-        (SyncBy::Blocks, Start::Auto, true, true),
+    // Data are lost under a fault that wipes its target, or under one that does not: then older ones were put back.
+    for (sync, start, lost, asked) in [
+        (SyncBy::State, Start::Manual, None, false),
+        (SyncBy::State, Start::Auto, None, true),
+        (SyncBy::State, Start::Auto, Some((true, 4)), false),
+        (SyncBy::State, Start::Auto, Some((true, 3)), true),
+        (SyncBy::State, Start::Auto, Some((false, 4)), true),
+        (SyncBy::Blocks, Start::Manual, None, true),
+        (SyncBy::Blocks, Start::Auto, Some((true, 4)), true),
     ] {
         let mut plan = plan(5);
         let late = &mut plan.network.nodes[4];
         (late.sync, late.start, late.power) = (sync, start, 0);
+        let kill = lost.map(|(wipe, target)| {
+            let kill = plan.with_fault("kill", FaultKind::Kill, &[target], Lasts::UntilHealed);
+            if let Action::Fault(fault) = &mut plan.steps[kill].action {
+                fault.wipe = wipe;
+            }
+            kill
+        });
         let step = plan.with_expect(What::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
         let mut sim = Sim::up(&plan);
         let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
@@ -1195,8 +1205,10 @@ fn who_began_with_a_later_state_is_not_asked_for_a_transaction() {
             let id = "t".to_owned();
             sim.push(Record::Tx { id, event });
         }
-        if wiped {
+        if let Some(kill) = kill {
+            sim.inject(kill);
             sim.node(4, NodeEvent::Wiped);
+            sim.revert("kill");
         }
         sim.started(4, 1);
         sim.mode[4] = Mode::Follows;

@@ -898,6 +898,7 @@ pub(in crate::scenario) fn injection(plan: &Plan, fault: &Fault) -> Ms {
     let removal = match &fault.kind {
         FaultKind::Remove(Removal::Delete { grace }) => REMOVAL + grace.unwrap_or_default(),
         FaultKind::Remove(_) => REMOVAL,
+        FaultKind::Kill if plan.comes_back(fault) => REMOVAL,
         FaultKind::Drain => DRAIN + REMOVAL,
         FaultKind::Machine(_) => OUTAGE,
         // Seen once the chain is there.
