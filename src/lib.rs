@@ -25,6 +25,8 @@ pub mod report;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
+#[cfg(test)]
+mod testing;
 pub mod ui;
 
-pub use libtest::libtest_main;
+pub use libtest::{check_outcome, libtest_main};

@@ -137,13 +137,8 @@ fn on_path(binary: &str) -> bool {
 fn check(file: &Path, loaded: Loaded) -> Result<(), Failed> {
     let plan = loaded.plan.clone();
     let (report, folder) = execute(loaded)?;
-    let wrong = match &plan.outcome {
-        None if report.verdict == Verdict::Passed => return Ok(()),
-        None => None,
-        Some(outcome) => match differs(outcome, &report) {
-            None => return Ok(()),
-            wrong => wrong,
-        },
+    let Err(mismatch) = check_outcome(&plan, &report) else {
+        return Ok(());
     };
     let logs = summary::logs(&report, &folder);
     let again = Some(summary::again(file, &report, Some(&plan)));
@@ -154,7 +149,7 @@ fn check(file: &Path, loaded: Loaded) -> Result<(), Failed> {
         logs: &logs,
     };
     let summary = summary::summary(&report, &context);
-    let text = wrong.map(|wrong| format!("{wrong}\n")).unwrap_or_default() + &summary;
+    let text = format!("{mismatch}\n{summary}");
     Err(Failed::from(anstream::adapter::strip_str(&text).to_string()))
 }
 
@@ -181,21 +176,28 @@ fn execute(loaded: Loaded) -> Result<(Report, PathBuf), Failed> {
     Ok((done.report, done.folder))
 }
 
-/// What of a report is not as the file's `outcome` says.
+/// Checks a report against the scenario's `outcome`. A scenario without an `outcome` has to pass.
+///
+/// # Errors
+/// The first difference, as one line. A different verdict reads `unexpected verdict: ACTUAL (expected EXPECTED)`.
+pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), String> {
+    let (actual, outcome) = (report.verdict, plan.outcome.as_ref());
+    let expected = outcome.map_or(Verdict::Passed, |outcome| outcome.verdict);
+    if actual != expected {
+        return Err(format!("unexpected verdict: {actual} (expected {expected})"));
+    }
+    outcome.and_then(|outcome| differs(outcome, report)).map_or(Ok(()), Err)
+}
+
+/// The first difference between the findings and steps of a report and the scenario's `outcome`.
 fn differs(outcome: &Outcome, report: &Report) -> Option<String> {
     let Outcome {
-        verdict,
+        verdict: _,
         code,
         node,
         says,
         also,
     } = outcome;
-    if report.verdict != *verdict {
-        return Some(format!(
-            "outcome: {verdict} was expected, the verdict is {}",
-            report.verdict
-        ));
-    }
     let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
     let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == *code);
     let said = |finding: &Finding| fits(finding) && says.as_ref().is_none_or(|says| finding.seen.contains(says));

@@ -1,6 +1,21 @@
 //! One test for each shipped scenario; `TRIALNET_SCENARIOS` names other files and folders, with colons between them.
 
+use trialnet::backend::kubernetes::provider::{self, Flags};
+use trialnet::env;
+use trialnet::model::{BackendKind, Kubernetes};
+
 fn main() -> std::process::ExitCode {
+    // The helper processes of a run are started from this binary too.
+    if let Some(code) = trialnet::hidden::answer() {
+        return code;
+    }
+    if env::backend() == Ok(BackendKind::Kubernetes) {
+        let current = provider::choose(&Kubernetes::default(), &Flags::default()).map(|cluster| cluster.context);
+        assert!(
+            current.is_ok_and(|current| Some(current) == env::var("TRIALNET_TEST_CONTEXT")),
+            "set TRIALNET_TEST_CONTEXT to the current context of the kubeconfig; see CONTRIBUTING.md"
+        );
+    }
     let paths = std::env::var("TRIALNET_SCENARIOS").unwrap_or_else(|_| "scenarios".to_owned());
     trialnet::libtest_main(&paths.split(':').collect::<Vec<_>>())
 }

@@ -1,6 +1,6 @@
 //! Benches: each prints a table of what was measured beside what is to be reached. Ratios are taken in one run, on one machine.
 //!
-//! A noisy machine misses a figure now and then, and that is only to be seen in the table. What is [`FAR`] from it is no noise: then the chore fails, at
+//! A noisy machine misses a figure now and then, and that is only to be seen in the table. What is [`FAR`] from it is no noise: then the task fails, at
 //! its end, with all figures that are; not with `--quick`, whose few repeats say too little. What is no noise at all, memory and sizes of `judge` and `report`,
 //! has to be reached.
 
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::chores;
+use crate::command::{self, cargo};
 
 mod faults;
 mod kubernetes;
@@ -52,7 +52,7 @@ pub(crate) fn run(words: &[&str]) -> Result<(), String> {
     let names: Vec<_> = words.iter().copied().filter(|word| !word.starts_with("--")).collect();
     let wanted = |name: &str| names.is_empty() || names.contains(&name);
     let mut missed = Missed::default();
-    chores::run(Command::new("cargo").args(["build", "--release", "--bin", "trialnet"]))?;
+    command::run(&mut cargo(&["build", "--release", "--bin", "trialnet"]))?;
     let repeats = if quick { 2 } else { 5 };
     if wanted("local-start") {
         local_start(repeats, &mut missed)?;

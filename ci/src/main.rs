@@ -1,71 +1,83 @@
-//! The project's own chores, run as `cargo xtask CHORE`: checks, real chains, benches and long trials.
+//! Development tasks, run as `cargo xtask TASK`: the test tiers, recordings, benchmarks and mutation testing.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a chore talks to whoever runs it"
+    reason = "a task reports to the terminal"
 )]
 
 mod bench;
-mod chores;
-mod long;
+mod command;
+mod full;
 mod mutants;
+mod nextest;
+mod tiers;
 
+use std::path::Path;
 use std::process::ExitCode;
 
-/// What can be asked for, with what it does.
-const CHORES: &[(&str, &str)] = &[
-    ("check", "format, lints, documentation, licences"),
-    (
-        "scenarios [FOLDER]",
-        "run every scenario of scenarios (or FOLDER) and compare with its outcome",
-    ),
-    (
-        "bench [--quick] [NAME…]",
-        "print the tables: local-start, cometbft-start, observe, devnode, judge, report, kubernetes-start, faults (--write: into docs)",
-    ),
-    (
-        "liars",
-        "print what each misbehaviour of a node is found as, on real devnodes",
-    ),
-    (
-        "mutants [--only TEXT] [--sample COUNT [--seed NUMBER]]",
-        "change what decides verdicts, bit by bit, and have the tests notice",
-    ),
-    ("portable", "compile for a system that is not Linux"),
-    (
-        "machines",
-        "drain machines and have them fail, on a cluster of several that KUBECONFIG names",
-    ),
-    (
-        "long [PART…]",
-        "all at its full count: portable, mutants, verdicts, trials; where KUBECONFIG names a cluster kubernetes-scenarios, kubernetes-kills, kubernetes-leases",
-    ),
-];
+use command::{cargo, run};
+
+const USAGE: &str = "\
+Usage: cargo xtask TASK
+
+Test tiers (see CONTRIBUTING.md). FILTER is a part of a test's name.
+  static                 formatting, lints, documentation and licences
+  unit [FILTER…]         the tests that need only Rust
+  process [FILTER…]      the gate's tests on real processes
+  cluster [FILTER…]      the gate's tests on the kind cluster that TRIALNET_TEST_CONTEXT names
+  full [PART…]           everything else
+
+Other tasks:
+  record [FILTER…]       run the real-chain scenarios and replace their recordings
+  liars                  print the finding for each misbehavior of a devnode
+  bench [--quick] [--write] [NAME…]
+                         local-start, cometbft-start, observe, devnode, judge, report, kubernetes-start, faults
+  mutants [--only TEXT] [--sample COUNT [--seed NUMBER]]
+                         mutation testing of the judge and the quorum calculation
+";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let done = match words.as_slice() {
-        ["check"] => chores::check(),
-        ["scenarios", rest @ ..] => chores::scenarios(rest.first().copied().unwrap_or("scenarios/cometbft")),
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    // Every task uses paths relative to the workspace root.
+    if let Err(error) = std::env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("..")) {
+        eprintln!("xtask: could not enter the workspace root: {error}");
+        return ExitCode::FAILURE;
+    }
+    let result = match arguments.as_slice() {
+        ["static"] => tiers::run_static(),
+        ["unit", filters @ ..] => tiers::run_unit(filters),
+        ["process", filters @ ..] => tiers::run_process(filters),
+        ["cluster", filters @ ..] => tiers::run_cluster(filters),
+        ["full", parts @ ..] => full::run_parts(parts),
+        ["record", filters @ ..] => record(filters),
+        ["liars"] => print_liars(),
         ["bench", rest @ ..] => bench::run(rest),
-        ["liars"] => chores::liars(),
         ["mutants", rest @ ..] => mutants::run(rest),
-        ["portable"] => chores::portable(),
-        ["machines"] => chores::machines(),
-        ["long", rest @ ..] => long::run_parts(rest),
         _ => {
-            for (chore, what) in CHORES {
-                eprintln!("cargo xtask {chore:<26} {what}");
-            }
+            eprintln!("{USAGE}\n{}", full::list_parts());
             return ExitCode::from(2);
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("xtask: {error}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// Replaces the recordings and snapshots of `tests/replay.rs`.
+fn record(filters: &[&str]) -> Result<(), String> {
+    let tests = nextest::Nextest::new("record")
+        .args(&["--test=replay"])
+        .args(filters)
+        .env("TRIALNET_TEST_RECORD", "1")
+        .env("INSTA_UPDATE", "always");
+    nextest::require_success(&tests.run()?)
+}
+
+fn print_liars() -> Result<(), String> {
+    run(cargo(&["test", "--workspace", "--test=it", "--"]).args(["liars::", "--nocapture", "--include-ignored"]))
 }

@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use self::rewrite::{ASKED, Mutant, rewrite};
-use crate::chores;
+use crate::command::cargo;
 
 /// The mutated copy; beside it everything else that the build needs.
 const COPY: &str = "target/mutants";
@@ -201,21 +201,11 @@ fn build() -> Result<PathBuf, String> {
     let target = std::env::current_dir()
         .map_err(|error| error.to_string())?
         .join("target");
-    let mut command = Command::new("cargo");
-    command
-        .args([
-            "test",
-            "--package",
-            "trialnet",
-            "--lib",
-            "--no-run",
-            "--message-format",
-            "json-render-diagnostics",
-        ])
+    let output = cargo(&["test", "--package", "trialnet", "--lib", "--no-run"])
+        .args(["--message-format", "json-render-diagnostics"])
         .current_dir(COPY)
         .env("CARGO_TARGET_DIR", target)
-        .stderr(Stdio::inherit());
-    let output = chores::outside(&mut command)
+        .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;
     let mut programs = output.stdout.split(|byte| *byte == b'\n').filter_map(|line| {

@@ -176,6 +176,7 @@ fn overrun(port: u16) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::HANG_GUARD;
 
     async fn sent(to: &[SocketAddr], sender: u16, volley: Volley) {
         send(sockets(volley).unwrap(), to, sender, volley).await.unwrap();
@@ -214,7 +215,7 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), all)
+        tokio::time::timeout(HANG_GUARD.duration(), all)
             .await
             .expect("all datagrams arrive over loopback");
         assert_eq!(ears.heard(port).unwrap(), (wanted, 0));
@@ -227,10 +228,11 @@ mod tests {
         let port = ears.listen(socket().unwrap()).unwrap();
         // The one who counts has its turn only when this test waits for something.
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        for _ in 0..500 {
+        // Few enough for the default receive buffer limit of Linux.
+        for _ in 0..200 {
             socket.send_to(b"trialnet\x00\x05", ("127.0.0.1", port)).unwrap();
         }
-        assert_eq!(ears.heard(port).unwrap(), (BTreeMap::from([(5, 500)]), 0));
+        assert_eq!(ears.heard(port).unwrap(), (BTreeMap::from([(5, 200)]), 0));
     }
 
     #[tokio::test]
@@ -247,19 +249,18 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), ours)
+        tokio::time::timeout(HANG_GUARD.duration(), ours)
             .await
             .expect("ours arrives after theirs");
         assert_eq!(ears.heard(port).unwrap().0, BTreeMap::from([(1, 1)]));
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn what_the_system_dropped_is_known() {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = socket.local_addr().unwrap().port();
-        if !std::path::Path::new("/proc/self/net/udp").exists() {
-            return;
-        }
+        setsockopt(&socket, sockopt::RcvBuf, &(64 << 10)).unwrap();
         assert_eq!(overrun(port), 0);
         for _ in 0..2000 {
             socket.send_to(&[0; 1000], ("127.0.0.1", port)).unwrap();

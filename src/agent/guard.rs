@@ -517,11 +517,6 @@ impl Guard {
         if self.tampers(Tamper::KillNothing) {
             return self.answer(id, Ok(Reply::Done));
         }
-        if self.tampers(Tamper::KillExtra)
-            && let Some((_, extra)) = self.nodes.iter().find(|(other, node)| *other != name && node.runs())
-        {
-            extra.signal(Signal::SIGKILL);
-        }
         let Some(component) = component else {
             return self.end(id, name, None, Signal::SIGKILL);
         };
@@ -623,7 +618,6 @@ impl Guard {
             ));
         }
         let wanted: BTreeMap<_, Shape> = shapes.iter().map(|shape| (&shape.link, shape.into())).collect();
-        let any_cut = wanted.values().any(|shape| shape.cut);
         let tamper = self.setup.tamper;
         self.links.set(|link, before| {
             let shape = Shape {
@@ -633,10 +627,6 @@ impl Guard {
             };
             match tamper {
                 Some(Tamper::CutNothing) => Shape::default(),
-                Some(Tamper::CutMore) => Shape {
-                    cut: shape.cut || any_cut,
-                    ..shape
-                },
                 Some(Tamper::HealNothing) => Shape {
                     cut: shape.cut || before.cut,
                     latency: shape.latency.max(before.latency),

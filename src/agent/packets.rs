@@ -453,6 +453,7 @@ mod server {
     #[cfg(test)]
     mod tests {
         use super::*;
+        use crate::testing::freeze_clock;
 
         /// What a connection is told that begins with this.
         async fn told(first: &str) -> Answer {
@@ -476,8 +477,9 @@ mod server {
             serde_json::to_string(&ask).unwrap() + "\n"
         }
 
-        #[tokio::test]
+        #[tokio::test(start_paused = true)]
         async fn only_a_run_with_its_token_is_heard() {
+            let _frozen = freeze_clock();
             let good = told(&hello(PROTOCOL, &token(b"key", "cafe"))).await;
             assert!(matches!(good, Ok(Reply::Hello { .. })), "{good:?}");
             let order = "{\"Hold\":{\"lease\":1,\"pods\":[]}}\n".to_owned();

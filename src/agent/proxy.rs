@@ -653,9 +653,10 @@ impl Held {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{HANG_GUARD, reserve_port, step_clock};
     use tokio::io::AsyncReadExt;
 
-    const LIMIT: Duration = Duration::from_secs(20);
+    const LIMIT: Duration = HANG_GUARD.duration();
 
     fn id() -> LinkId {
         LinkId {
@@ -665,21 +666,27 @@ mod tests {
         }
     }
 
-    /// A link to a listener of the test, and the two addresses.
+    /// A link to a listener of the test, that listener, and the address of the link.
     async fn link() -> (Links, TcpListener, SocketAddr) {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let listen = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let (links, listen) = link_to(target.local_addr().unwrap());
+        (links, target, listen)
+    }
+
+    /// A link to `target`, and the address of the link.
+    fn link_to(target: SocketAddr) -> (Links, SocketAddr) {
+        let (_reserved, listen) = reserve_port();
         let mut links = Links::new(Handle::current());
         links
             .open(LinkDef {
                 link: id(),
                 listen,
-                target: target.local_addr().unwrap(),
+                target,
                 source: None,
                 meter: None,
             })
             .unwrap();
-        (links, target, listen)
+        (links, listen)
     }
 
     async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -710,8 +717,9 @@ mod tests {
         assert_eq!(soon("the answer", writer).await.unwrap(), b"thanks");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_cut_holds_open_and_new_connections_and_lets_them_go_on() {
+        step_clock();
         let (links, target, listen) = link().await;
         let mut open = TcpStream::connect(listen).await.unwrap();
         let (mut server, _) = soon("accept", target.accept()).await.unwrap();
@@ -743,8 +751,9 @@ mod tests {
         assert_eq!(soon("early byte", second.read_u8()).await.unwrap(), b'4');
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_delay_is_at_least_what_was_asked_and_keeps_the_order() {
+        step_clock();
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
         let (mut server, _) = soon("accept", target.accept()).await.unwrap();
@@ -767,8 +776,8 @@ mod tests {
                 began.elapsed()
             );
         }
-        server.write_u8(9).await.unwrap();
         let began = Instant::now();
+        server.write_u8(9).await.unwrap();
         assert_eq!(soon("the way back", client.read_u8()).await.unwrap(), 9);
         assert!(began.elapsed() >= Duration::from_millis(39));
         // A new connection takes a round trip.
@@ -780,8 +789,9 @@ mod tests {
         assert!(began.elapsed() >= Duration::from_millis(80));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_is_delayed_goes_at_once_when_the_delay_is_over() {
+        step_clock();
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
         let (mut server, _) = soon("accept", target.accept()).await.unwrap();
@@ -802,7 +812,7 @@ mod tests {
     async fn two_ways() -> (Links, [(TcpListener, SocketAddr); 2]) {
         let (mut links, target, listen) = link().await;
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let back = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let (_reserved, back) = reserve_port();
         let LinkId { from, to, port } = id();
         links
             .open(LinkDef {
@@ -839,11 +849,12 @@ mod tests {
         began.elapsed()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_rate_is_one_for_both_links_of_a_pair_and_bounds_one_direction() {
+        step_clock();
         let (links, ways) = two_ways().await;
-        let bound = |link: &LinkId, from: &str| {
-            let rate = Some(RATE);
+        let bound = |link: &LinkId, from: &str, rate: u64| {
+            let rate = Some(rate);
             let there = link.from == from;
             Shape {
                 there: rate.filter(|_| there),
@@ -852,26 +863,20 @@ mod tests {
             }
         };
         // What is bound is never quicker, however busy the machine is. The first of many pieces waits like the others.
-        links.set(|link, _| bound(link, "a"));
+        links.set(|link, _| bound(link, "a", RATE));
         assert!(half_a_second(&ways).await >= Duration::from_millis(500));
-        // Nobody waits where the other direction is bound, nor afterwards.
-        links.set(|link, _| bound(link, "b"));
-        is_quick(&ways).await;
+        // A limit on the other direction has no effect. At one byte per second the transfer would hit the hang guard.
+        links.set(|link, _| bound(link, "b", 8));
+        half_a_second(&ways).await;
+        // A limit that was removed has no effect either.
+        links.set(|link, _| bound(link, "a", 8));
         links.set(|_, _| Shape::default());
-        is_quick(&ways).await;
+        half_a_second(&ways).await;
     }
 
-    /// A busy machine has many tries to be quicker than the rate.
-    async fn is_quick(ways: &[(TcpListener, SocketAddr); 2]) {
-        let mut tries = Vec::new();
-        while tries.last().is_none_or(|took| *took >= Duration::from_millis(400)) {
-            assert!(tries.len() < 30, "never quicker than {:?}", tries.iter().min());
-            tries.push(half_a_second(ways).await);
-        }
-    }
-
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_rate_and_a_delay_of_one_link_add_up() {
+        step_clock();
         let (links, ways) = two_ways().await;
         links.set(|link, _| Shape {
             latency: Ms(300),
@@ -888,8 +893,9 @@ mod tests {
         assert!(half_a_second(&ways).await >= Duration::from_millis(500));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_waits_for_its_turn_goes_at_once_when_the_rate_is_free_again() {
+        step_clock();
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
         let (mut server, _) = soon("accept", target.accept()).await.unwrap();
@@ -909,10 +915,12 @@ mod tests {
             .unwrap();
     }
 
+    // Only Linux routes all of 127.0.0.0/8 to the loopback interface.
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn who_measures_a_link_is_led_to_himself() {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let listen = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let (_reserved, listen) = reserve_port();
         let [from, to] = [1, 2].map(|last| IpAddr::from([127, 0, 77, last]));
         let mut links = Links::new(Handle::current());
         links
@@ -924,16 +932,14 @@ mod tests {
                 meter: Some(Meter { from, to }),
             })
             .unwrap();
-        // Elsewhere than on Linux there are no such addresses.
-        let Ok(own) = TcpListener::bind((to, 0)).await else {
-            return;
-        };
+        let own = TcpListener::bind((to, 0)).await.unwrap();
         let _measures = connect_from(SocketAddr::new(from, own.local_addr().unwrap().port()), listen).await;
         let _node = TcpStream::connect(listen).await.unwrap();
         soon("the measuring one", own.accept()).await.unwrap();
         soon("the node's", target.accept()).await.unwrap();
     }
 
+    #[cfg(target_os = "linux")]
     async fn connect_from(source: SocketAddr, target: SocketAddr) -> TcpStream {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(source).unwrap();
@@ -942,17 +948,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_is_down_ends_the_connection() {
-        let (_links, target, listen) = link().await;
-        drop(target);
+        let (_down, target) = reserve_port();
+        let (_links, listen) = link_to(target);
         let mut client = TcpStream::connect(listen).await.unwrap();
         let error = soon("the refusal", client.read_u8()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
 
-    /// A link to a name behind which nobody listens yet, with the addresses of its target and of itself.
-    async fn named(host: &str) -> (Links, SocketAddr, SocketAddr) {
-        let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let listen = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    /// A link to the port of `address` on the named host, and the address of the link.
+    fn named(host: &str, address: SocketAddr) -> (Links, SocketAddr) {
+        let (_reserved, listen) = reserve_port();
         let mut links = Links::new(Handle::current());
         let link = SpecLink {
             link: id(),
@@ -961,12 +966,14 @@ mod tests {
             port: address.port(),
         };
         links.open_named(link).unwrap();
-        (links, address, listen)
+        (links, listen)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_target_that_is_not_there_yet_is_waited_for_once() {
-        let (_links, address, listen) = named("localhost").await;
+        step_clock();
+        let (_target_port, address) = reserve_port();
+        let (_links, listen) = named("localhost", address);
         let mut client = TcpStream::connect(listen).await.unwrap();
         client.write_all(b"early").await.unwrap();
         tokio::select! {
@@ -989,9 +996,11 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_held_connection_whose_client_gives_up_is_forgotten_and_a_cut_holds_it_too() {
-        let (links, address, listen) = named("127.0.0.1").await;
+        step_clock();
+        let (_target_port, address) = reserve_port();
+        let (links, listen) = named("127.0.0.1", address);
         drop(TcpStream::connect(listen).await.unwrap());
         let _waits = TcpStream::connect(listen).await.unwrap();
         links.set(|_, _| Shape {

@@ -129,9 +129,12 @@ fn connections(source: Source) -> Option<Vec<Connection>> {
     }
 }
 
+// Open connections can be listed on Linux only.
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
+    use crate::testing::HANG_GUARD;
     use tokio::net::TcpSocket;
 
     #[tokio::test]
@@ -160,11 +163,13 @@ mod tests {
 
         let silent = look(Ms(50)).await;
         assert_eq!((silent[0].first_byte, silent[0].past), (None, None));
-        if let Some(open) = &silent[0].open {
-            let port = client.local_addr().unwrap().port();
-            assert_eq!(open.get(&port), Some(&5));
-            assert_eq!(silent[0].accepted.as_ref().unwrap().get(&port), Some(&3));
-        }
+        let port = client.local_addr().unwrap().port();
+        let open = silent[0]
+            .open
+            .as_ref()
+            .expect("this test needs a kernel with sock_diag");
+        assert_eq!(open.get(&port), Some(&5));
+        assert_eq!(silent[0].accepted.as_ref().unwrap().get(&port), Some(&3));
         let greeter = tokio::spawn(async move {
             // The look above was accepted by the kernel; it is gone by now, and greeting it is in vain.
             loop {
@@ -178,7 +183,7 @@ mod tests {
                 });
             }
         });
-        let loud = look(Ms::secs(20)).await;
+        let loud = look(HANG_GUARD).await;
         assert!(loud[0].first_byte.is_some() && loud[0].past.is_some());
         greeter.abort();
     }
@@ -191,9 +196,8 @@ mod tests {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.77.255.255:0".parse().unwrap()).unwrap();
         let _open = socket.connect(address).await.unwrap();
-        if let Some(all) = connections(source) {
-            assert_eq!(dialled(&all, address), BTreeMap::new());
-            assert_eq!(dialled(&connections(|_| None).unwrap(), address).len(), 1);
-        }
+        let all = connections(source).expect("this test needs a kernel with sock_diag");
+        assert_eq!(dialled(&all, address), BTreeMap::new());
+        assert_eq!(dialled(&connections(|_| None).unwrap(), address).len(), 1);
     }
 }

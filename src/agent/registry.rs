@@ -212,7 +212,12 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> Swept {
 /// # Errors
 /// When it cannot be made, or belongs to somebody else.
 pub fn state_dir() -> io::Result<PathBuf> {
-    let named = |variable| {
+    let named = |variable: &str| {
+        // Unit tests cannot set a variable for their own process, and must not use the user's directory.
+        #[cfg(test)]
+        if variable == STATE_VARIABLE {
+            return Some(crate::testing::state_dir());
+        }
         std::env::var_os(variable)
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
@@ -391,16 +396,19 @@ mod tests {
             start: me.start + 1,
             ..me
         };
-        for (run, owner) in [("up", me), ("dead", dead)] {
+        // gc kills every process on the host that is marked with this run ID, so the ID must be unique.
+        let dead_run = format!("dead-{}-{}", me.pid, me.start);
+        let dead_homes = dir.path().join(&dead_run).join("homes");
+        for (run, owner) in [("up", me), (dead_run.as_str(), dead)] {
             let entry = entry(dir.path(), run, owner);
             remember(dir.path(), &entry).unwrap();
             make_homes(&entry.homes, run).unwrap();
             std::fs::create_dir(entry.homes.join("a")).unwrap();
         }
         assert_eq!(gc_in(dir.path(), true).done.len(), 1);
-        assert!(dir.path().join("dead/homes/a").exists());
+        assert!(dead_homes.join("a").exists());
         assert_eq!(gc_in(dir.path(), false).done.len(), 1);
-        assert!(!dir.path().join("dead/homes").exists());
+        assert!(!dead_homes.exists());
         assert!(dir.path().join("up/homes/a").exists());
         let elsewhere = RunEntry {
             space: "another".to_owned(),

@@ -136,8 +136,7 @@ mod tests {
 
     #[test]
     fn bytes_of_an_open_connection_are_counted() {
-        // Some sandboxes have no socket diagnostics; then probes say that they do not know.
-        let Ok(before) = established() else { return };
+        let before = established().expect("this test needs a kernel with sock_diag");
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();

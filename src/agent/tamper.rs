@@ -12,14 +12,10 @@ pub const VARIABLE: &str = "TRIALNET_GUARD_TAMPER";
 pub enum Tamper {
     /// No link is ever cut, delayed or bound.
     CutNothing,
-    /// When a link is cut, all are.
-    CutMore,
     /// A link that is cut, slow or narrow stays so (until the teardown).
     HealNothing,
     /// A kill does nothing.
     KillNothing,
-    /// A kill also kills the next running node by name.
-    KillExtra,
     /// A pause does nothing.
     PauseNothing,
     /// A resume does nothing (until the teardown).
@@ -28,9 +24,7 @@ pub enum Tamper {
 
 /// A word that names no way of being wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{VARIABLE} is \"{0}\": not one of cut-nothing, cut-more, heal-nothing, kill-nothing, kill-extra, pause-nothing, resume-nothing"
-)]
+#[error("{VARIABLE} is \"{0}\": not one of cut-nothing, heal-nothing, kill-nothing, pause-nothing, resume-nothing")]
 pub struct UnknownTamper(String);
 
 impl Tamper {
@@ -42,10 +36,8 @@ impl Tamper {
         Ok(Some(match word {
             "" => return Ok(None),
             "cut-nothing" => Self::CutNothing,
-            "cut-more" => Self::CutMore,
             "heal-nothing" => Self::HealNothing,
             "kill-nothing" => Self::KillNothing,
-            "kill-extra" => Self::KillExtra,
             "pause-nothing" => Self::PauseNothing,
             "resume-nothing" => Self::ResumeNothing,
             other => return Err(UnknownTamper(other.to_owned())),
@@ -61,10 +53,8 @@ mod tests {
     fn words_are_those_of_serde() {
         for word in [
             "cut-nothing",
-            "cut-more",
             "heal-nothing",
             "kill-nothing",
-            "kill-extra",
             "pause-nothing",
             "resume-nothing",
         ] {

@@ -131,7 +131,7 @@ mod tests {
         let only = OnlyArgs {
             only: only.map(str::to_owned),
         };
-        let runs = load(&[file], BackendKind::Local, None, &only, &ui);
+        let runs = load(&[file], BackendKind::Local, Some(1), &only, &ui);
         let names = runs.map(|runs| runs.into_iter().map(|(_, loaded)| loaded.plan.scenario).collect());
         (names, captured.err())
     }

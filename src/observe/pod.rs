@@ -148,11 +148,13 @@ impl Pod {
         cancel: CancellationToken,
     ) -> io::Result<(Arc<Self>, JoinHandle<io::Result<()>>)> {
         let who = identity(folder)?;
-        let spool = Spool::open(folder, monotonic)?;
+        // The origin is the host's clock, so that times continue after a restart. From there on the runtime's clock
+        // counts, which also times the samples and which a test can pause.
+        let (origin, clock) = (monotonic(), Clock::start());
+        let spool = Spool::open(folder, move || origin + clock.now())?;
         let pod = Arc::new(Self { spool, who });
         let (out, mut records) = mpsc::channel(ON_THEIR_WAY);
-        let origin = monotonic();
-        drop(observe(config, Clock::start(), out, cancel));
+        drop(observe(config, clock, out, cancel));
         let keeper = Arc::clone(&pod);
         let keeping = tokio::spawn(async move {
             while let Some(mut record) = records.recv().await {
@@ -221,7 +223,7 @@ impl Pod {
                         let who = self.who.clone();
                         say(&mut write, &Said::Hello { protocol: PROTOCOL, who }).await?;
                     }
-                    Some(Ask::Clock { id }) => say(&mut write, &Said::Clock { id, now: monotonic() }).await?,
+                    Some(Ask::Clock { id }) => say(&mut write, &Said::Clock { id, now: self.spool.mark().at }).await?,
                     Some(Ask::Follow { after }) => reader = Some(self.spool.reader(after)?),
                     Some(Ask::Have { number }) => self.spool.acknowledge(number),
                 },

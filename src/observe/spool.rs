@@ -26,7 +26,7 @@ const SUFFIX: &str = ".jsonl";
 /// Where records are kept.
 pub(super) struct Spool {
     inner: Mutex<Inner>,
-    now: fn() -> Ms,
+    now: Box<dyn Fn() -> Ms + Send + Sync>,
     all: u64,
     file: u64,
     /// The number of the last record.
@@ -58,11 +58,11 @@ pub(super) struct Mark {
 
 impl Spool {
     /// Goes on with what is in the folder, which is made if it is not there. `now` is the clock that records are stamped with.
-    pub(super) fn open(folder: &Path, now: fn() -> Ms) -> io::Result<Self> {
+    pub(super) fn open(folder: &Path, now: impl Fn() -> Ms + Send + Sync + 'static) -> io::Result<Self> {
         Self::with(folder, now, FILE, ALL)
     }
 
-    fn with(folder: &Path, now: fn() -> Ms, file: u64, all: u64) -> io::Result<Self> {
+    fn with(folder: &Path, now: impl Fn() -> Ms + Send + Sync + 'static, file: u64, all: u64) -> io::Result<Self> {
         std::fs::create_dir_all(folder)?;
         let mut files: Vec<Kept> = Vec::new();
         for entry in std::fs::read_dir(folder)? {
@@ -91,7 +91,7 @@ impl Spool {
                 written,
                 next,
             }),
-            now,
+            now: Box::new(now),
             all,
             file,
             last: watch::channel(next - 1).0,
@@ -289,7 +289,7 @@ mod tests {
         assert_eq!(read(&spool, 18), [19, 20, 21]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_is_acknowledged_goes_and_makes_room() {
         let folder = tempfile::tempdir().unwrap();
         let spool = Spool::with(folder.path(), || Ms(7), 300, 1000).unwrap();

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::record::Header;
+use crate::testing::{HANG_GUARD, reserve_port, step_clock};
 
 /// How a fake node behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,10 +212,12 @@ impl Net {
     ) -> Self {
         let (out, records) = mpsc::channel(64);
         let cancel = CancellationToken::new();
+        // Only a node that hangs from the start is meant to run into the RPC timeout.
+        let hangs = nodes.iter().any(|node| node.change(|fake| fake.mode == Mode::Hang));
         let config = Config {
             targets,
             interval,
-            timeout: Ms(500),
+            timeout: if hangs { Ms(500) } else { HANG_GUARD },
             patterns,
             validators: BTreeMap::from([("AA".to_owned(), "n0".to_owned())]),
             depth,
@@ -232,7 +235,7 @@ impl Net {
 
     /// Waits until what was recorded fits; the limit is for a test that fails.
     async fn until(&mut self, what: &str, fits: impl Fn(&[Record]) -> bool) {
-        let limit = Instant::now() + Duration::from_secs(30);
+        let limit = Instant::now() + HANG_GUARD.duration();
         while !fits(&self.seen) {
             match tokio::time::timeout_at(limit, self.records.recv()).await {
                 Ok(Some(record)) => self.seen.push(record),
@@ -248,7 +251,7 @@ impl Net {
     /// Waits until so many more status requests were answered, so that whatever else was due has happened too.
     async fn polls(&mut self, node: usize, more: usize) {
         let goal = self.nodes[node].asked("/status") + more;
-        let limit = Instant::now() + Duration::from_secs(30);
+        let limit = Instant::now() + HANG_GUARD.duration();
         while self.nodes[node].asked("/status") < goal {
             assert!(Instant::now() < limit, "the observer stopped asking");
             // The channel is bounded: what is not taken would hold the observer up.
@@ -301,8 +304,9 @@ fn states(records: &[Record], of: &str) -> Vec<u64> {
     records.iter().filter_map(state).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_height_is_read_once() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(45)]).await;
     net.until("45 headers", |records| heights(records, "n0").len() >= 45)
         .await;
@@ -316,8 +320,9 @@ async fn every_height_is_read_once() {
     assert_eq!(headers[80].parent, headers[79].hash);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_not_the_first_heights_gives_those_that_it_has() {
+    step_clock();
     let mut fake = Fake::at(50);
     fake.earliest = 31;
     let mut net = Net::of(vec![fake]).await;
@@ -326,8 +331,9 @@ async fn a_node_that_has_not_the_first_heights_gives_those_that_it_has() {
     assert_eq!(heights(&net.seen, "n0"), (31..=50).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn equal_samples_are_heartbeats() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(3)]).await;
     net.until("three samples", |records| samples(records, "n0").len() >= 3)
         .await;
@@ -347,8 +353,9 @@ async fn equal_samples_are_heartbeats() {
     assert_eq!((of_four.version.as_str(), of_four.chain.as_str()), ("1", "test"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_costs_its_own_samples_only() {
+    step_clock();
     let mut hanging = Fake::at(9);
     hanging.mode = Mode::Hang;
     let mut net = Net::of(vec![hanging, Fake::at(1)]).await;
@@ -375,8 +382,9 @@ async fn a_node_that_hangs_costs_its_own_samples_only() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silence_is_recorded_with_its_cause() {
+    step_clock();
     let modes = [Mode::Garbage, Mode::Redirect, Mode::Endless, Mode::Error];
     let fakes = modes.iter().map(|mode| {
         let mut fake = Fake::at(5);
@@ -389,14 +397,13 @@ async fn silence_is_recorded_with_its_cause() {
         net.until("silence", |records| !silences(records, &node).is_empty())
             .await;
         let (_, cause) = silences(&net.seen, &node)[0];
-        // A slow machine may run into the time-out before the limit of the body.
-        let slow = mode == Mode::Endless && cause == Silence::Timeout;
-        assert!(cause == Silence::Garbage || slow, "{mode:?}: {cause:?}");
+        assert_eq!(cause, Silence::Garbage, "{mode:?}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_may_still_be_replaced_is_not_read() {
+    step_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let node = Node(Arc::new(Mutex::new(Fake::at(7))));
@@ -422,12 +429,10 @@ async fn what_may_still_be_replaced_is_not_read() {
     net.until("more of them", |records| highest(records) == Some(7)).await;
 }
 
+/// Runs in real time because the node has a thread of its own.
 #[tokio::test]
 async fn a_node_may_start_later_and_again() {
-    // Reserved, and closed again: nobody listens there.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let (_reserved, address) = reserve_port();
     let node = Node(Arc::new(Mutex::new(Fake::at(2))));
     let target = Target {
         node: "n0".into(),
@@ -473,8 +478,9 @@ async fn a_node_may_start_later_and_again() {
     assert_eq!(net.addresses, [address]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_silence_the_last_headers_are_read_again() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(40)]).await;
     net.until("40 headers", |records| heights(records, "n0").len() == 40)
         .await;
@@ -491,8 +497,9 @@ async fn after_silence_the_last_headers_are_read_again() {
     assert!(headers(&net.seen, "n0")[40].hash.starts_with("0D"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_changed_hash_is_found_without_any_silence() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(40)]).await;
     net.until("40 headers", |records| heights(records, "n0").len() == 40)
         .await;
@@ -507,8 +514,9 @@ async fn a_changed_hash_is_found_without_any_silence() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_begins_anew_is_read_anew() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(300)]).await;
     net.until("300 headers", |records| heights(records, "n0").len() == 300)
         .await;
@@ -521,8 +529,9 @@ async fn a_node_that_begins_anew_is_read_anew() {
     assert_eq!(heights(&net.seen, "n0")[300..], [2, 3], "that of 1 is the same");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_changed_hash_of_an_old_height_is_found() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(60)]).await;
     net.until("60 headers", |records| heights(records, "n0").len() == 60)
         .await;
@@ -536,8 +545,9 @@ async fn a_changed_hash_of_an_old_height_is_found() {
     assert_eq!(again[40..], (15..=20).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn states_are_of_heights_that_all_nodes_are_asked_for() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(1), Fake::at(1_000)]).await;
     for height in 2..=6 {
         net.until("the state", |records| states(records, "n0").contains(&(height - 1)))
@@ -549,8 +559,9 @@ async fn states_are_of_heights_that_all_nodes_are_asked_for() {
     assert_eq!(states(&net.seen, "n1"), [512]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn before_0_38_the_application_is_asked_itself() {
+    step_clock();
     let mut fake = Fake::at(4);
     fake.states = false;
     let mut net = Net::of(vec![fake]).await;
@@ -560,8 +571,9 @@ async fn before_0_38_the_application_is_asked_itself() {
     assert_eq!(net.nodes[0].asked("/block_results"), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peers_and_validators_when_they_change() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(4)]).await;
     let peers = |records: &[Record]| -> Vec<Vec<String>> {
         let of = |record: &Record| match record {
@@ -597,8 +609,9 @@ async fn peers_and_validators_when_they_change() {
     assert_eq!(powers(&net.seen), [power(10), power(7)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn logs_are_searched_to_the_last_line() {
+    step_clock();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("n0.node.log");
     let pattern = |text: &str, node: &str| Pattern {
@@ -636,13 +649,14 @@ async fn logs_are_searched_to_the_last_line() {
     assert_eq!(found(&net.seen), ["panic: one", "panic: two"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lateness_is_recorded() {
+    step_clock();
     let mut net = Net::with(vec![Fake::at(1)], Ms(100), Vec::new(), Vec::new()).await;
     net.until("a sample", |records| !samples(records, "n0").is_empty())
         .await;
-    // The test's runtime has one thread; to hold it is to starve the observer.
-    std::thread::sleep(Duration::from_millis(300));
+    // To the observer, a jump of the clock looks like CPU starvation.
+    tokio::time::advance(Duration::from_millis(300)).await;
     net.until("lateness", |records| {
         let late =
             |record: &Record| matches!(record, Record::Late { by, interval } if by.0 >= 100 && *interval == Ms(100));
@@ -651,21 +665,22 @@ async fn lateness_is_recorded() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn it_ends_when_told_and_when_nobody_listens() {
+    step_clock();
     let mut net = Net::of(vec![Fake::at(1), Fake::at(1)]).await;
     net.nodes[0].change(|fake| fake.mode = Mode::Hang);
     net.until("a sample", |records| !samples(records, "n1").is_empty())
         .await;
     net.cancel.cancel();
-    let ended = tokio::time::timeout(Duration::from_secs(30), &mut net.observer).await;
+    let ended = tokio::time::timeout(HANG_GUARD.duration(), &mut net.observer).await;
     ended.expect("it ends").unwrap();
 
     let mut net = Net::of(vec![Fake::at(1)]).await;
     net.until("a sample", |records| !samples(records, "n0").is_empty())
         .await;
     net.records.close();
-    let ended = tokio::time::timeout(Duration::from_secs(30), &mut net.observer).await;
+    let ended = tokio::time::timeout(HANG_GUARD.duration(), &mut net.observer).await;
     ended.expect("it ends").unwrap();
 }
 
@@ -677,7 +692,7 @@ fn cpu() -> Duration {
 
 /// By hand: `cargo test --release --lib -- --ignored a_hundred_nodes`. With 5 blocks a second, so that headers and states are read too.
 #[test]
-#[ignore = "takes the time of the machine"]
+#[ignore = "measurement"]
 fn a_hundred_nodes_at_five_hertz() {
     const NODES: u64 = 100;
     let servers = tokio::runtime::Builder::new_multi_thread()

@@ -332,7 +332,14 @@ pub fn read(path: &Path) -> Result<(Plan, Records), FolderError> {
     if !path.is_dir() {
         return Err(FolderError::Missing(path.to_owned()));
     }
-    let plan = read_json(&path.join(PLAN))?.ok_or_else(|| FolderError::NoPlan(path.to_owned()))?;
+    let plan: Plan = read_json(&path.join(PLAN))?.ok_or_else(|| FolderError::NoPlan(path.to_owned()))?;
+    // The judge uses a step's index as its position.
+    if let Some((position, step)) = plan.steps.iter().enumerate().find(|(at, step)| step.index != *at) {
+        return Err(FolderError::BadPlan {
+            path: path.join(PLAN),
+            source: serde_json::Error::custom(format!("the step at position {position} has index {}", step.index)),
+        });
+    }
     let file = path.join(RECORDS);
     let records = match fs::File::open(&file) {
         Ok(opened) => Records {
@@ -588,6 +595,15 @@ mod tests {
         );
         assert!(path.join(LOGS).is_dir());
         assert!(!path.join("verdict.json.new").exists());
+    }
+
+    #[test]
+    fn a_plan_with_a_wrong_step_index_is_rejected() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut plan = sample::plan();
+        plan.steps[0].index = plan.steps.len();
+        Folder::create(temp.path(), &plan, "").unwrap();
+        assert_eq!(judge_again(temp.path()).unwrap_err().code(), "folder/bad-plan");
     }
 
     #[test]

@@ -77,7 +77,9 @@ fn is_ours(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|other| other.uid() == uid)
 }
 
+// Only Linux has abstract socket names.
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use crate::engine::by_hand;
@@ -86,7 +88,7 @@ mod tests {
     async fn a_run_that_is_over_says_so_and_one_that_is_gone_too() {
         let run = format!("test-{}", std::process::id());
         let (healer, asked) = by_hand();
-        let Some(listening) = listen(&run, healer) else { return };
+        let listening = listen(&run, healer).unwrap();
         drop(asked);
         let seen = heal(&run, "split").await.unwrap_err();
         assert!(seen.contains("steps of the run are over"), "{seen}");

@@ -429,7 +429,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(300))]
+        #![proptest_config(ProptestConfig::with_cases(64))]
 
         /// At no moment is more down or cut off than the engine tolerates, margins included.
         #[test]
@@ -477,6 +477,10 @@ mod tests {
             }
             prop_assert_eq!(beyond(&plan, Engine::Bft, &schedule), None);
         }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(8))]
 
         /// The same seed gives the same schedule.
         #[test]

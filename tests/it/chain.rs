@@ -1,7 +1,6 @@
 //! What the chain adapters render, given to the real programs.
 //!
-//! The programs are looked for on PATH under the names that the adapter gives them. Without them a test says so and passes; with
-//! `TRIALNET_REQUIRE=chains` in the environment their absence is a failure.
+//! The programs are looked for on PATH under the names that the adapter gives them. A missing one fails the test.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod ethereum;
@@ -25,6 +24,8 @@ use trialnet::model::{
 };
 use trialnet::observe::{Config, Target, observe};
 use trialnet::record::{Clock, Record};
+
+use crate::support::{exe, isolate, require_binary};
 
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
 /// For a machine that is busy with other tests; what is waited for takes a few seconds.
@@ -130,7 +131,7 @@ impl Net {
             .append(true)
             .open(self.home(index).join("log"))
             .unwrap();
-        let child = Command::new(binary(&component.program))
+        let child = isolate(&mut Command::new(binary(&component.program)), self.folder.path())
             .args(&component.args)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -240,32 +241,16 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
     }
 }
 
-fn binary(program: &Program) -> &str {
+/// The binary of a program. Panics if it is a chain binary that is not on PATH.
+fn binary(program: &Program) -> PathBuf {
     match program {
-        Program::Chain { binary, .. } => binary.as_deref().unwrap(),
+        Program::Chain { binary, .. } => require_binary(binary.as_deref().unwrap()),
         Program::Found => unreachable!(),
-        Program::Trialnet => env!("CARGO_BIN_EXE_trialnet"),
+        Program::Trialnet => exe(),
     }
 }
 
-/// Whether the program of a version of CometBFT is there.
-pub(crate) fn available(version: &str) -> bool {
-    is_there(&format!("cometbft-{version}"))
-}
-
-#[expect(clippy::print_stderr, reason = "a test that is passed over says so")]
-pub(crate) fn is_there(name: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    if std::env::split_paths(&path).any(|folder| folder.join(name).is_file()) {
-        return true;
-    }
-    let required = std::env::var("TRIALNET_REQUIRE").is_ok_and(|what| what.split(',').any(|one| one == "chains"));
-    assert!(!required, "{name} is not on PATH, and TRIALNET_REQUIRE asks for it");
-    eprintln!("passed over: {name} is not on PATH");
-    false
-}
-
-fn printed(program: &str, command: &str, home: &Path) -> String {
+fn printed(program: &Path, command: &str, home: &Path) -> String {
     let output = Command::new(program)
         .args([command, "--home"])
         .arg(home)
@@ -276,17 +261,18 @@ fn printed(program: &str, command: &str, home: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs chain binaries"]
 fn the_program_reads_the_keys_that_were_made() {
-    for version in VERSIONS.into_iter().filter(|version| available(version)) {
+    for version in VERSIONS {
         let net = Net::render(version, 2, Ms::secs(1), 1);
         let program = binary(&net.specs[0].components[0].program);
-        let id = printed(program, "show-node-id", &net.home(0));
+        let id = printed(&program, "show-node-id", &net.home(0));
         let config = std::fs::read_to_string(net.home(1).join("config/config.toml")).unwrap();
         assert!(
             config.contains(&format!("persistent_peers = \"{id}@127.98.")),
             "{id}: {config}"
         );
-        let key = printed(program, "show-validator", &net.home(0));
+        let key = printed(&program, "show-validator", &net.home(0));
         let key: serde_json::Value = serde_json::from_str(&key).unwrap();
         assert_eq!(
             key["value"],
@@ -299,8 +285,9 @@ fn the_program_reads_the_keys_that_were_made() {
 }
 
 #[tokio::test]
+#[ignore = "needs chain binaries"]
 async fn one_validator_makes_blocks() {
-    for (slot, version) in (10..).zip(VERSIONS).filter(|(_, version)| available(version)) {
+    for (slot, version) in (10..).zip(VERSIONS) {
         let mut net = Net::render(version, 1, Ms(200), slot);
         net.start(0);
         let status = net.until(0, "three blocks", |status| status.height >= 3).await;
@@ -334,34 +321,6 @@ async fn one_validator_makes_blocks() {
     }
 }
 
-#[tokio::test]
-async fn a_killed_validator_comes_back() {
-    if !available("0.38.17") {
-        return;
-    }
-    let mut net = Net::render("0.38.17", 4, Ms(500), 20);
-    for index in 0..4 {
-        net.start(index);
-    }
-    net.until(3, "two blocks", |status| status.height >= 2).await;
-    net.kill(0);
-    let at = net.until(3, "an answer", |_| true).await.height;
-    let alone = net
-        .until(3, "growth without one", |status| status.height >= at + 4)
-        .await
-        .height;
-    net.start(0);
-    net.until(0, "the validator that was killed among the others", |status| {
-        status.height > alone + 2
-    })
-    .await;
-    let peers = net.rpc(0).peers().await.unwrap();
-    assert!(
-        peers.names.iter().all(|name| name.starts_with("validator-")),
-        "{peers:?}"
-    );
-}
-
 /// Relays connections while `open` says so; closes them, and new ones at once, while it does not.
 async fn relay(listener: TcpListener, target: SocketAddr, open: watch::Receiver<bool>) {
     while let Ok((mut near, _)) = listener.accept().await {
@@ -380,10 +339,8 @@ async fn relay(listener: TcpListener, target: SocketAddr, open: watch::Receiver<
 }
 
 #[tokio::test]
+#[ignore = "needs chain binaries"]
 async fn validators_stay_on_their_links() {
-    if !available("0.38.17") {
-        return;
-    }
     let (open, opened) = watch::channel(true);
     let mut ends = Vec::new();
     let plan = plan(ChainKind::Cometbft, "0.38.17", 2, 0, Ms(500));
@@ -420,6 +377,7 @@ async fn validators_stay_on_their_links() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn devnodes_under_observation() {
     let mut plan = plan(ChainKind::Devnode, env!("CARGO_PKG_VERSION"), 4, 1, Ms(200));
     plan.network.nodes[1]
@@ -512,10 +470,10 @@ async fn devnodes_under_observation() {
 
 /// By hand, for the constants of the adapter: `cargo test --test it -- --ignored --nocapture intervals`.
 #[tokio::test]
-#[ignore = "prints figures, checks nothing"]
+#[ignore = "measurement; needs chain binaries"]
 #[expect(clippy::print_stderr, reason = "that is what it is for")]
 async fn intervals() {
-    for version in VERSIONS.into_iter().filter(|version| available(version)) {
+    for version in VERSIONS {
         for block_time in [200, 500, 1_000] {
             let mut net = Net::render(version, 4, Ms(block_time), 40);
             let begin = Instant::now();

@@ -1,16 +1,17 @@
 //! Whole calls of the program as a user sees them: exit code, stdout, stderr.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
+
+use trialnet::model::verdict::Verdict;
+
+use crate::support::{assert_verdict, trialnet};
 
 fn call(place: &Path, arguments: &[&str]) -> Output {
     let state = tempfile::tempdir().unwrap();
-    Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    trialnet(state.path())
         .args(arguments)
         .current_dir(place)
-        .env("TRIALNET_STATE_DIR", state.path())
-        .env_remove("TRIALNET_SEED")
-        .env_remove("TRIALNET_GUARD_TAMPER")
         .env_remove("COLUMNS")
         .output()
         .unwrap()
@@ -34,7 +35,12 @@ fn root() -> &'static Path {
 #[test]
 fn help() {
     insta::assert_snapshot!("help", seen(&call(root(), &["--help"])));
-    insta::assert_snapshot!("run-help", seen(&call(root(), &["run", "--help"])));
+    // This help text shows the current value of `TRIALNET_SEED`.
+    let place = tempfile::tempdir().unwrap();
+    let mut command = trialnet(place.path());
+    command.env_remove(trialnet::env::SEED).env_remove("COLUMNS");
+    let output = command.args(["run", "--help"]).output().unwrap();
+    insta::assert_snapshot!("run-help", seen(&output));
 }
 
 #[test]
@@ -69,8 +75,23 @@ fn a_file_with_a_matrix() {
     insta::assert_snapshot!("matrix-none", seen(&call(root(), &none)));
 }
 
+#[test]
+fn plan_prints_one_json_document_for_each_run() {
+    for backend in ["local", "kubernetes"] {
+        let output = call(
+            root(),
+            &["plan", "scenarios/sizes.toml", "--json", "--backend", backend],
+        );
+        assert_eq!(output.status.code(), Some(0), "{}", seen(&output));
+        let plans = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
+        let names: Vec<_> = plans.map(|plan| plan.unwrap()["scenario"].clone()).collect();
+        assert_eq!(names, ["sizes-validator-4", "sizes-validator-7"]);
+    }
+}
+
 /// Two runs of a matrix side by side, twice each.
 #[test]
+#[ignore = "starts node processes"]
 fn runs_of_a_matrix_are_repeated_and_compared() {
     let place = tempfile::tempdir().unwrap();
     let text = "format = 1\nname = \"again\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \"validator\"\n\
@@ -125,6 +146,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn again_and_again_until_one_fails() {
     let place = tempfile::tempdir().unwrap();
     let text = "format = 1\nname = \"fails\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \"validator\"\n\
@@ -139,7 +161,7 @@ fn again_and_again_until_one_fails() {
     assert!(told.contains("fails  0 of 1 passed (0 %)"), "{told}");
 }
 
-/// The first file of a new user is sound, says what to do next, is never written over, and passes.
+/// `init` writes a valid scenario, prints the next step and never overwrites a file.
 #[test]
 fn the_first_file_of_a_new_user() {
     let place = tempfile::tempdir().unwrap();
@@ -154,15 +176,22 @@ fn the_first_file_of_a_new_user() {
         let output = call(place.path(), &["validate", &file]);
         assert_eq!(output.status.code(), Some(0), "{}", seen(&output));
     }
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn the_scenario_written_by_init_passes() {
+    let place = tempfile::tempdir().unwrap();
+    assert_eq!(call(place.path(), &["init"]).status.code(), Some(0));
     let output = call(place.path(), &["run", "scenario.toml", "--run-dir", "evidence"]);
     assert_eq!(output.status.code(), Some(0), "{}", seen(&output));
 }
 
 #[test]
 fn what_this_machine_has() {
-    let output = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    let place = tempfile::tempdir().unwrap();
+    let output = trialnet(place.path())
         .arg("doctor")
-        .env("TRIALNET_STATE_DIR", tempfile::tempdir().unwrap().path())
         .env("PATH", "/no/such/folder")
         .output()
         .unwrap();
@@ -181,6 +210,7 @@ fn one_bad_file_of_several_and_nothing_is_started() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn homes_are_kept_as_it_was_asked() {
     let place = tempfile::tempdir().unwrap();
     let scenario = |least: u32, window: &str| {
@@ -212,9 +242,19 @@ fn homes_are_kept_as_it_was_asked() {
         let home = folder.join("homes/validator-0");
         assert_eq!(home.is_dir(), kept, "{file} --keep {keep}: {}", seen(&output));
     }
-    // What cannot be is refused before there is a run.
-    let refused = ["run", "passes.toml", "--keep", "always", "--backend", "kubernetes"];
-    let output = call(place.path(), &refused);
+}
+
+#[test]
+fn keep_is_refused_on_kubernetes() {
+    let refused = [
+        "run",
+        "scenarios/quickstart.toml",
+        "--keep",
+        "always",
+        "--backend",
+        "kubernetes",
+    ];
+    let output = call(root(), &refused);
     assert_eq!(output.status.code(), Some(2), "{}", seen(&output));
     assert!(seen(&output).contains("trialnet up"), "{}", seen(&output));
 }
@@ -241,36 +281,47 @@ const FILTERS: &[(&str, &str)] = &[
     (r"(at height|height|quorum at) \d+\b", "$1 N"),
 ];
 
-/// Runs steps on four validators; the output with all that differs redacted.
-fn run(name: &str, steps: &str) -> String {
+/// Runs steps on four validators, checks the verdict and returns the output.
+#[track_caller]
+fn run(name: &str, expected: Verdict, steps: &str) -> String {
     let place = tempfile::tempdir().unwrap();
     let text = format!(
-        "format = 1\nname = \"{name}\"\nabout = \"A run for a snapshot.\"\nseed = 7\n[network]\nchain = \"devnode\"\n\
-         [network.groups.validator]\nrole = \"validator\"\ncount = 4\n{steps}"
+        "format = 1\nname = \"{name}\"\nabout = \"A run for a snapshot.\"\n[network]\nchain = \"devnode\"\n\
+         [network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
+         [limits]\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\n{steps}"
     );
     std::fs::write(place.path().join("shown.toml"), text).unwrap();
-    seen(&call(place.path(), &["run", "shown.toml", "--run-dir", "evidence"]))
+    let arguments = ["run", "shown.toml", "--seed", "7", "--run-dir", "evidence"];
+    let output = seen(&call(place.path(), &arguments));
+    let report = std::fs::read(place.path().join("evidence/verdict.json"));
+    let report = report.unwrap_or_else(|_| panic!("no verdict:\n{output}"));
+    assert_verdict(&serde_json::from_slice(&report).unwrap(), expected, &output);
+    output
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_run_that_passes_in_plain_lines() {
     let text = run(
         "passes",
-        "[[steps]]\nname = \"the chain runs\"\nexpect.height = { at_least = 2, within = \"30s\" }\n\
+        Verdict::Passed,
+        "[[steps]]\nname = \"the chain runs\"\nexpect.height = { at_least = 2, within = \"2m\" }\n\
          [[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-2\"] }\n\
-         [[steps]]\nexpect.progress = { blocks = 2, within = \"30s\" }\n\
+         [[steps]]\nexpect.progress = { blocks = 2, within = \"2m\" }\n\
          [[steps]]\nheal = [\"victim\"]\n\
-         [[steps]]\nexpect.recovery = { of = \"victim\", within = \"30s\" }\n",
+         [[steps]]\nexpect.recovery = { of = \"victim\", within = \"2m\" }\n",
     );
     insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("passes", text) });
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_run_that_fails_in_plain_lines() {
     let text = run(
         "fails",
-        "[[steps]]\nexpect.height = { nodes = [\"validator-1\"], at_most = 2, for = \"3s\" }\n\
-         [[steps]]\nexpect.progress = { blocks = 2, within = \"30s\" }\n",
+        Verdict::ExpectationFailed,
+        "[[steps]]\nexpect.height = { nodes = [\"validator-1\"], at_most = 2, for = \"2m\" }\n\
+         [[steps]]\nexpect.progress = { blocks = 2, within = \"2m\" }\n",
     );
     insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("fails", text) });
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::support;
+
 const LIMIT: Duration = Duration::from_secs(90);
 
 fn scenario(name: &str) -> String {
@@ -39,14 +41,10 @@ impl Space {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(crate::exe());
-        command
-            .args(arguments)
-            .current_dir(self.path())
-            .env("TRIALNET_STATE_DIR", self.path().join("state"))
-            .env("KUBECONFIG", self.path().join("no-cluster"))
-            .env("NO_COLOR", "1")
-            .stdin(Stdio::null());
+        let mut command = support::trialnet(self.path());
+        // With `kind` and `docker` on PATH, `gc` would also remove expired kind clusters of the user.
+        command.env("PATH", self.path().join("no-binaries"));
+        command.args(arguments).env("NO_COLOR", "1").stdin(Stdio::null());
         command
     }
 
@@ -161,6 +159,7 @@ fn faults(status: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_network_is_worked_at_from_several_processes() {
     let space = Space::new();
     let folder = space.up("bench");
@@ -225,6 +224,7 @@ fn a_network_is_worked_at_from_several_processes() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_timed_fault_ends_with_its_command() {
     let space = Space::new();
     space.up("timed");
@@ -249,6 +249,7 @@ fn a_timed_fault_ends_with_its_command() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn what_makes_no_sense_is_refused_with_its_place() {
     let space = Space::new();
     let (code, text) = space.trialnet(&["inject", "kill = { nodes = [\"validator-0\"] }"]);
@@ -284,6 +285,7 @@ fn what_makes_no_sense_is_refused_with_its_place() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn two_networks_at_once_are_told_apart() {
     let space = Space::new();
     let (first, second) = (space.up("first"), space.up("second"));
@@ -301,6 +303,7 @@ fn two_networks_at_once_are_told_apart() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn nothing_outlives_a_guard_that_is_killed() {
     let space = Space::new();
     space.up("struck");
@@ -325,6 +328,7 @@ fn nothing_outlives_a_guard_that_is_killed() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_network_ends_by_itself_after_its_time() {
     let space = Space::new();
     let file = space.path().join("short.toml");

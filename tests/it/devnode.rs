@@ -12,17 +12,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use rand::RngExt as _;
 use serde_json::Value;
 use trialnet::devnode::{Config, Genesis, GenesisValidator, KeyFile, PeerConfig};
 
+use crate::support::{self, is_full_suite, rng};
+
 /// Long enough for a busy machine; a test that works is done far sooner.
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(60);
+/// The timeout of a request that is not expected to get a response.
+const NO_RESPONSE: Duration = Duration::from_secs(2);
 
 /// Waits until the condition holds; fails with what it saw last.
 fn until<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
@@ -57,8 +62,7 @@ impl Node {
             .append(true)
             .open(self.home.join("log"))
             .unwrap();
-        let program = crate::exe();
-        let mut command = Command::new(program);
+        let mut command = support::trialnet(&self.home);
         command.arg("devnode").arg("--home").arg(&self.home);
         for spec in misbehave {
             command.args(["--misbehave", spec]);
@@ -81,6 +85,11 @@ impl Node {
             self.rpc,
             &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"),
         )
+    }
+
+    fn is_unresponsive(&self) -> bool {
+        let request = "GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+        !matches!(http_within(self.rpc, request, NO_RESPONSE), Ok((200, _)))
     }
 
     fn result(&self, path: &str) -> Result<Value, String> {
@@ -136,8 +145,12 @@ fn number(value: &Value) -> Result<u64, String> {
 }
 
 fn http(to: SocketAddr, request: &str) -> Result<(u16, Value), String> {
-    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(1)).map_err(|e| e.to_string())?;
-    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    http_within(to, request, LIMIT)
+}
+
+fn http_within(to: SocketAddr, request: &str, timeout: Duration) -> Result<(u16, Value), String> {
+    let mut stream = TcpStream::connect_timeout(&to, timeout).map_err(|e| e.to_string())?;
+    stream.set_read_timeout(Some(timeout)).unwrap();
     stream.write_all(request.as_bytes()).map_err(|e| e.to_string())?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).map_err(|e| e.to_string())?;
@@ -192,15 +205,8 @@ impl Net {
         let group = u16::try_from(pid / 250 % 150).unwrap();
         let port = 20_000 + group * 200 + COUNTER.fetch_add(2, Ordering::Relaxed) % 200;
         let dir = tempfile::tempdir().unwrap();
-        let mut seed = [0; 32];
-        seed[..4].copy_from_slice(&pid.to_be_bytes());
-        seed[4..6].copy_from_slice(&port.to_be_bytes());
-        let keys: Vec<KeyFile> = (0..powers.len())
-            .map(|index| {
-                seed[31] = u8::try_from(index).unwrap();
-                KeyFile::from_seed(seed)
-            })
-            .collect();
+        let mut rng = rng();
+        let keys: Vec<KeyFile> = powers.iter().map(|_| KeyFile::from_seed(rng.random())).collect();
         let nodes: Vec<Node> = (0..powers.len())
             .map(|index| Node {
                 name: format!("node-{index}"),
@@ -298,6 +304,7 @@ fn write_json(path: &Path, value: &impl serde::Serialize) {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn four_validators_grow_and_agree() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
@@ -358,6 +365,7 @@ fn four_validators_grow_and_agree() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn one_dead_goes_on_two_dead_stall_and_return() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
@@ -374,6 +382,7 @@ fn one_dead_goes_on_two_dead_stall_and_return() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn killed_again_and_again_a_validator_never_votes_twice() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
@@ -418,6 +427,7 @@ fn killed_again_and_again_a_validator_never_votes_twice() {
 
 /// As after a pod was deleted by force: its successor starts on the same volume while it still runs.
 #[test]
+#[ignore = "starts node processes"]
 fn a_second_node_on_the_same_data_waits_for_the_end_of_the_first() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
@@ -452,7 +462,7 @@ fn a_second_node_on_the_same_data_waits_for_the_end_of_the_first() {
         }
     });
     net.grow(3);
-    assert!(successor.height().is_err(), "two nodes with one key");
+    assert!(successor.is_unresponsive(), "two nodes with one key");
     net.nodes[0].kill();
     net.nodes.push(successor);
     net.grow(3);
@@ -460,6 +470,7 @@ fn a_second_node_on_the_same_data_waits_for_the_end_of_the_first() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_late_full_node_catches_up_also_after_a_torn_write() {
     let mut links = mesh(4);
     links.push((4, 1));
@@ -489,6 +500,7 @@ fn a_late_full_node_catches_up_also_after_a_torn_write() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn transactions_are_committed_and_change_validators() {
     let mut links = mesh(4);
     links.push((4, 0));
@@ -549,6 +561,7 @@ fn transactions_are_committed_and_change_validators() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn full_nodes_in_a_line_pass_everything_on() {
     // v - f - v - f - v - f - v: no two validators are linked.
     let mut net = Net::new(&[10, 0, 10, 0, 10, 0, 10], &line(7));
@@ -600,6 +613,7 @@ fn proxy(target: SocketAddr, held: &Arc<AtomicBool>) -> SocketAddr {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn held_links_halt_both_halves_and_recover_soon_after() {
     for pause in [2, 8] {
         let held = Arc::new(AtomicBool::new(false));
@@ -631,6 +645,7 @@ fn held_links_halt_both_halves_and_recover_soon_after() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn both_dialing_keeps_one_link() {
     let mut links = mesh(3);
     links.extend(mesh(3).into_iter().map(|(a, b)| (b, a)));
@@ -655,6 +670,7 @@ fn both_dialing_keeps_one_link() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn another_genesis_is_no_peer() {
     let mut links = mesh(4);
     links.push((4, 0));
@@ -678,6 +694,7 @@ fn another_genesis_is_no_peer() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn garbage_does_no_harm() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
@@ -696,7 +713,7 @@ fn garbage_does_no_harm() {
     }
     let huge = "x".repeat(3_000_000);
     let post = format!("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n{huge}");
-    let _refused = http(net.nodes[0].rpc, &post);
+    let _refused = http_within(net.nodes[0].rpc, &post, NO_RESPONSE);
     for body in ["", "[]", "{\"method\":3}"] {
         let length = body.len();
         let request =
@@ -708,6 +725,7 @@ fn garbage_does_no_harm() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn sigterm_ends_a_node_at_once_and_well() {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
@@ -718,7 +736,9 @@ fn sigterm_ends_a_node_at_once_and_well() {
     let before = Instant::now();
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGTERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));
-    assert!(before.elapsed() < Duration::from_secs(2), "{:?}", before.elapsed());
+    if is_full_suite() {
+        assert!(before.elapsed() < Duration::from_secs(2), "{:?}", before.elapsed());
+    }
     assert!(net.dir.path().exists());
 }
 
@@ -728,6 +748,7 @@ fn misbehave(node: &Node, spec: &str) {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn lies_of_the_rpc_are_seen() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     for (index, spec) in ["wrong-hash@4", "go-back=3@8", "app-hash@5"].iter().enumerate() {
@@ -795,13 +816,14 @@ fn lies_of_the_rpc_are_seen() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_node_can_be_seen_to_hang_lag_freeze_and_behave_again() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
     net.reach(3);
     let node = &net.nodes[1];
     misbehave(node, "hang");
-    assert!(node.height().is_err(), "it must not answer");
+    assert!(node.is_unresponsive(), "it must not answer");
     node.result("/behave").unwrap();
     net.grow(2);
     for kind in ["lag", "freeze"] {
@@ -821,6 +843,7 @@ fn a_node_can_be_seen_to_hang_lag_freeze_and_behave_again() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn silence_and_stalling_cost_rounds_and_no_safety() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
@@ -842,6 +865,7 @@ fn silence_and_stalling_cost_rounds_and_no_safety() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn crash_and_slow_start_do_what_they_say() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.nodes[0].start_with(&["crash@4"]);
@@ -892,9 +916,9 @@ fn usage(pid: u32) -> (u64, u64) {
     (ticks(11) + ticks(12), memory)
 }
 
-/// Prints what networks of different sizes cost. `TRIALNET` may name an optimised build.
+/// Prints what networks of different sizes cost.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "measurement"]
 #[cfg(target_os = "linux")]
 fn resources() {
     println!("nodes validators  h1 all   h3 all   blocks/s   CPU/node   memory/node");

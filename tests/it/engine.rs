@@ -1,4 +1,6 @@
 //! Engine, judge and teardown on the in-memory double: each ending of a run, and each way in which an injector can lie.
+//!
+//! Every test runs in tokio's virtual time (`start_paused`), so its result does not depend on the load of the host.
 
 mod beside;
 mod by_hand;
@@ -256,7 +258,7 @@ const WHOLE_LIFE: [FaultState; 5] = [
     FaultState::RevertVerified,
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_healthy_chain_passes() {
     run(plan(vec![("", progress(3))]), Tamper::None)
         .await
@@ -298,7 +300,7 @@ async fn a_network_does_not_stay_of_which_a_node_has_ended_while_another_was_wai
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_kill_has_five_states_and_heals_by_itself() {
     let steps = vec![
         (
@@ -324,7 +326,7 @@ async fn a_kill_has_five_states_and_heals_by_itself() {
 
 /// The backend says that a process was started, the engine that it answers: a run that takes neither in for a while still hears the one before the
 /// other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_start_is_heard_before_what_follows_from_it() {
     let steps = vec![
         (
@@ -341,14 +343,26 @@ async fn a_start_is_heard_before_what_follows_from_it() {
             ),
         ),
     ];
-    let ended = run_with(plan(steps), Tamper::None, |_, _, event| {
-        let verified = |stamped: &Stamped| matches!(&stamped.record, Record::Fault { state, .. } if *state == FaultState::Verified);
-        if matches!(event, Event::Record(stamped) if verified(stamped)) {
-            // Longer than the fault and its revert take.
-            std::thread::sleep(Duration::from_secs(1));
+    let fault_verified = tokio::sync::Notify::new();
+    let during = |_: &Memory, _: &Cancel, event: &Event| {
+        if let Event::Record(stamped) = event
+            && matches!(&stamped.record, Record::Fault { state, .. } if *state == FaultState::Verified)
+        {
+            fault_verified.notify_one();
         }
-    })
-    .await;
+    };
+    // The dispatcher is not polled for longer than the fault and its revert take. The tasks that it spawned keep running.
+    let with_suspended_dispatcher = async |setup: Setup<'_>| {
+        let mut dispatcher = Box::pin(engine::run(setup));
+        tokio::select! {
+            biased;
+            () = fault_verified.notified() => tokio::time::sleep(Duration::from_secs(1)).await,
+            _ = &mut dispatcher => panic!("the run ended before the fault was verified"),
+        }
+        dispatcher.await
+    };
+    let devnode = trialnet::chain::adapter(ChainKind::Devnode);
+    let ended = carried(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
     ended.verdict(Verdict::Passed);
     let position = |wanted: &dyn Fn(&Record) -> bool| ended.records.iter().position(|stamped| wanted(&stamped.record));
     let started = position(
@@ -359,7 +373,7 @@ async fn a_start_is_heard_before_what_follows_from_it() {
     assert!(started.is_some() && started < answered, "{started:?} {answered:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fault_without_an_end_is_reverted_after_the_last_step_and_recovery_is_judged() {
     let steps = vec![
         (
@@ -373,7 +387,7 @@ async fn a_fault_without_an_end_is_reverted_after_the_last_step_and_recovery_is_
     assert_eq!(ended.states("victim"), WHOLE_LIFE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_against_two_halts_and_recovers() {
     let steps = vec![
         ("split", two_against_two("split")),
@@ -411,7 +425,7 @@ fn loss(id: &str, percent: f64) -> Action {
     fault(id, FaultKind::Loss { links, percent }, &names, Lasts::UntilHealed)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn packets_are_lost_one_way_and_each_way() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
@@ -452,7 +466,7 @@ fn narrow(id: &str, rate: u64, links: &[(usize, usize)]) -> Action {
     fault(id, FaultKind::Bandwidth { links, rate }, &names, Lasts::UntilHealed)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_two_rates_the_lower_counts_and_other_links_keep_theirs() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
@@ -486,7 +500,7 @@ async fn of_two_rates_the_lower_counts_and_other_links_keep_theirs() {
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cut_ends_while_the_same_links_are_cut_one_way() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
@@ -509,7 +523,7 @@ async fn a_cut_ends_while_the_same_links_are_cut_one_way() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn packets_that_are_not_lost_are_infrastructure() {
     for step in [loss("fault", 30.0), one_way("fault")] {
         let ended = run(plan(vec![("fault", step)]), Tamper::CutNothing).await;
@@ -522,7 +536,7 @@ async fn packets_that_are_not_lost_are_infrastructure() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn healing_what_has_ended_is_a_recorded_no_op() {
     let steps = vec![
         (
@@ -550,7 +564,7 @@ async fn healing_what_has_ended_is_a_recorded_no_op() {
     assert_eq!(ended.states("frozen").last(), Some(&FaultState::AlreadyEnded));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
     let steps = vec![
         (
@@ -594,7 +608,7 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_start_step_ends_a_kill() {
     let steps = vec![
         (
@@ -622,7 +636,7 @@ async fn a_start_step_ends_a_kill() {
     assert_eq!(ended.states("victim"), WHOLE_LIFE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restart_is_a_fault_that_ends_by_itself() {
     let steps = vec![
         (
@@ -636,7 +650,7 @@ async fn a_restart_is_a_fault_that_ends_by_itself() {
     assert_eq!(ended.states("again"), WHOLE_LIFE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_background_step_is_joined() {
     let mut plan = plan(vec![
         ("long", Action::Wait(Ms(300))),
@@ -655,7 +669,7 @@ async fn a_background_step_is_joined() {
     assert!(ended.finished.report.steps.iter().all(|step| step.state == StepEnd::Ok));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_join_that_takes_too_long_fails() {
     let mut plan = plan(vec![
         ("long", Action::Wait(Ms::secs(20))),
@@ -686,7 +700,7 @@ fn regions(id: &str, lasts: Lasts) -> Action {
     fault(id, kind, &all, lasts)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn regions_are_slow_by_pairs_and_are_taken_back() {
     let steps = vec![
         ("world", regions("world", Lasts::UntilHealed)),
@@ -712,7 +726,7 @@ async fn regions_are_slow_by_pairs_and_are_taken_back() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn regions_that_are_not_slow_are_infrastructure() {
     let ended = run(
         plan(vec![("world", regions("world", Lasts::UntilHealed))]),
@@ -723,7 +737,7 @@ async fn regions_that_are_not_slow_are_infrastructure() {
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cut_that_does_nothing_is_infrastructure() {
     let steps = vec![("split", two_against_two("split"))];
     let ended = run(plan(steps), Tamper::CutNothing).await;
@@ -735,7 +749,7 @@ async fn a_cut_that_does_nothing_is_infrastructure() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_kill_that_does_nothing_is_infrastructure() {
     let steps = vec![(
         "victim",
@@ -750,7 +764,7 @@ async fn a_kill_that_does_nothing_is_infrastructure() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_kill_that_strikes_another_node_too_is_found_on_that_node() {
     let steps = vec![
         (
@@ -768,7 +782,7 @@ async fn a_kill_that_strikes_another_node_too_is_found_on_that_node() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_be_brought_back_is_infrastructure() {
     let steps = vec![
         (
@@ -788,7 +802,7 @@ async fn a_node_that_cannot_be_brought_back_is_infrastructure() {
 }
 
 /// Trialnet has started it and it ends by itself: nothing that trialnet can repair.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_start_after_a_kill_is_the_chains_doing() {
     let steps = vec![
         (
@@ -833,7 +847,7 @@ async fn a_transaction_to_a_node_that_hangs_by_itself_shows_the_hang() {
     assert_eq!(ended.codes(), [("liveness/hang", Some("validator-1"))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_double_starts_no_node_that_runs() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
@@ -845,7 +859,7 @@ async fn the_double_starts_no_node_that_runs() {
     ended.verdict(Verdict::Passed);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fault_that_changes_nothing_from_its_begin_to_its_end_is_infrastructure() {
     let first = || {
         (
@@ -899,7 +913,7 @@ async fn a_fault_that_changes_nothing_from_its_begin_to_its_end_is_infrastructur
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_dies_by_itself_is_found() {
     let died = std::sync::atomic::AtomicBool::new(false);
     let ended = run_with(plan(vec![("", progress(10))]), Tamper::None, |memory, _, event| {
@@ -923,7 +937,7 @@ async fn a_node_that_dies_by_itself_is_found() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_dies_before_ready_ends_the_run_at_once_with_the_reason() {
     let mut plan = plan(vec![("", progress(1))]);
     plan.limits.start = Ms::secs(60);
@@ -952,7 +966,7 @@ async fn a_node_that_dies_before_ready_ends_the_run_at_once_with_the_reason() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_network_that_does_not_get_ready_is_infrastructure() {
     let mut plan = plan(vec![("", progress(1))]);
     plan.limits.start = Ms(600);
@@ -963,7 +977,7 @@ async fn a_network_that_does_not_get_ready_is_infrastructure() {
     assert_eq!(ended.codes()[0].0, "infra/start-timeout");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_run_is_interrupted_and_leaves_nothing() {
     let ended = run_with(
         plan(vec![
@@ -992,7 +1006,7 @@ async fn a_cancelled_run_is_interrupted_and_leaves_nothing() {
     assert!(ended.states("split").contains(&FaultState::Reverted));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn being_asked_to_end_again_kills_what_does_not() {
     let plan = plan(vec![("", Action::Wait(Ms::secs(20)))]);
     let ended = run_with(plan, Tamper::EndUnwillingly, |_, cancel, event| {
@@ -1010,7 +1024,7 @@ async fn being_asked_to_end_again_kills_what_does_not() {
     ended.verdict(Verdict::Interrupted);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_could_not_be_removed_is_said_and_changes_no_verdict() {
     for _ in 0..5 {
         let ended = run(plan(vec![("", progress(1))]), Tamper::LeaveSomething).await;
@@ -1019,7 +1033,7 @@ async fn what_could_not_be_removed_is_said_and_changes_no_verdict() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn steps_after_a_failed_one_are_not_reached_unless_it_says_continue() {
     let hopeless = || {
         expect(
@@ -1041,7 +1055,7 @@ async fn steps_after_a_failed_one_are_not_reached_unless_it_says_continue() {
     assert_eq!(ended.finished.report.steps[1].state, StepEnd::Ok);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_load_of_which_nothing_is_accepted_ends_the_steps_unless_it_says_continue() {
     let steps = |to: &str| {
         let load = Action::Load(Load {
@@ -1086,7 +1100,7 @@ async fn a_load_of_which_nothing_is_accepted_ends_the_steps_unless_it_says_conti
 }
 
 /// It begins before the first step, goes on until the last is over, and ends with the steps where one of them fails.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_load_of_the_whole_run_lasts_as_long_as_the_steps() {
     let steps = |first| {
         let load = Action::Load(Load {
@@ -1120,7 +1134,7 @@ async fn the_load_of_the_whole_run_lasts_as_long_as_the_steps() {
     assert_eq!(ended.finished.report.steps[2].state, StepEnd::NotReached);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_run_limit_ends_the_steps() {
     let mut plan = plan(vec![("", Action::Wait(Ms::secs(20)))]);
     plan.limits.run = Ms(300);
@@ -1143,7 +1157,7 @@ fn recovery(of: &str) -> Action {
 
 const DELETED: FaultKind = FaultKind::Remove(Removal::Delete { grace: Some(Ms(1000)) });
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_the_platform_brings_back_ends_by_itself() {
     for (kind, evidence) in [
         (FaultKind::Kill, "container 1 started again (restart 1)"),
@@ -1173,7 +1187,7 @@ async fn what_the_platform_brings_back_ends_by_itself() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn healing_what_the_platform_ends_waits_for_it() {
     let heal = Action::Heal {
         faults: vec!["victim".to_owned()],
@@ -1188,7 +1202,7 @@ async fn healing_what_the_platform_ends_waits_for_it() {
     assert_eq!(ended.states("victim"), WHOLE_LIFE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_the_platform_does_not_bring_back_is_infrastructure() {
     let steps = vec![
         ("victim", fault("victim", DELETED, &["validator-1"], Lasts::Platform)),
@@ -1201,7 +1215,7 @@ async fn what_the_platform_does_not_bring_back_is_infrastructure() {
     assert!(ended.codes().contains(&("infra/revert-failed", Some("validator-1"))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deletion_that_does_nothing_is_infrastructure() {
     let steps = vec![(
         "victim",
@@ -1212,7 +1226,7 @@ async fn a_deletion_that_does_nothing_is_infrastructure() {
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_eviction_is_refused_as_expected_or_not() {
     let evict = || {
         let nodes = vec!["validator-1".to_owned()];
@@ -1237,7 +1251,7 @@ async fn an_eviction_is_refused_as_expected_or_not() {
     assert!(ended.codes().contains(&("infra/eviction-refused", Some("validator-1"))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_is_drained_and_given_back() {
     let heal = || Action::Heal {
         faults: vec!["away".to_owned()],
@@ -1259,7 +1273,7 @@ async fn a_machine_is_drained_and_given_back() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drain_that_does_nothing_or_is_refused_is_infrastructure() {
     let steps = || {
         let drain = fault("away", FaultKind::Drain, &["validator-1"], Lasts::UntilHealed);
@@ -1273,7 +1287,7 @@ async fn a_drain_that_does_nothing_or_is_refused_is_infrastructure() {
     assert!(ended.codes().contains(&("infra/eviction-refused", Some("validator-1"))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_is_cordoned_and_its_node_stays() {
     let steps = || {
         let closed = fault("closed", FaultKind::Cordon, &["validator-1"], Lasts::UntilHealed);
@@ -1288,7 +1302,7 @@ async fn a_machine_is_cordoned_and_its_node_stays() {
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_fails_and_comes_back() {
     let steps = |how| {
         let lasts = Lasts::For(Ms::secs(1));
@@ -1305,7 +1319,7 @@ async fn a_machine_fails_and_comes_back() {
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drain_is_refused_as_expected_or_not() {
     let steps = || {
         let nodes = vec!["validator-1".to_owned()];
@@ -1319,7 +1333,7 @@ async fn a_drain_is_refused_as_expected_or_not() {
     assert_eq!(ended.codes(), [("expect/not-refused", None)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_declared_loss_lets_heights_begin_anew() {
     let lost = |kind, lasts| {
         let Action::Fault(fault) = fault("victim", kind, &["validator-1"], lasts) else {
@@ -1354,7 +1368,7 @@ async fn a_declared_loss_lets_heights_begin_anew() {
     assert_eq!(wiped(&ended), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rehearsal_goes_on_beside_the_steps_and_leaves_out_what_has_no_room() {
     let timed = |at: u64, id: &str, kind: FaultKind, node: &str, lasts: Lasts| {
         let Action::Fault(fault) = fault(id, kind, &[node], lasts) else {

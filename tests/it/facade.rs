@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::isolate;
+
 fn cargo_test(test: &str, scenarios: Option<&Path>, arguments: &[&str]) -> (bool, String) {
     // With the features of the whole workspace, as they were built for this very test, and without what cargo says to a test:
     // the build script of ring looks at it, and whatever needs ring would be built anew, here and by the next call outside.
@@ -11,11 +13,11 @@ fn cargo_test(test: &str, scenarios: Option<&Path>, arguments: &[&str]) -> (bool
     for (name, _) in std::env::vars().filter(|(name, _)| said(name)) {
         command.env_remove(name);
     }
-    command
+    let state = tempfile::tempdir().unwrap();
+    isolate(&mut command, state.path())
         .args(["test", "--quiet", "--workspace", "--test", test, "--"])
         .args(arguments)
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .env_remove("TRIALNET_SCENARIOS");
+        .current_dir(env!("CARGO_MANIFEST_DIR"));
     if let Some(folder) = scenarios {
         command.env("TRIALNET_SCENARIOS", folder);
     }
@@ -25,6 +27,7 @@ fn cargo_test(test: &str, scenarios: Option<&Path>, arguments: &[&str]) -> (bool
 }
 
 #[test]
+#[ignore = "starts node processes; slow"]
 fn scenarios_of_other_crates_are_tests_that_can_be_listed_chosen_and_run() {
     let facade = |arguments: &[&str]| cargo_test("facade", None, arguments);
     // As nextest asks, and as it runs each test of the answer.
@@ -41,26 +44,28 @@ fn scenarios_of_other_crates_are_tests_that_can_be_listed_chosen_and_run() {
 }
 
 #[test]
+#[ignore = "starts node processes; slow"]
 fn what_ends_otherwise_than_its_file_says_is_a_failed_test() {
     let place = tempfile::tempdir().unwrap();
-    let scenario = |name: &str, outcome: &str, least: u64| {
+    let scenario = |name: &str, outcome: &str, least: u64, within: &str| {
         let text = format!(
             "format = 1\nname = \"{name}\"\n{outcome}[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \"validator\"\ncount = 1\n\
-             [[steps]]\nexpect.height = {{ at_least = {least}, within = \"2s\" }}\n"
+             [[steps]]\nexpect.height = {{ at_least = {least}, within = \"{within}\" }}\n"
         );
         std::fs::write(place.path().join(format!("{name}.toml")), text).unwrap();
     };
-    scenario("better", "outcome = { verdict = \"liveness-failed\" }\n", 2);
-    scenario("worse", "", 1_000_000);
+    scenario("better", "outcome = { verdict = \"liveness-failed\" }\n", 2, "60s");
+    scenario("worse", "", 1_000_000, "2s");
     scenario(
         "other",
         "outcome = { verdict = \"expectation-failed\", code = \"expect/peers\" }\n",
         1_000_000,
+        "2s",
     );
     let (ok, text) = cargo_test("scenarios", Some(place.path()), &[]);
     assert!(!ok && text.contains("0 passed; 3 failed"), "{text}");
     for words in [
-        "outcome: liveness failed was expected, the verdict is passed",
+        "unexpected verdict: passed (expected liveness failed)",
         "expect/height",
         "outcome: no finding with expect/peers on any node",
     ] {

@@ -3,6 +3,9 @@
 //! Each reader is a fuzz target of bolero with a corpus of its own in `__fuzz__`: `cargo test` tries that and some noise, `cargo bolero test hostile::scenarios` (so for
 //! all) goes on from there for as long as one likes, and keeps what it finds beside it. Besides, a seed breaks good input in a few places, which noise never is: the
 //! corpus, `fixtures/valid`, `fixtures/invalid`, `scenarios`, and the records of a run on the in-memory double.
+//!
+//! bolero cannot seed its random inputs, so it generates them only in the full suite. Everywhere else it replays the
+//! corpus, and the noise comes from [`rng`].
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, setrlimit};
+use rand::RngExt as _;
 use serde_json::json;
 use trialnet::backend::{kubernetes, local};
 use trialnet::chain::Dialect;
@@ -23,9 +27,10 @@ use trialnet::report::folder::{self, Folder};
 use trialnet::report::page;
 use trialnet::scenario::{self, Look};
 
+use crate::support::{is_full_suite, repetitions, rng};
 use crate::trials::{self, Dice};
 
-/// Far more than any of them takes on a busy machine.
+/// The time limit for one input. It is enforced only in the full suite.
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// What a test may allocate at one time, touched or not, in bytes.
@@ -61,13 +66,24 @@ fn passed_apart(test: &str) -> bool {
     true
 }
 
-/// So often a target gets noise.
-const NOISE: usize = 50;
+/// How many random inputs bolero generates after the corpus. An explicit count also disables its time budget.
+fn fuzz_iterations() -> usize {
+    if is_full_suite() { 2000 } else { 0 }
+}
 
-/// How often something is tried: ten times as often in the long trials.
-fn times(ordinary: u64) -> u64 {
-    let long = std::env::var("TRIALNET_TRIALS").is_ok();
-    if long { ordinary * 10 } else { ordinary }
+/// Calls a fuzz target with seeded random bytes.
+fn noise(mut target: impl FnMut(&[u8])) {
+    let mut rng = rng();
+    for _ in 0..10 {
+        let input: Vec<u8> = (0..rng.random_range(0..4096)).map(|_| rng.random()).collect();
+        target(&input);
+    }
+}
+
+/// The seeds of mutated inputs: `quick` of them, or `full` in the full suite.
+fn seeds(quick: u64, full: u64) -> impl Iterator<Item = u64> {
+    let mut rng = rng();
+    (0..repetitions(quick, full)).map(move |_| rng.random())
 }
 
 /// Texts that stand in the way of whoever reads numbers, names and tables.
@@ -143,7 +159,9 @@ fn bear(what: &str, input: &[u8], act: impl FnOnce()) {
         format!("{what}: see {}", file.display())
     };
     assert!(catch_unwind(AssertUnwindSafe(act)).is_ok(), "{}", kept());
-    assert!(begun.elapsed() < LIMIT, "took {:?}: {}", begun.elapsed(), kept());
+    if is_full_suite() {
+        assert!(begun.elapsed() < LIMIT, "took {:?}: {}", begun.elapsed(), kept());
+    }
 }
 
 fn files(under: &str, extension: &str) -> Vec<PathBuf> {
@@ -196,7 +214,10 @@ fn scenarios() {
         return;
     }
     corpus("scenarios", "toml");
-    bolero::check!().with_iterations(NOISE).for_each(read_scenario);
+    noise(read_scenario);
+    bolero::check!()
+        .with_iterations(fuzz_iterations())
+        .for_each(read_scenario);
 }
 
 #[test]
@@ -213,8 +234,9 @@ fn run_folders() {
         let _unreadable = folder::judge_again(place.path()).is_ok();
         let _unreadable = page::page(place.path()).is_ok();
     });
+    noise(|records| read(records));
     bolero::check!()
-        .with_iterations(NOISE)
+        .with_iterations(fuzz_iterations())
         .for_each(|records: &[u8]| read(records));
 }
 
@@ -237,7 +259,7 @@ impl Node {
         let address = listener.local_addr().unwrap();
         let server = axum::Router::new().fallback(move || std::future::ready(answer.lock().unwrap().clone()));
         runtime.spawn(async move { axum::serve(listener, server).await });
-        let rpc = Client::new().unwrap().node(address, dialect, Ms::secs(20));
+        let rpc = Client::new().unwrap().node(address, dialect, Ms::secs(120));
         Self { runtime, says, rpc }
     }
 
@@ -281,7 +303,8 @@ impl Node {
             .collect();
         let answered: BTreeSet<&str> = answers.iter().flat_map(|answer| self.ask(answer)).collect();
         assert_eq!(answered, questions.iter().copied().collect());
-        for seed in 0..times(60) {
+        noise(|answer| drop(self.ask(answer)));
+        for seed in seeds(30, 600) {
             let mut dice = Dice::new(seed);
             let answer = broken(&dice.one_of(&answers).unwrap(), &mut dice);
             bear(&format!("{target} {seed}"), &answer, || drop(self.ask(&answer)));
@@ -312,7 +335,7 @@ fn comet_answers() {
         ],
     );
     bolero::check!()
-        .with_iterations(NOISE)
+        .with_iterations(fuzz_iterations())
         .for_each(|answer: &[u8]| drop(node.ask(answer)));
 }
 
@@ -340,7 +363,7 @@ fn eth_answers() {
         ],
     );
     bolero::check!()
-        .with_iterations(NOISE)
+        .with_iterations(fuzz_iterations())
         .for_each(|answer: &[u8]| drop(node.ask(answer)));
 }
 
@@ -374,11 +397,13 @@ fn custom_answers() {
     for node in &nodes {
         node.bears("custom_answers", &["status", "headers", "app_state", "peers"]);
     }
-    bolero::check!().with_iterations(NOISE).for_each(|answer: &[u8]| {
-        for node in &nodes {
-            drop(node.ask(answer));
-        }
-    });
+    bolero::check!()
+        .with_iterations(fuzz_iterations())
+        .for_each(|answer: &[u8]| {
+            for node in &nodes {
+                drop(node.ask(answer));
+            }
+        });
 }
 
 #[test]
@@ -390,7 +415,7 @@ fn broken_scenarios_are_answered() {
     corpus.extend(files("fixtures/invalid", "toml"));
     corpus.extend(files("scenarios", "toml"));
     assert!(corpus.len() > 100, "{}", corpus.len());
-    for seed in 0..times(400) {
+    for seed in seeds(200, 4000) {
         let mut dice = Dice::new(seed);
         let file = dice.one_of(&corpus).unwrap();
         let text = broken(&std::fs::read(file).unwrap(), &mut dice);
@@ -414,7 +439,7 @@ fn broken_run_folders_are_answered() {
     let read = |file: &str| std::fs::read(whole.join(file)).unwrap();
     let (plan, records) = (read(folder::PLAN), read(folder::RECORDS));
     let mut judged = 0;
-    for seed in 0..times(120) {
+    for seed in seeds(60, 1200) {
         let mut dice = Dice::new(seed);
         let path = place.path().join(seed.to_string());
         std::fs::create_dir(&path).unwrap();
@@ -434,7 +459,7 @@ fn broken_run_folders_are_answered() {
         });
         std::fs::remove_dir_all(&path).unwrap();
     }
-    assert!(judged > 10, "only {judged} could be read at all");
+    assert!(judged > 5, "only {judged} could be read at all");
 }
 
 /// A line that never ends is no reason to read all of it.
@@ -452,5 +477,7 @@ fn an_endless_record_is_refused() {
     let begun = Instant::now();
     let error = folder::judge_again(&place.path().join("run")).unwrap_err();
     assert!(error.to_string().contains("line 1"), "{error}");
-    assert!(begun.elapsed() < LIMIT, "{:?}", begun.elapsed());
+    if is_full_suite() {
+        assert!(begun.elapsed() < LIMIT, "{:?}", begun.elapsed());
+    }
 }

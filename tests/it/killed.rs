@@ -1,16 +1,21 @@
 //! Whatever happens to trialnet, nothing is left: SIGKILL at random moments, of trialnet and of its guard, and the polite signals.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs};
 
 use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
+use trialnet::agent::registry;
+use trialnet::model::verdict::Verdict;
+
+use crate::support::{self, assert_verdict, repetitions, rng};
 
 /// How long the world may take to be as before.
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(60);
 /// Longer than any trial takes to reach the moment that it was given.
 const LATEST_MOMENT: u64 = 4000;
 
@@ -23,6 +28,8 @@ chain = "devnode"
 [network.groups.validator]
 role = "validator"
 count = 7
+[invariants]
+max_stall = "2m"
 [[steps]]
 expect.height = { at_least = 2, within = "60s" }
 [[steps]]
@@ -32,7 +39,7 @@ pause = { nodes = ["validator-5"] }
 [[steps]]
 delay = { nodes = ["all", "!validator-5", "!validator-6"], latency = "200ms" }
 [[steps]]
-wait = "1m"
+wait = "5m"
 "#;
 
 /// A run that soon puts back what it did, and ends.
@@ -85,6 +92,14 @@ struct Trial {
     child: Child,
 }
 
+impl Drop for Trial {
+    fn drop(&mut self) {
+        // Only a failed test leaves trialnet running. Its guard removes the rest.
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
 impl Trial {
     fn start() -> Self {
         Self::telling(Stdio::null())
@@ -99,12 +114,11 @@ impl Trial {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("struck.toml");
         fs::write(&file, scenario).unwrap();
-        let child = Command::new(crate::exe())
+        let child = support::trialnet(place.path())
             .arg("run")
             .arg(&file)
             .arg("--run-dir")
             .arg(place.path().join("run"))
-            .env("TRIALNET_STATE_DIR", place.path().join("state"))
             .stdout(Stdio::null())
             .stderr(stderr)
             .process_group(0)
@@ -176,6 +190,55 @@ impl Trial {
         }
     }
 
+    /// Waits until all three faults of [`SCENARIO`] are verified.
+    #[track_caller]
+    fn wait_for_faults(&mut self) {
+        let begun = Instant::now();
+        while self.records().matches("\"verified\"").count() < 3 {
+            if let Some(status) = self.child.try_wait().unwrap() {
+                self.was_interrupted();
+                panic!("the run ended before its faults were verified: {status}");
+            }
+            assert!(begun.elapsed() < 2 * LIMIT, "{}", self.records());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    #[track_caller]
+    fn was_interrupted(&self) {
+        let report = fs::read_to_string(self.folder().join("verdict.json")).unwrap();
+        assert_verdict(&serde_json::from_str(&report).unwrap(), Verdict::Interrupted, &report);
+    }
+
+    /// Kills trialnet and its guard, and waits until both have exited.
+    fn kill_with_guard(&mut self, guard: u64) {
+        end_both(u64::from(self.child.id()), guard);
+        self.child.wait().unwrap();
+        until("the guard is alive", || match self.guard_is_alive() {
+            true => Err(format!("process {guard}")),
+            false => Ok(()),
+        });
+    }
+
+    fn guard_is_alive(&self) -> bool {
+        let runs = registry::list_runs_in(&self.place.path().join("state"));
+        runs.iter().any(|entry| entry.guard.alive())
+    }
+
+    /// Runs `trialnet gc` on the state directory of this run and returns its output.
+    #[track_caller]
+    fn gc(&self, flags: &[&str]) -> String {
+        let output = support::trialnet(self.place.path())
+            // With `kind` and `docker` on PATH, `gc` would also remove expired kind clusters of the user.
+            .env("PATH", self.place.path().join("no-binaries"))
+            .arg("gc")
+            .args(flags)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
     /// The folder can be judged, and the verdict is not green, unless the run had come to its end.
     #[track_caller]
     fn can_be_judged(&self) {
@@ -184,7 +247,7 @@ impl Trial {
             return;
         }
         let ended = records.ends_with("\"record\":\"end\"}\n");
-        let judged = Command::new(crate::exe())
+        let judged = support::trialnet(self.place.path())
             .arg("judge")
             .arg(self.folder())
             .output()
@@ -253,10 +316,7 @@ fn listeners() -> Sockets {
 }
 
 fn trials() -> u64 {
-    env::var("TRIALNET_TRIALS")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(10)
+    repetitions(6, 100)
 }
 
 pub(crate) fn signal(pid: u64, signal: nix::sys::signal::Signal) {
@@ -277,27 +337,86 @@ pub(crate) fn end_both(trialnet: u64, guard: u64) {
     signal(trialnet, Signal::SIGKILL);
 }
 
-/// Waits for a random moment of a run, or until the run is at `mark`.
-fn random_moment() {
-    let moment = rand::rng().random_range(0..LATEST_MOMENT);
+/// Waits for a random moment of a run.
+fn random_moment(rng: &mut ChaCha8Rng) {
+    let moment = rng.random_range(0..LATEST_MOMENT);
     println!("struck after {moment} ms");
     std::thread::sleep(Duration::from_millis(moment));
 }
 
 #[test]
+#[ignore = "starts node processes"]
+fn sigkill_of_trialnet_with_active_faults_leaves_nothing() {
+    let mut trial = Trial::start();
+    trial.wait_for_faults();
+    let listened = trial.listened();
+    assert!(!listened.is_empty());
+    trial.child.kill().unwrap();
+    assert_eq!(trial.child.wait().unwrap().signal(), Some(9));
+    trial.leaves_nothing(&listened);
+    trial.can_be_judged();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn gc_cleans_up_after_sigkill_of_trialnet_and_the_guard() {
+    let mut trial = Trial::start();
+    trial.wait_for_faults();
+    let (entry, listened) = (trial.entry().unwrap(), trial.listened());
+    // Stands in for a process of the run that has left its process group and so survives the guard.
+    let mut escaped = Command::new("sleep")
+        .arg("300")
+        .env(trialnet::env::RUN, entry["run"].as_str().unwrap())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    trial.kill_with_guard(entry["guard"]["pid"].as_u64().unwrap());
+
+    let planned = trial.gc(&["--dry-run"]);
+    assert!(trial.folder().join("homes").exists(), "{planned}");
+    assert_eq!(escaped.try_wait().unwrap(), None, "{planned}");
+
+    let done = trial.gc(&[]);
+    assert_eq!(escaped.wait().unwrap().signal(), Some(9), "{done}");
+    trial.leaves_nothing(&listened);
+    assert_eq!(trial.gc(&[]).trim(), "nothing is left over");
+}
+
+#[test]
+#[ignore = "starts node processes; slow"]
+fn gc_cleans_up_after_sigkill_of_both_at_random_moments() {
+    let mut rng = rng();
+    for _ in 0..trials() {
+        let mut trial = Trial::start();
+        until("the run is not registered", || {
+            trial.entry().map(drop).ok_or_else(String::new)
+        });
+        random_moment(&mut rng);
+        let (entry, listened) = (trial.entry().unwrap(), trial.listened());
+        trial.kill_with_guard(entry["guard"]["pid"].as_u64().unwrap());
+        trial.gc(&[]);
+        trial.leaves_nothing(&listened);
+        trial.can_be_judged();
+    }
+}
+
+#[test]
+#[ignore = "starts node processes; slow"]
 fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
+    let mut rng = rng();
     let marks = PUTTING_BACK.into_iter().map(Some).flat_map(|mark| [None, mark]).cycle();
     for (_, mark) in (0..trials()).zip(marks) {
         let mut trial = if let Some(mark) = mark {
             let trial = Trial::of(ENDING, Stdio::null());
             trial.reaches(mark);
-            let moment = rand::rng().random_range(0..SOON_AFTER);
+            let moment = rng.random_range(0..SOON_AFTER);
             println!("struck {moment} ms after {mark}");
             std::thread::sleep(Duration::from_millis(moment));
             trial
         } else {
             let trial = Trial::start();
-            random_moment();
+            random_moment(&mut rng);
             trial
         };
         let listened = trial.listened();
@@ -315,12 +434,14 @@ fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "starts node processes; slow"]
 fn sigkill_of_trialnet_in_the_middle_of_an_upgrade_leaves_nothing() {
+    let mut rng = rng();
     for _ in 0..trials() {
         let mut trial = Trial::of(MOVING, Stdio::null());
         trial.reaches("\"upgrade\"");
         // All of it takes longer.
-        let moment = rand::rng().random_range(0..1500);
+        let moment = rng.random_range(0..1500);
         println!("struck {moment} ms after its beginning");
         std::thread::sleep(Duration::from_millis(moment));
         let listened = trial.listened();
@@ -333,11 +454,13 @@ fn sigkill_of_trialnet_in_the_middle_of_an_upgrade_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "starts node processes; slow"]
 fn sigkill_of_the_guard_at_random_moments_leaves_nothing() {
+    let mut rng = rng();
     let mut struck = 0;
     for _ in 0..trials() {
         let mut trial = Trial::start();
-        random_moment();
+        random_moment(&mut rng);
         let entry = trial.entry();
         let listened = trial.listened();
         let guard = entry.and_then(|entry| entry["guard"]["pid"].as_u64());
@@ -362,35 +485,39 @@ fn sigkill_of_the_guard_at_random_moments_leaves_nothing() {
     assert!(struck > 0, "there was never a guard yet");
 }
 
-#[test]
-fn polite_signals_interrupt_with_a_complete_run_folder() {
-    use nix::sys::signal::Signal;
-    for polite in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
-        let mut trial = Trial::start();
-        let begun = Instant::now();
-        // Every fault is on.
-        while trial.records().matches("\"verified\"").count() < 3 {
-            assert!(begun.elapsed() < Duration::from_secs(60), "{}", trial.records());
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let listened = trial.listened();
-        assert!(!listened.is_empty());
-        signal(u64::from(trial.child.id()), polite);
-        assert_eq!(trial.child.wait().unwrap().code(), Some(3));
-        trial.leaves_nothing(&listened);
-        let verdict: serde_json::Value =
-            serde_json::from_slice(&fs::read(trial.folder().join("verdict.json")).unwrap()).unwrap();
-        assert_eq!(verdict["verdict"], "interrupted");
-        for file in [
-            "scenario.toml",
-            "plan.json",
-            "junit.xml",
-            "report.html",
-            "logs/validator-0.devnode.log",
-        ] {
-            assert!(trial.folder().join(file).is_file(), "{file} is missing");
-        }
+/// Sends a signal to a run with active faults, which must tear down and write a complete run directory.
+fn interrupt_with(sent: nix::sys::signal::Signal) {
+    let mut trial = Trial::start();
+    trial.wait_for_faults();
+    let listened = trial.listened();
+    assert!(!listened.is_empty());
+    signal(u64::from(trial.child.id()), sent);
+    let status = trial.child.wait().unwrap();
+    trial.was_interrupted();
+    assert_eq!(status.code(), Some(3));
+    trial.leaves_nothing(&listened);
+    for file in [
+        "scenario.toml",
+        "plan.json",
+        "junit.xml",
+        "report.html",
+        "logs/validator-0.devnode.log",
+    ] {
+        assert!(trial.folder().join(file).is_file(), "{file} is missing");
     }
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn sigint_interrupts_with_a_complete_run_directory() {
+    interrupt_with(nix::sys::signal::Signal::SIGINT);
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn sigterm_and_sighup_interrupt_with_a_complete_run_directory() {
+    interrupt_with(nix::sys::signal::Signal::SIGTERM);
+    interrupt_with(nix::sys::signal::Signal::SIGHUP);
 }
 
 /// Whether this process ignores a signal, as far as the system tells.
@@ -403,6 +530,7 @@ fn ignores(signal: nix::sys::signal::Signal) -> bool {
 
 /// A terminal signals everybody in the group of processes, also those who have only just begun.
 #[test]
+#[ignore = "starts node processes"]
 fn ctrl_c_at_any_early_moment_leaves_nothing() {
     use nix::sys::signal::{Signal, killpg};
     // Whoever starts tests in the background of a shell has them ignore SIGINT, and what they start as well.
@@ -431,6 +559,7 @@ fn ctrl_c_at_any_early_moment_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_third_signal_leaves_at_once_and_the_guard_goes_on() {
     use nix::sys::signal::Signal;
     let place = tempfile::tempdir().unwrap();
@@ -460,10 +589,12 @@ fn a_third_signal_leaves_at_once_and_the_guard_goes_on() {
         assert!(words.contains(named), "{named} is not in: {words}");
     }
     // Its group is no orphan where a process of this session has adopted it; elsewhere it may be gone by now.
-    let _gone = nix::sys::signal::kill(
-        nix::unistd::Pid::from_raw(i32::try_from(guard).unwrap()),
-        Signal::SIGCONT,
-    );
+    if trial.guard_is_alive() {
+        let _gone = nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(i32::try_from(guard).unwrap()),
+            Signal::SIGCONT,
+        );
+    }
     trial.leaves_nothing(&listened);
     trial.can_be_judged();
 }

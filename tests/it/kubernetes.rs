@@ -1,13 +1,15 @@
-//! The Kubernetes backend against a real cluster, and what of it needs none.
+//! The Kubernetes backend against a real cluster, and the parts of it that need none.
 //!
-//! Tests that need a cluster use the one of the current context if that is local. Without one they say so and pass; with `cluster`
-//! in `TRIALNET_REQUIRE` its absence is a failure; the same with `machines` where it has too few machines.
+//! Tests that need a cluster are `#[ignore]`d and fail unless `TRIALNET_TEST_CONTEXT` names the current context of the
+//! kubeconfig (see [`opt_in`]). They must run serially: they cordon cluster nodes, kill the agents that all runs share
+//! and run `trialnet gc`. Those in [`machines`] run on a cluster with three workers, all others on any kind cluster.
 
 mod agent;
 mod attached;
 mod caught;
 mod cluster;
 mod components;
+mod containers;
 mod created;
 mod desk;
 mod existing;
@@ -19,8 +21,10 @@ mod locked;
 mod lost_agent;
 mod machines;
 mod observer;
+mod opt_in;
 mod render;
 mod runs;
 mod side_by_side;
+mod smoke;
 mod stress;
 mod tunnel;

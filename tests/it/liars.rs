@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use trialnet::judge::Judge;
@@ -16,6 +16,8 @@ use trialnet::model::verdict::{Class, Finding, Report, Verdict};
 use trialnet::model::{Ms, Plan};
 use trialnet::record::{FaultState, Record, Stamped};
 use trialnet::report::folder;
+
+use crate::support;
 
 /// Networks that are up at the same time; each mostly waits.
 const SIDE_BY_SIDE: &str = "3";
@@ -346,15 +348,6 @@ impl Trial {
     }
 }
 
-fn trialnet(place: &Path) -> Command {
-    let mut command = Command::new(crate::exe());
-    command
-        .current_dir(place)
-        .env("TRIALNET_STATE_DIR", place.join("state"))
-        .env_remove("TRIALNET_SEED");
-    command
-}
-
 /// What is left of a run.
 struct Ran {
     plan: Plan,
@@ -569,8 +562,9 @@ fn slander(trial: &Trial, ran: &Ran) -> Option<String> {
 }
 
 #[test]
-#[ignore = "so many networks side by side take the whole machine: cargo xtask liars"]
+#[ignore = "starts node processes; slow"]
 fn each_liar_is_found_and_nobody_else() {
+    assert!(chosen().next().is_some(), "TRIALNET_LIARS names no trial");
     let place = tempfile::tempdir().unwrap();
     let mut files = Vec::new();
     let mut write = |name: &str, text: &str| {
@@ -592,7 +586,7 @@ fn each_liar_is_found_and_nobody_else() {
     for (text, name) in &twins {
         write(name, &text.replace("NAME", name));
     }
-    let child = trialnet(place.path())
+    let child = support::trialnet(place.path())
         .args(["run", "--jobs", SIDE_BY_SIDE, "--seed", "7", "--run-dir", "runs"])
         .args(&files)
         .stdout(Stdio::null())
@@ -730,6 +724,7 @@ fn the_table_is_complete() {
 
 /// A trialnet that got no processor for a while knows nothing of that time, and says so of itself.
 #[test]
+#[ignore = "starts node processes; depends on the wall clock"]
 fn a_trialnet_that_stood_still_blames_itself() {
     use nix::sys::signal::{Signal, kill};
 
@@ -742,7 +737,7 @@ fn a_trialnet_that_stood_still_blames_itself() {
         rows: &[],
     };
     std::fs::write(place.path().join("run.toml"), trial.scenario(trial.name, false)).unwrap();
-    let child = trialnet(place.path())
+    let child = support::trialnet(place.path())
         .args(["run", "run.toml", "--run-dir", "runs/stood-still"])
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

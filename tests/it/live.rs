@@ -13,6 +13,9 @@ use std::time::Duration;
 
 use browser::{Browser, until};
 use serde_json::Value;
+use trialnet::model::verdict::Verdict;
+
+use crate::support::{self, assert_verdict};
 
 /// It comes to its end only when somebody ends the fault by hand.
 const SCENARIO: &str = r#"
@@ -26,8 +29,11 @@ role = "validator"
 count = 4
 [limits]
 run = "20m"
+settle = "2m"
+[invariants]
+max_stall = "2m"
 [[steps]]
-expect.height = { at_least = 3, within = "30s" }
+expect.height = { at_least = 3, within = "60s" }
 [[steps]]
 id = "asleep"
 pause = { nodes = ["validator-3"], for = "5m" }
@@ -69,18 +75,18 @@ impl Run {
     fn passed(&mut self) {
         let mut said = String::new();
         self.child.stdout.take().unwrap().read_to_string(&mut said).unwrap();
-        assert!(self.child.wait().unwrap().success(), "{said}");
+        let status = self.child.wait().unwrap();
         let verdict = fs::read_to_string(self.folder().join("verdict.json")).unwrap();
         let verdict: Value = serde_json::from_str(&verdict).unwrap();
+        assert_verdict(&verdict, Verdict::Passed, &said);
+        assert!(status.success(), "{said}");
         assert!(verdict["faults"][0]["by_hand_ms"].is_number(), "{verdict}");
     }
 }
 
 fn trialnet(place: &Path) -> Command {
-    let mut command = Command::new(crate::exe());
+    let mut command = support::trialnet(place);
     command
-        .current_dir(place)
-        .env("TRIALNET_STATE_DIR", place.join("state"))
         .env("NO_COLOR", "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -105,7 +111,7 @@ fn address(printed: impl Read) -> (String, impl BufRead) {
 fn ask(method: &str, url: &str, end: &str) -> String {
     let (host, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let mut stream = TcpStream::connect(host).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(90))).unwrap();
     // In HTTP 1.0 the body comes in one piece.
     let request = format!("{method} /{path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: 0\r\n\r\n");
     stream.write_all(request.as_bytes()).unwrap();
@@ -122,10 +128,15 @@ fn ask(method: &str, url: &str, end: &str) -> String {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn another_process_watches_a_run_and_ends_its_fault() {
     let mut run = Run::start(&[]);
     let records = run.folder().join("records.jsonl");
     until("the fault is on", || {
+        if run.child.try_wait().unwrap().is_some() {
+            run.passed();
+            panic!("the run ended before its fault was verified");
+        }
         let text = fs::read_to_string(&records).ok()?;
         text.contains("\"state\":\"verified\"").then_some(())
     });
@@ -172,8 +183,9 @@ fn another_process_watches_a_run_and_ends_its_fault() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_browser_follows_a_run_and_heals_when_it_is_sure() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let mut run = Run::start(&["--serve"]);
     let (url, rest) = address(run.child.stderr.take().unwrap());
     // Nothing may wait for somebody to read what it prints.
@@ -250,8 +262,9 @@ impl Tunnel {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_page_whose_way_broke_follows_again() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let mut run = Run::start(&["--serve"]);
     let (url, rest) = address(run.child.stderr.take().unwrap());
     let _reading = std::thread::spawn(move || rest.lines().map_while(Result::ok).count());

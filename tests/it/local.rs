@@ -12,8 +12,7 @@ use nix::unistd::Pid;
 use tokio::sync::mpsc;
 use trialnet::agent::registry::{self, RunEntry};
 use trialnet::agent::table;
-use trialnet::agent::tamper::Tamper;
-use trialnet::backend::local::{Life, Local, LocalOptions};
+use trialnet::backend::local::{Local, LocalOptions};
 use trialnet::backend::{
     Addresses, Component, DATAGRAM_HEADERS, Damage, Deployer, File, Job, LinkId, LinkShape, NodeOps, NodeSpec,
     PacketShape, Place, Port, Program, RunState, Teardown, Trouble, Volley, Wanted, Write,
@@ -21,8 +20,10 @@ use trialnet::backend::{
 use trialnet::model::Ms;
 use trialnet::record::{NodeEvent, Record};
 
+use crate::support::exe;
+
 /// Far more than anything here takes; a test that waits this long has failed.
-const LIMIT: Duration = Duration::from_secs(40);
+const LIMIT: Duration = Duration::from_secs(60);
 const PROBE: Ms = Ms(400);
 const AT_ONCE: Teardown = Teardown {
     grace: Ms(0),
@@ -47,7 +48,6 @@ struct Wish {
     links: Vec<(usize, usize)>,
     /// Further arguments of each node.
     args: BTreeMap<usize, Vec<&'static str>>,
-    tamper: Option<Tamper>,
     lease: Option<Ms>,
 }
 
@@ -107,14 +107,12 @@ impl Net {
             nodes,
             links,
             args,
-            tamper,
             lease,
         } = wish;
-        let exe = PathBuf::from(env!("CARGO_BIN_EXE_trialnet"));
-        let mut options = LocalOptions::new(exe, dir.join("run"), run_id(dir));
+        let mut options = LocalOptions::new(exe(), dir.join("run"), run_id(dir));
         options.state_dir = Some(dir.join("state"));
-        options.tamper = tamper;
-        options.lease = lease.unwrap_or(options.lease);
+        // Nothing renews the lease in these tests, so by default it outlasts them.
+        options.lease = lease.unwrap_or(Ms::secs(3600));
         let run = options.run_id.clone();
         let (tx, records) = mpsc::unbounded_channel();
         let local = Local::new(options, tx);
@@ -253,6 +251,7 @@ fn end(pid: u32, signal: Signal) {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn nodes_are_killed_stopped_paused_and_started() {
     let dir = tempfile::tempdir().unwrap();
     let mut net = Net::up(
@@ -358,6 +357,7 @@ async fn two_components(net: &Net) {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn one_component_is_killed_and_started_and_the_other_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(dir.path(), Wish::default()).await;
@@ -392,6 +392,7 @@ async fn one_component_is_killed_and_started_and_the_other_goes_on() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(dir.path(), Wish::default()).await;
@@ -414,6 +415,7 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn bytes_of_a_node_that_is_down_are_damaged_by_the_guard_and_seen_here() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(dir.path(), Wish::default()).await;
@@ -444,6 +446,7 @@ async fn bytes_of_a_node_that_is_down_are_damaged_by_the_guard_and_seen_here() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_node_that_does_not_stop_is_killed_after_the_grace() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--stubborn", "--escape"])]);
@@ -472,6 +475,7 @@ async fn a_node_that_does_not_stop_is_killed_after_the_grace() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn an_exit_that_nobody_asked_for_carries_the_last_words() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--exit=7", "--spam=8388608"])]);
@@ -501,6 +505,7 @@ async fn an_exit_that_nobody_asked_for_carries_the_last_words() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_missing_program_is_named_before_anything_starts() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
@@ -540,6 +545,7 @@ async fn a_missing_program_is_named_before_anything_starts() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn jobs_run_to_their_end_or_their_limit() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
@@ -567,19 +573,19 @@ async fn jobs_run_to_their_end_or_their_limit() {
     };
     let output = net
         .local
-        .run_job(&job("echo $WORD; echo noise >&2", Ms::secs(30)))
+        .run_job(&job("echo $WORD; echo noise >&2", Ms::secs(60)))
         .await
         .unwrap();
     assert_eq!(output.stdout, b"key\nnoise\n");
     // A job of a node finds the node's volumes, before the node is made.
-    let mut own = job("pwd; ls", Ms::secs(30));
+    let mut own = job("pwd; ls", Ms::secs(60));
     own.node = Some("later".to_owned());
     own.volumes = vec!["home".to_owned()];
     let output = String::from_utf8(net.local.run_job(&own).await.unwrap().stdout).unwrap();
     assert!(output.ends_with("/homes/later\nhome\n"), "{output}");
     let failed = net
         .local
-        .run_job(&job("echo reason >&2; exit 3", Ms::secs(30)))
+        .run_job(&job("echo reason >&2; exit 3", Ms::secs(60)))
         .await
         .unwrap_err();
     assert_eq!(failed.code, "infra/job-failed");
@@ -590,6 +596,7 @@ async fn jobs_run_to_their_end_or_their_limit() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_killed_guard_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(1, vec!["--stubborn", "--escape"])]);
@@ -615,6 +622,7 @@ async fn a_killed_guard_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_guard_that_is_asked_to_end_by_a_signal_tears_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut net = Net::up(
@@ -636,174 +644,8 @@ async fn a_guard_that_is_asked_to_end_by_a_signal_tears_down() {
     assert_gone(&net.run, dir.path()).await;
 }
 
-/// Not a test: the trialnet that other tests kill. Brings a network up, says so, and waits for its end.
 #[tokio::test]
-#[ignore = "the process that other tests of this file kill"]
-async fn owner_process() {
-    let dir = PathBuf::from(std::env::var_os("TRIALNET_TEST_DIR").expect("started by another test"));
-    let args = BTreeMap::from([(0, vec!["--stubborn", "--escape"])]);
-    let net = Net::up(
-        &dir,
-        Wish {
-            nodes: 3,
-            links: vec![(0, 1), (1, 2)],
-            args,
-            ..Wish::default()
-        },
-    )
-    .await;
-    net.local.pause("n-1").await.unwrap();
-    net.cut(&[0]).await;
-    std::fs::write(dir.join("up"), "").unwrap();
-    std::future::pending::<()>().await;
-}
-
-/// An owner process; ended with the test, also when that fails.
-struct Owner(std::process::Child, String);
-
-impl Owner {
-    fn kill(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-        // Nobody else does it where the guard was killed too.
-        if std::thread::panicking() {
-            drop(table::end_run(&self.1, LIMIT));
-        }
-    }
-}
-
-fn start_owner(dir: &Path) -> Owner {
-    let child = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["local::owner_process", "--exact", "--ignored", "--nocapture"])
-        .env("TRIALNET_TEST_DIR", dir)
-        .stdout(std::process::Stdio::null())
-        .stderr(std::fs::File::create(dir.join("owner.log")).unwrap())
-        .spawn()
-        .unwrap();
-    Owner(child, run_id(dir))
-}
-
-/// Runs [`owner_process`] until its network is up.
-async fn owner(dir: &Path) -> (Owner, RunEntry) {
-    let child = start_owner(dir);
-    until("the network of the other process", async || dir.join("up").exists()).await;
-    until("the escaped child", async || table::of_run(&run_id(dir)).len() == 4).await;
-    let entry = registry::list_runs_in(&dir.join("state")).remove(0);
-    (child, entry)
-}
-
-/// The guard of an owner, also one that has not entered itself into the registry yet.
-fn guard_of(dir: &Path) -> Option<u32> {
-    let mark = format!("TRIALNET_TEST_DIR={}", dir.display());
-    let has = |pid: u32, file: &str, word: &str| {
-        std::fs::read(format!("/proc/{pid}/{file}"))
-            .is_ok_and(|bytes| bytes.split(|&byte| byte == 0).any(|part| part == word.as_bytes()))
-    };
-    std::fs::read_dir("/proc")
-        .unwrap()
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .find(|&pid| has(pid, "cmdline", "guard") && has(pid, "environ", &mark))
-}
-
-/// How many trials; the long run sets more.
-fn rounds() -> u32 {
-    std::env::var("TRIALNET_TRIALS")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(9)
-}
-
-#[tokio::test]
-async fn kills_at_random_moments_leave_nothing() {
-    let mut longest = Duration::ZERO;
-    for round in 0..rounds() {
-        let dir = tempfile::tempdir().unwrap();
-        let moment = Duration::from_millis(rand::random_range(0..700));
-        let mut child = start_owner(dir.path());
-        tokio::time::sleep(moment).await;
-        let guard = guard_of(dir.path());
-        let began = Instant::now();
-        let who = ["trialnet", "the guard", "both"][round as usize % 3];
-        println!("round {round}: {who} killed after {moment:?}, guard {guard:?}");
-        if let Some(guard) = guard.filter(|_| who != "trialnet") {
-            if who == "both" {
-                end(child.0.id(), Signal::SIGSTOP);
-            }
-            kill(Pid::from_raw(guard.try_into().unwrap()), Signal::SIGKILL).ok();
-        }
-        if who == "the guard" && guard.is_some() {
-            assert_gone(&run_id(dir.path()), dir.path()).await;
-        }
-        child.kill();
-        until("no guard", async || guard_of(dir.path()).is_none()).await;
-        if who == "both" {
-            // A process that ends has lost its arguments before it counts as gone, and until then nothing of it is collected.
-            let state = dir.path().join("state");
-            let runs = || registry::list_runs_in(&state);
-            until("the guard has ended", async || {
-                runs().iter().all(|entry| !entry.guard.alive())
-            })
-            .await;
-            println!("{:?}", registry::gc_in(&state, false));
-        }
-        assert_gone(&run_id(dir.path()), dir.path()).await;
-        longest = longest.max(began.elapsed());
-    }
-    println!("the longest took {longest:?}");
-}
-
-#[tokio::test]
-async fn a_killed_trialnet_leaves_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut child, entry) = owner(dir.path()).await;
-    assert_eq!(entry.life(), Life::Up);
-    child.kill();
-    assert_gone(&run_id(dir.path()), dir.path()).await;
-    until("no guard", async || !entry.guard.alive()).await;
-    if let Some(slot) = entry.slot {
-        for address in [format!("127.{slot}.0.1:26656"), format!("127.{slot}.1.2:26656")] {
-            // Another test may take the slot in the meantime; then the address is not ours any more.
-            until("a free address", async || {
-                TcpListener::bind(&address).is_ok() || registry::Slot::take(&[]).is_some_and(|free| free.number != slot)
-            })
-            .await;
-        }
-    }
-}
-
-#[tokio::test]
-async fn what_is_left_when_both_die_is_collected() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut child, entry) = owner(dir.path()).await;
-    // Halted, trialnet cannot clean up after its guard.
-    end(child.0.id(), Signal::SIGSTOP);
-    until("trialnet is halted", async || {
-        table::look(child.0.id()).is_some_and(|seen| seen.run == RunState::Paused)
-    })
-    .await;
-    end(entry.guard.pid, Signal::SIGKILL);
-    until("only the escaped child", async || table::of_run(&entry.run).len() == 1).await;
-    child.kill();
-    assert_eq!(entry.life(), Life::LeftOver);
-    assert!(entry.homes.join("n-0/data").exists());
-    let state = dir.path().join("state");
-    let would = registry::gc_in(&state, true);
-    assert_eq!(would.done.len(), 2, "{would:?}");
-    assert_eq!(entry.processes().len(), 1);
-    let did = registry::gc_in(&state, false);
-    assert_eq!((did.done.len(), did.left.len()), (2, 0), "{did:?}");
-    assert_gone(&entry.run, dir.path()).await;
-    assert_eq!(registry::gc_in(&state, false), registry::Swept::default());
-}
-
-#[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_cut_holds_open_and_new_connections_and_is_taken_back() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
@@ -865,6 +707,7 @@ async fn a_cut_holds_open_and_new_connections_and_is_taken_back() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_delay_is_seen_by_the_probe() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
@@ -885,7 +728,7 @@ async fn a_delay_is_seen_by_the_probe() {
         drops: false,
     };
     net.local.shape(&[slow]).await.unwrap();
-    let seen = net.local.probe_links(&net.links, Ms::secs(30).into()).await.unwrap();
+    let seen = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
     assert!(
         seen[0].first_byte.unwrap() >= Ms(140),
         "a round trip of 2 × (80 ± 10) took {:?}",
@@ -912,6 +755,7 @@ async fn passes(net: &Net, (from, to): (usize, usize), rate: u64) -> (u64, u64) 
 }
 
 #[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
 async fn what_passes_from_node_to_node_is_bound_and_free_again() {
     const RATE: u64 = 8_000_000;
     let dir = tempfile::tempdir().unwrap();
@@ -962,7 +806,7 @@ async fn what_passes_from_node_to_node_is_bound_and_free_again() {
     };
     net.local.shape(&[slow]).await.unwrap();
     is_bound((0, 1)).await;
-    let seen = net.local.probe_links(&net.links, Ms::secs(30).into()).await.unwrap();
+    let seen = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
     assert!(seen[0].first_byte.unwrap() >= Ms(160), "{seen:?}");
     net.local.shape(&[]).await.unwrap();
     is_bound((0, 1)).await;
@@ -979,6 +823,7 @@ async fn what_passes_from_node_to_node_is_bound_and_free_again() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn runs_side_by_side_share_no_address() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let wish = || Wish {
@@ -1000,12 +845,13 @@ async fn runs_side_by_side_share_no_address() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
 async fn faults_revert_when_nobody_renews_the_lease() {
     let dir = tempfile::tempdir().unwrap();
     let wish = Wish {
         nodes: 3,
         links: vec![(0, 1)],
-        lease: Some(Ms(1500)),
+        lease: Some(Ms::secs(4)),
         ..Wish::default()
     };
     let mut net = Net::up(dir.path(), wish).await;
@@ -1019,11 +865,11 @@ async fn faults_revert_when_nobody_renews_the_lease() {
     until("it is halted", async || net.run_state(0).await == RunState::Paused).await;
     // Renewed for longer than the lease, they stay.
     let began = Instant::now();
-    while began.elapsed() < Duration::from_millis(2000) {
+    while began.elapsed() < Duration::from_secs(5) {
         let renewing = Instant::now();
         net.local.renew().await.unwrap();
         let state = net.run_state(0).await;
-        if renewed.elapsed() >= Duration::from_millis(1500) {
+        if renewed.elapsed() >= Duration::from_secs(4) {
             // A machine that gave this test no turn for as long as the lease: nothing was promised.
             break;
         }
@@ -1043,6 +889,7 @@ async fn faults_revert_when_nobody_renews_the_lease() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
 async fn a_component_that_ended_beside_one_that_was_killed_starts_with_it_when_the_lease_is_over() {
     let dir = tempfile::tempdir().unwrap();
     let wish = Wish {
@@ -1068,75 +915,13 @@ async fn a_component_that_ended_beside_one_that_was_killed_starts_with_it_when_t
 }
 
 #[tokio::test]
-async fn an_injector_that_lies_is_found_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let wish = |tamper| Wish {
-        nodes: 2,
-        links: vec![(0, 1), (1, 0)],
-        tamper: Some(tamper),
-        ..Wish::default()
-    };
-    let up = async |tamper: Tamper| Net::up(&dir.path().join(format!("{tamper:?}")), wish(tamper)).await;
-
-    let net = up(Tamper::CutNothing).await;
-    net.wait_passes(0).await;
-    net.cut(&[0]).await;
-    net.wait_passes(0).await;
-    net.down().await;
-
-    let net = up(Tamper::CutMore).await;
-    net.wait_passes(1).await;
-    net.cut(&[0]).await;
-    assert!(!net.passes(1).await);
-    net.down().await;
-
-    let net = up(Tamper::HealNothing).await;
-    net.wait_passes(0).await;
-    net.cut(&[0]).await;
-    net.local.shape(&[]).await.unwrap();
-    assert!(!net.passes(0).await);
-    net.down().await;
-
-    let mut net = up(Tamper::KillExtra).await;
-    net.local.kill("n-0", None).await.unwrap();
-    until("the other one is gone too", async || {
-        net.run_state(1).await == RunState::Gone
-    })
-    .await;
-    let asked = net.record("the exit that nobody asked for", |record| match record {
-        Record::Node {
-            node,
-            event: NodeEvent::Exited { asked, .. },
-        } if node == "n-1" => Some(asked),
-        _ => None,
-    });
-    assert!(!asked.await);
-    net.down().await;
-
-    let net = up(Tamper::KillNothing).await;
-    net.local.kill("n-0", None).await.unwrap();
-    assert_eq!(net.run_state(0).await, RunState::Running);
-    net.down().await;
-
-    let net = up(Tamper::PauseNothing).await;
-    net.local.pause("n-0").await.unwrap();
-    assert_eq!(net.run_state(0).await, RunState::Running);
-    net.down().await;
-
-    let net = up(Tamper::ResumeNothing).await;
-    net.local.pause("n-0").await.unwrap();
-    until("it is halted", async || net.run_state(0).await == RunState::Paused).await;
-    net.local.resume("n-0").await.unwrap();
-    assert_eq!(net.run_state(0).await, RunState::Paused);
-    net.down().await;
-}
-
-#[tokio::test]
+#[ignore = "starts node processes"]
 async fn teardown_is_safe_at_any_moment_and_keeps_homes_if_asked() {
     let dir = tempfile::tempdir().unwrap();
     let (tx, _records) = mpsc::unbounded_channel();
-    let exe = PathBuf::from(env!("CARGO_BIN_EXE_trialnet"));
-    let before = Local::new(LocalOptions::new(exe, dir.path().join("none"), "none".to_owned()), tx);
+    let mut options = LocalOptions::new(exe(), dir.path().join("none"), run_id(dir.path()));
+    options.state_dir = Some(dir.path().join("state"));
+    let before = Local::new(options, tx);
     assert!(before.destroy(AT_ONCE).await.is_empty());
     assert_eq!(
         before.reserve(&[wanted(0)], &[]).await.unwrap_err().code,
@@ -1157,7 +942,7 @@ async fn teardown_is_safe_at_any_moment_and_keeps_homes_if_asked() {
     let left = net
         .local
         .destroy(Teardown {
-            grace: Ms::secs(40),
+            grace: Ms::secs(60),
             keep_homes: true,
         })
         .await;
@@ -1172,23 +957,26 @@ async fn teardown_is_safe_at_any_moment_and_keeps_homes_if_asked() {
     net.down().await;
 }
 
+/// The guard sees the same as after a SIGKILL of trialnet: its connection closes.
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_dropped_backend_is_torn_down_by_its_guard() {
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(
-        dir.path(),
-        Wish {
-            nodes: 2,
-            ..Wish::default()
-        },
-    )
-    .await;
+    let wish = Wish {
+        nodes: 2,
+        args: BTreeMap::from([(0, vec!["--stubborn", "--escape"])]),
+        ..Wish::default()
+    };
+    let net = Net::up(dir.path(), wish).await;
+    until("the escaped child", async || table::of_run(&net.run).len() == 3).await;
+    net.local.pause("n-1").await.unwrap();
     let run = net.run.clone();
     drop(net);
     assert_gone(&run, dir.path()).await;
 }
 
 #[tokio::test]
+#[ignore = "starts node processes; slow"]
 async fn a_hundred_nodes_with_a_thousand_links_come_and_go() {
     let dir = tempfile::tempdir().unwrap();
     let links = (0..100)

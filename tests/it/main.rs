@@ -24,14 +24,9 @@ mod regions;
 mod rehearsal;
 mod scenario;
 mod several;
+mod smoke;
 mod supervise;
+mod support;
 mod terminal;
 mod tidy;
 mod trials;
-
-/// The program that networks are made of: the one that `TRIALNET` names, else that of this build. It is every devnode and in every pod, so that an optimised
-/// one leaves a small machine far more room.
-fn exe() -> std::path::PathBuf {
-    let named = std::env::var_os("TRIALNET").unwrap_or_else(|| env!("CARGO_BIN_EXE_trialnet").into());
-    std::path::absolute(named).unwrap()
-}

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use trialnet::model::Ms;
 use trialnet::record::{FaultState, Record, Stamped};
+
+use crate::support::{self, require_binary};
 
 /// A block takes at least so many milliseconds between the regions, however busy the machine is: the 300 of `block_time`, and twice the 80
 /// to the nearest region, since three of four votes are never from one place; less what jitter and the time between two samples add to the
@@ -36,17 +37,15 @@ pub(crate) fn interval(records: &[Stamped], from: Ms, to: Ms) -> f64 {
 }
 
 #[test]
+#[ignore = "needs chain binaries; depends on the wall clock"]
 fn blocks_take_longer_between_regions() {
-    if !crate::chain::available("0.38.17") {
-        return;
-    }
+    require_binary("cometbft-0.38.17");
     let place = tempfile::tempdir().unwrap();
     let folder = place.path().join("run");
-    let output = Command::new(crate::exe())
+    let output = support::trialnet(place.path())
         .args(["run", "scenarios/cometbft/regions.toml", "--run-dir"])
         .arg(&folder)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .env("TRIALNET_STATE_DIR", place.path().join("state"))
         .output()
         .unwrap();
     assert_eq!(

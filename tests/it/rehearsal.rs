@@ -6,12 +6,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use rand::RngExt as _;
 use serde_json::Value;
 use trialnet::model::{BackendKind, Plan, Timed};
 
+use crate::support::{self, is_full_suite, repetitions, rng};
+
 /// The validators whose crashes within a second stop every other one for good.
 const PAIR: [usize; 2] = [1, 4];
-/// At the full count of trials, a rehearsal has so many seeds to find it.
+/// In the full suite, a rehearsal has so many seeds to find it.
 const SEEDS: u64 = 100;
 /// So many rehearsals run at the same time.
 const AT_ONCE: usize = 4;
@@ -33,24 +36,16 @@ fn scenario(bug: bool) -> String {
     )
 }
 
-fn trials() -> u64 {
-    let asked = std::env::var("TRIALNET_TRIALS").ok().and_then(|text| text.parse().ok());
-    asked.unwrap_or(10)
-}
-
 fn place(bug: bool) -> tempfile::TempDir {
     let place = tempfile::tempdir().unwrap();
     fs::write(place.path().join("rehearsed.toml"), scenario(bug)).unwrap();
     place
 }
 
+/// A command without `TRIALNET_SEED`, which would override the seed in a shrunk scenario.
 fn trialnet(place: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(crate::exe());
-    command
-        .args(arguments)
-        .current_dir(place)
-        .env("TRIALNET_STATE_DIR", place.join("state"))
-        .env_remove("TRIALNET_SEED");
+    let mut command = support::trialnet(place);
+    command.args(arguments).env_remove(trialnet::env::SEED);
     command
 }
 
@@ -132,9 +127,9 @@ fn verdict(folder: &Path) -> Value {
     serde_json::from_slice(&fs::read(folder.join("verdict.json")).unwrap()).unwrap()
 }
 
-/// All seeds at the full count of trials; otherwise a tenth of them, from one on whose schedule has what it takes from the beginning.
+/// All seeds in the full suite; otherwise a tenth of them, from the first whose schedule begins with both kills.
 fn seeds() -> std::ops::Range<u64> {
-    if trials() >= SEEDS {
+    if is_full_suite() {
         return 0..SEEDS;
     }
     let first = (0..SEEDS)
@@ -144,6 +139,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
+#[ignore = "starts node processes; depends on the wall clock; slow"]
 fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     let place = place(true);
     let (seed, folder) =
@@ -193,11 +189,13 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
 }
 
 #[test]
+#[ignore = "starts node processes; depends on the wall clock; slow"]
 fn rehearsals_of_a_healthy_network_pass() {
     let place = place(false);
-    let count = (trials() / 5).max(2);
-    assert_eq!(first_failure(place.path(), 0..count, None), None);
-    for seed in 0..count {
+    let first = u64::from(rng().random::<u16>());
+    let seeds = first..first + repetitions(2, 20);
+    assert_eq!(first_failure(place.path(), seeds.clone(), None), None);
+    for seed in seeds {
         let done = verdict(&place.path().join(format!("run-{seed}")));
         let faults = done["faults"].as_array().unwrap();
         let struck = faults.iter().filter(|fault| fault["verified_ms"].is_i64()).count();

@@ -10,6 +10,8 @@ use trialnet::chain;
 use trialnet::model::{Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, Targets, Timed};
 use trialnet::scenario::{self, Diagnostics, Look, Options};
 
+use crate::support::{is_full_suite, seed};
+
 fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
     let options = Options {
         seed,
@@ -196,15 +198,27 @@ fn good_files_mean_what_they_say() {
 
 #[test]
 fn shipped_files_and_templates_are_good() {
-    for path in files("scenarios") {
+    let shipped = files("scenarios");
+    assert!(shipped.len() >= 20, "{shipped:?}");
+    for path in shipped {
         let for_pods = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-");
         let backends = [BackendKind::Kubernetes, BackendKind::Local];
         for backend in &backends[..if for_pods { 1 } else { 2 }] {
-            trialnet::run::load_all(&path, *backend, None).unwrap_or_else(|wrong| panic!("{backend:?}: {wrong}"));
+            let runs = trialnet::run::load_all(&path, *backend, Some(seed()));
+            let plan = &runs.unwrap_or_else(|wrong| panic!("{backend:?}: {wrong}"))[0].plan;
+            // A scenario says why it passes. One that must fail says what is caught, and has an `outcome`.
+            let fails = path.starts_with(root().join("scenarios/caught"));
+            let begin = if fails { "Caught" } else { "Passes because" };
+            let about = plan.about.as_deref().unwrap_or_default();
+            assert!(
+                about.starts_with(begin) && about.len() > begin.len() + 20,
+                "{path:?}: {about:?}"
+            );
+            assert_eq!(plan.outcome.is_some(), fails, "{path:?}: {:?}", plan.outcome);
         }
     }
     for chain in ["devnode", "cometbft", "ethereum", "cosmos-sdk", "custom"] {
-        load(chain, scenario::template(chain), None).unwrap_or_else(|wrong| panic!("{wrong}"));
+        load(chain, scenario::template(chain), Some(seed())).unwrap_or_else(|wrong| panic!("{wrong}"));
     }
 }
 
@@ -306,7 +320,8 @@ fn broken_files_never_make_it_panic() {
     for path in files("fixtures/valid") {
         let text = fs::read_to_string(&path).unwrap();
         let lines: Vec<&str> = text.lines().collect();
-        for index in 0..lines.len() {
+        let step = if is_full_suite() { 1 } else { 5 };
+        for index in (0..lines.len()).step_by(step) {
             let mut without = lines.clone();
             without.remove(index);
             for text in [without.join("\n"), lines[..index].join("\n")] {
@@ -502,7 +517,7 @@ fn nothing_builds_on_an_upgrade_that_a_node_may_not_have() {
              [[steps]]\nupgrade = {{ {first}, on_failure = '{on_failure}' }}\ncontinue = {go_on}\n\
              [[steps]]\nupgrade = {{ {second} }}\n"
         );
-        match load("back", &text, None) {
+        match load("back", &text, Some(seed())) {
             Ok(_) => assert!(!refused, "{text}"),
             Err(wrong) => assert!(refused && wrong.to_string().contains("may have failed"), "{wrong}"),
         }
@@ -517,8 +532,8 @@ fn a_transaction_that_changes_no_power_is_refused() {
              [[steps]]\ntx = {{ power = {{ validator = 'validator-0', to = {to} }} }}\n"
         )
     };
-    assert!(load("same", &text(11), None).is_ok());
-    let wrong = load("same", &text(10), None).unwrap_err().to_string();
+    assert!(load("same", &text(11), Some(seed())).is_ok());
+    let wrong = load("same", &text(10), Some(seed())).unwrap_err().to_string();
     assert!(wrong.contains("has this power already"), "{wrong}");
 }
 
@@ -532,8 +547,8 @@ fn a_plan_in_the_background_has_to_move_a_quorum_and_no_more() {
              [[steps]]\njoin = {{ id = 'u', within = '3m' }}\n"
         )
     };
-    load("plan", &text("'all'"), None).unwrap();
-    let wrong = load("plan", &text("'validator-0', 'validator-1'"), None)
+    load("plan", &text("'all'"), Some(seed())).unwrap();
+    let wrong = load("plan", &text("'validator-0', 'validator-1'"), Some(seed()))
         .unwrap_err()
         .to_string();
     assert!(wrong.contains("pass its gates"), "{wrong}");

@@ -1,8 +1,10 @@
 //! Several files in one call: one after the other, side by side, and none after the first that failed.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::support;
 
 /// How long a call may take to come to what is waited for.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -30,13 +32,12 @@ expect.height = {{ at_least = {height}, within = "5s" }}
 }
 
 fn run(place: &Path, flags: &[&str], files: &[PathBuf]) -> Child {
-    Command::new(crate::exe())
+    support::trialnet(place)
         .arg("run")
         .args(flags)
         .arg("--run-dir")
         .arg(place.join("runs"))
         .args(files)
-        .env("TRIALNET_STATE_DIR", place.join("state"))
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
@@ -54,6 +55,7 @@ fn verdicts(place: &Path, names: &[&str]) -> Vec<Option<String>> {
 }
 
 #[test]
+#[ignore = "starts node processes; depends on the wall clock"]
 fn nothing_starts_after_the_first_that_failed() {
     let names = ["first", "second", "third"];
     for (flags, second, third) in [
@@ -77,6 +79,7 @@ fn nothing_starts_after_the_first_that_failed() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn as_many_run_at_the_same_time_as_are_asked_for() {
     let names = ["one", "other"];
     let place = tempfile::tempdir().unwrap();

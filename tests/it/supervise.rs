@@ -1,5 +1,5 @@
 //! Supervisors as plain processes, with real programs, signals and links. In a pod each is the first process of a container; the last test
-//! makes one the first process of a namespace of its own, where the system lets it.
+//! makes one the first process of a namespace of its own, which needs root.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -25,9 +25,10 @@ use trialnet::backend::{Damage, Digest, LinkEvidence, LinkId, LinkShape, RunStat
 use trialnet::model::Ms;
 use trialnet::record::NodeEvent;
 
+use crate::support::{self, exe, isolate};
+
 /// Far more than anything here takes; a test that waits this long has failed.
-const LIMIT: Duration = Duration::from_secs(40);
-const EXE: &str = env!("CARGO_BIN_EXE_trialnet");
+const LIMIT: Duration = Duration::from_secs(60);
 
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
@@ -42,7 +43,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         node: "n-0".to_owned(),
         component: "node".to_owned(),
         version: "test".to_owned(),
-        own: vec![EXE.to_owned()],
+        own: vec![exe().display().to_string()],
         program: None,
         args: ["testnode"].iter().chain(args).map(|arg| (*arg).to_owned()).collect(),
         env: BTreeMap::new(),
@@ -53,7 +54,8 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         control: free_port(),
         state: dir.join("state"),
         started: true,
-        lease: Ms::secs(30),
+        // Nothing renews the lease in most tests, so it outlasts them.
+        lease: Ms::secs(3600),
         shapes: Vec::new(),
     }
 }
@@ -77,7 +79,7 @@ struct Supervisor {
 impl Supervisor {
     /// Starts a container, so to speak: the log is appended to.
     fn start(dir: &Path, spec: Spec) -> Self {
-        Self::start_by(Command::new(EXE), dir, spec)
+        Self::start_by(support::trialnet(dir), dir, spec)
     }
 
     fn start_by(mut command: Command, dir: &Path, spec: Spec) -> Self {
@@ -321,6 +323,7 @@ async fn until_true(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_process_is_started_killed_paused_and_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
@@ -373,6 +376,7 @@ async fn a_process_is_started_killed_paused_and_stopped() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn nothing_of_a_program_escapes() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
@@ -403,6 +407,7 @@ async fn nothing_of_a_program_escapes() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn orphans_are_reaped() {
     let dir = tempfile::tempdir().unwrap();
     let script = "for n in 1 2 3 4 5; do sh -c 'sleep 0.05 & exit' & done; wait; sleep 1000";
@@ -433,6 +438,7 @@ async fn orphans_are_reaped() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn an_exit_is_kept_with_its_last_words_and_is_no_loop() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["--exit=7", "--spam=8388608"]));
@@ -455,6 +461,7 @@ async fn an_exit_is_kept_with_its_last_words_and_is_no_loop() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_program_that_is_not_there_is_an_exit_that_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
@@ -468,6 +475,7 @@ async fn a_program_that_is_not_there_is_an_exit_that_says_so() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_crash_takes_the_supervisor_along_and_the_next_one_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path(), shell(dir.path(), "printf unfinished; exec sleep 1000"));
@@ -522,6 +530,7 @@ async fn a_crash_takes_the_supervisor_along_and_the_next_one_goes_on() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn the_end_of_the_pod_is_polite() {
     let dir = tempfile::tempdir().unwrap();
     let script = "trap 'echo bye; exit 3' TERM; echo up; while true; do sleep 0.02; done";
@@ -537,6 +546,7 @@ async fn the_end_of_the_pod_is_polite() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_process_that_is_not_to_start_waits_for_the_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
@@ -561,6 +571,7 @@ async fn a_process_that_is_not_to_start_waits_for_the_order() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn files_and_environment_are_as_the_spec_says() {
     let dir = tempfile::tempdir().unwrap();
     let (mounted, volume) = (dir.path().join("mounted"), dir.path().join("volume"));
@@ -637,6 +648,7 @@ async fn files_and_environment_are_as_the_spec_says() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_start_that_fails_at_first_is_told_to_whoever_comes() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
@@ -657,6 +669,7 @@ async fn a_start_that_fails_at_first_is_told_to_whoever_comes() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
 async fn a_lost_lease_ends_every_fault() {
     let dir = tempfile::tempdir().unwrap();
     let (link, mut spec) = linked(dir.path(), free_port());
@@ -707,6 +720,7 @@ async fn a_lost_lease_ends_every_fault() {
 
 /// What ended while another component of its node was held down is its fault's effect, and starts again with that.
 #[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
 async fn what_ended_beside_another_component_starts_when_the_lease_is_over() {
     for attends in [true, false] {
         let dir = tempfile::tempdir().unwrap();
@@ -736,6 +750,7 @@ async fn what_ended_beside_another_component_starts_when_the_lease_is_over() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_cut_outlives_its_container_and_not_its_lease() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let port = free_port();
@@ -813,6 +828,7 @@ fn linked(dir: &Path, port: u16) -> (LinkId, Spec) {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
 async fn links_are_cut_and_delayed_as_seen_by_the_prober() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let port = free_port();
@@ -874,6 +890,7 @@ async fn links_are_cut_and_delayed_as_seen_by_the_prober() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn questions_are_answered_while_a_look_takes_its_time() {
     let dir = tempfile::tempdir().unwrap();
     let (link, spec) = linked(dir.path(), free_port());
@@ -896,16 +913,21 @@ fn the_program_is_installed_for_other_containers() {
     let dir = tempfile::tempdir().unwrap();
     let (bin, to) = (dir.path().join("bin"), dir.path().join("install"));
     fs::create_dir_all(bin.join("lib")).unwrap();
-    fs::copy(EXE, bin.join("trialnet")).unwrap();
+    // A copy written by this process could still be open in a child that another test has forked (ETXTBSY).
+    let copied = Command::new("cp").arg(exe()).arg(bin.join("trialnet")).status();
+    assert!(copied.unwrap().success());
     fs::write(bin.join("lib/libc.so.6"), "").unwrap();
-    let status = Command::new(bin.join("trialnet"))
+    let status = isolate(&mut Command::new(bin.join("trialnet")), dir.path())
         .arg(INSTALL)
         .arg(&to)
         .status()
         .unwrap();
     assert!(status.success());
     assert!(to.join("lib/libc.so.6").exists());
-    let runs = Command::new(to.join("trialnet")).arg("--version").output().unwrap();
+    let runs = isolate(&mut Command::new(to.join("trialnet")), dir.path())
+        .arg("--version")
+        .output()
+        .unwrap();
     assert!(runs.status.success());
 }
 
@@ -915,7 +937,11 @@ fn a_spec_that_cannot_be_used_is_an_error_in_the_log() {
     let run = |text: &str| {
         let file = dir.path().join("spec.json");
         fs::write(&file, text).unwrap();
-        let output = Command::new(EXE).args(SUPERVISE).arg(&file).output().unwrap();
+        let output = support::trialnet(dir.path())
+            .args(SUPERVISE)
+            .arg(&file)
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(125));
         String::from_utf8(output.stderr).unwrap()
     };
@@ -932,23 +958,21 @@ fn a_spec_that_cannot_be_used_is_an_error_in_the_log() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn it_is_the_first_process_of_a_namespace() {
     let dir = tempfile::tempdir().unwrap();
     let unshare = || {
-        let mut command = Command::new("unshare");
+        let mut command = Command::new(support::require_binary("unshare"));
         command.args(["--pid", "--fork", "--mount-proc", "--kill-child", "--"]);
         command
     };
-    if !unshare()
-        .arg("true")
-        .output()
-        .is_ok_and(|output| output.status.success())
-    {
-        println!("skipped: this user may not make a process namespace");
-        return;
-    }
+    let allowed = unshare().arg("true").output().unwrap();
+    assert!(
+        allowed.status.success(),
+        "this test needs root to create a PID namespace: {allowed:?}"
+    );
     let mut command = unshare();
-    command.arg(EXE);
+    isolate(&mut command, dir.path()).arg(exe());
     let script = "sleep 1000 & setsid sleep 1000 & echo $$ $PPID; trap 'exit 4' TERM; while true; do sleep 0.02; done";
     let mut supervisor = Supervisor::start_by(command, dir.path(), shell(dir.path(), script));
     let mut client = supervisor.connect(0).await;

@@ -3,9 +3,11 @@
 use std::fs::File;
 use std::io::Read;
 use std::num::NonZero;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use nix::pty::{Winsize, openpty};
+
+use crate::support;
 
 /// Lines and columns.
 const SIZE: (u16, u16) = (40, 100);
@@ -34,6 +36,7 @@ expect.recovery = { of = "halted", within = "30s" }
 "#;
 
 #[test]
+#[ignore = "starts node processes; depends on the wall clock"]
 fn heights_and_faults_move_below_the_lines_until_the_verdict() {
     let place = tempfile::tempdir().unwrap();
     std::fs::write(place.path().join("drawn.toml"), SCENARIO).unwrap();
@@ -45,11 +48,9 @@ fn heights_and_faults_move_below_the_lines_until_the_verdict() {
     };
     let terminal = openpty(Some(&size), None).unwrap();
     let side = || Stdio::from(terminal.slave.try_clone().unwrap());
-    let mut command = Command::new(env!("CARGO_BIN_EXE_trialnet"));
+    let mut command = support::trialnet(place.path());
     command
         .args(["run", "drawn.toml"])
-        .current_dir(place.path())
-        .env("TRIALNET_STATE_DIR", place.path().join("state"))
         .env("TERM", "xterm-256color")
         .env_remove("CI")
         .env_remove("NO_COLOR")

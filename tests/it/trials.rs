@@ -2,7 +2,7 @@
 //! that keeps its promises has to pass, and what goes wrong has to be found, on the right node.
 //!
 //! Engine, observer and judge are the real ones, on the in-memory double and in the runtime's own time, so that a minute takes a moment.
-//! `cargo xtask long` makes ten thousand of them, optimised. `TRIALNET_TRIAL=SEED` repeats one and prints its file.
+//! `cargo xtask full seeded` runs ten thousand of them. `TRIALNET_TRIAL=SEED` repeats one and prints its file.
 
 mod script;
 
@@ -18,14 +18,15 @@ use trialnet::model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, St
 use trialnet::record::{Event, Phase, Record, Stamped};
 use trialnet::scenario;
 
+use crate::support;
 use script::{Planted, script};
 
 pub(crate) use script::Dice;
 
-/// So many in the ordinary tests.
+/// The number of trials in the unit tier.
 const TRIALS: u64 = 200;
-/// And so many, where long ones are asked for, for each of those that take a minute.
-const EACH: u64 = 100;
+/// The number of trials in the full suite.
+const FULL_TRIALS: u64 = 10_000;
 
 /// In place of a script that is refused a trial draws that of a seed so much greater: which seeds are played hangs on no thread.
 const REDRAW: u64 = 1_000_000;
@@ -348,10 +349,9 @@ fn no_verdict_is_false() {
             Outcome::Right(_) | Outcome::Refused(_) => return,
         }
     }
-    let long = std::env::var("TRIALNET_TRIALS")
-        .ok()
-        .and_then(|text| text.parse::<u64>().ok());
-    let trials = long.map_or(TRIALS, |count| count * EACH);
+    let trials = support::repetitions(TRIALS, FULL_TRIALS);
+    // The default seed is 1, so the gate runs the scripts from 0 on.
+    let first = support::seed().wrapping_sub(1).wrapping_mul(FULL_TRIALS) % (u64::MAX / 2);
     let next = AtomicU64::new(0);
     let refused = AtomicU64::new(0);
     let wrong = Mutex::new(Vec::new());
@@ -364,7 +364,7 @@ fn no_verdict_is_false() {
                     if number >= trials || wrong.lock().unwrap().len() >= 5 {
                         return;
                     }
-                    match play_one(number, &refused) {
+                    match play_one(first + number, &refused) {
                         Ok(text) => unplayed.lock().unwrap().retain(|word| !text.contains(word)),
                         Err(words) => wrong.lock().unwrap().push(words),
                     }
@@ -377,7 +377,7 @@ fn no_verdict_is_false() {
     let (refused, unplayed) = (refused.into_inner(), unplayed.into_inner().unwrap());
     println!("{trials} trials were played; {refused} more scripts were refused by the arithmetic");
     assert!(refused < trials, "most scripts were refused");
-    assert!(trials < TRIALS || unplayed.is_empty(), "never played: {unplayed:?}");
+    assert!(unplayed.is_empty(), "never played: {unplayed:?}");
 }
 
 /// Draws until a script is taken, and plays it: its text, or what is wrong.

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{
     COMET_SCENARIO, Measured, Missed, devnodes, get, height_in, measure, median, now, ratios, read, row, wait,
 };
+use crate::tiers;
 
 /// The value of `--backend`.
 const KUBERNETES: &str = "kubernetes";
@@ -28,7 +29,7 @@ const VALIDATORS: usize = 4;
 /// How long anything may take.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Prints the table. Without a cluster it says that it is skipped; `must` (or `cluster` in `TRIALNET_REQUIRE`) makes that an error.
+/// Prints the table. Without `TRIALNET_TEST_CONTEXT` the benchmark is skipped, unless `must` is set.
 pub(super) fn start(repeats: usize, must: bool, missed: &mut Missed) -> Result<(), String> {
     let Some(api) = open(must, "kubernetes-start")? else {
         return Ok(());
@@ -102,20 +103,14 @@ pub(super) fn reached(bench: &str) -> Result<bool, String> {
 }
 
 fn open(must: bool, bench: &str) -> Result<Option<Api>, String> {
-    match Api::open() {
+    match tiers::require_cluster().and_then(|()| Api::open()) {
         Ok(api) => Ok(Some(api)),
-        Err(why) if must || required() => Err(format!("{bench}: {why}")),
+        Err(why) if must || std::env::var_os(tiers::CONTEXT).is_some() => Err(format!("{bench}: {why}")),
         Err(why) => {
             println!("\n{bench}: skipped in a cluster, {why}");
             Ok(None)
         }
     }
-}
-
-/// Whether a missing cluster is an error.
-fn required() -> bool {
-    let words = std::env::var("TRIALNET_REQUIRE").unwrap_or_default();
-    words.split(',').any(|word| word.trim() == "cluster")
 }
 
 fn named(text: &str) -> String {

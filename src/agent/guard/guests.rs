@@ -168,6 +168,7 @@ async fn write_all(mut write: OwnedWriteHalf, mut sayings: mpsc::UnboundedReceiv
 mod tests {
     use super::*;
     use crate::agent::protocol::{Ask, Reply};
+    use crate::testing::HANG_GUARD;
 
     async fn line(lines: &mut tokio::io::Lines<BufReader<UnixStream>>) -> Said {
         serde_json::from_str(&lines.next_line().await.unwrap().unwrap()).unwrap()
@@ -213,7 +214,7 @@ mod tests {
         assert!(heard.try_recv().is_ok());
         assert!(matches!(line(&mut streams[0]).await, Said::Trouble(_)));
         drop(voice);
-        guests.leave(Duration::from_secs(1)).await;
+        guests.leave(HANG_GUARD.duration()).await;
         let [_, mut other] = <[_; 2]>::try_from(streams).unwrap();
         assert!(matches!(line(&mut other).await, Said::Trouble(_)));
         assert_eq!(other.next_line().await.unwrap(), None, "the guard hangs up");

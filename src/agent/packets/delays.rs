@@ -297,15 +297,14 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root and depends on the wall clock"]
     fn packets_of_a_sender_wait_until_the_lease_is_over() {
         use std::net::UdpSocket;
         let done = pods::apart(|| {
             let up = std::process::Command::new("ip")
                 .args(["link", "set", "lo", "up"])
                 .status();
-            if !up.is_ok_and(|status| status.success()) {
-                return Ok(None);
-            }
+            assert!(up.expect("this test needs `ip` on PATH").success());
             let ear = UdpSocket::bind("127.0.0.1:0")?;
             ear.set_read_timeout(Some(Duration::from_secs(20)))?;
             let (one, other) = (UdpSocket::bind("127.0.0.2:0")?, UdpSocket::bind("127.0.0.3:0")?);
@@ -351,15 +350,9 @@ mod tests {
             while !lock(&delays.0).is_empty() && begun.elapsed() < Duration::from_secs(20) {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            Ok(Some((slowed, spared, after, lock(&delays.0).len())))
+            Ok((slowed, spared, after, lock(&delays.0).len()))
         });
-        let (slowed, spared, after, left) = match done {
-            Ok(Some(seen)) => seen,
-            // Not everybody may have a network namespace.
-            Ok(None) => return,
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return,
-            Err(error) => panic!("{error}"),
-        };
+        let (slowed, spared, after, left) = done.expect("this test needs root to create a network namespace");
         assert!(slowed >= Some(Ms(80).duration()), "{slowed:?}");
         assert!(spared < Some(Ms(40).duration()), "{spared:?}");
         assert!(after < Some(Ms(40).duration()), "{after:?}");

@@ -182,6 +182,7 @@ mod tests {
     use std::process::{Child, Command};
 
     use super::*;
+    use crate::testing::HANG_GUARD;
 
     /// A process of two threads at least would be better; a shell with a child has two processes.
     struct Running(Child);
@@ -194,6 +195,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_is_traced_goes_on_when_its_tracer_ends() {
         let child = Running(Command::new("sleep").arg("60").spawn().unwrap());
         let pid = child.0.id();
@@ -207,26 +209,24 @@ mod tests {
             tell.send(halted).unwrap();
             let _ = wait.recv();
         });
-        // Some sandboxes do not let anybody trace.
-        if told.recv().unwrap().is_ok() {
+        told.recv().unwrap().expect("this test needs permission to use ptrace");
+        let wait_for = |expected| {
             let begun = Instant::now();
-            while state() != RunState::Paused {
-                assert!(begun.elapsed() < STOP, "{:?}", state());
+            while state() != expected {
+                assert!(begun.elapsed() < HANG_GUARD.duration(), "{:?}", state());
                 std::thread::sleep(LOOK);
             }
-            drop(go);
-            tracer.join().unwrap();
-            while state() != RunState::Running {
-                assert!(begun.elapsed() < STOP * 2, "{:?}", state());
-                std::thread::sleep(LOOK);
-            }
-        }
+        };
+        wait_for(RunState::Paused);
+        drop(go);
+        tracer.join().unwrap();
+        wait_for(RunState::Running);
     }
 
     #[test]
     fn a_container_that_is_not_there_has_nothing_to_halt() {
         let halts = Halts::default();
-        let lease = Duration::from_millis(50);
+        let lease = HANG_GUARD.duration();
         halts.set("pod", &["0".repeat(64)], lease).unwrap();
         halts.set("pod", &["0".repeat(64)], lease).unwrap();
         halts.set("pod", &[], lease).unwrap();

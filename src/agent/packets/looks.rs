@@ -128,15 +128,16 @@ async fn within<T: Send + 'static>(pod: String, act: impl FnOnce() -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{HANG_GUARD, reserve_port};
 
     #[tokio::test]
     async fn somebody_can_be_reached_or_not() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
         let socket = || TcpSocket::new_v4().unwrap();
-        assert!(connected(socket(), to, Ms::secs(20)).await.is_some());
-        drop(listener);
-        assert_eq!(connected(socket(), to, Ms::secs(20)).await, None);
+        assert!(connected(socket(), to, HANG_GUARD).await.is_some());
+        let (_reserved, closed) = reserve_port();
+        assert_eq!(connected(socket(), closed, HANG_GUARD).await, None);
     }
 
     #[tokio::test]

@@ -389,36 +389,35 @@ const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 mod tests {
     use super::*;
 
-    /// What happens in a network namespace of its own; `None` where this machine does not let us have one.
-    fn apart<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    /// Runs `act` in a new network namespace.
+    fn apart<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> T {
         let thread = std::thread::spawn(|| {
             let alone = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET);
-            alone.ok().map(|()| act())
+            alone.expect("this test needs root to create a network namespace");
+            act()
         });
         thread.join().unwrap()
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_kernel_takes_the_rules_and_forgets_them() {
-        let Some(taken) = apart(|| (probe(), set(&Rules::default(), Ms(1), false))) else {
-            return;
-        };
+        let taken = apart(|| (probe(), set(&Rules::default(), Ms(1), false)));
         taken.0.unwrap();
         taken.1.unwrap();
     }
 
     #[test]
+    #[ignore = "needs root and depends on the wall clock"]
     fn packets_of_a_sender_are_lost_until_the_lease_is_over() {
         use std::net::UdpSocket;
         use std::time::Duration;
         // Loopback is down in a new namespace and needs the right to be raised: without a packet nothing is shown.
-        let Some(heard) = apart(|| {
+        let (clear, cut, half, held, after) = apart(|| {
             let up = std::process::Command::new("ip")
                 .args(["link", "set", "lo", "up"])
                 .status();
-            if !up.is_ok_and(|status| status.success()) {
-                return None;
-            }
+            assert!(up.expect("this test needs `ip` on PATH").success());
             let ear = UdpSocket::bind("127.0.0.1:0").unwrap();
             ear.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
             let to = ear.local_addr().unwrap();
@@ -446,13 +445,8 @@ mod tests {
             set(&rules(1.0), Ms(300), false).unwrap();
             let held = heard(2);
             std::thread::sleep(Duration::from_millis(400));
-            Some((clear, cut, half, held, heard(3)))
-        }) else {
-            return;
-        };
-        let Some((clear, cut, half, held, after)) = heard else {
-            return;
-        };
+            (clear, cut, half, held, heard(3))
+        });
         assert_eq!((clear, cut, held, after), (3, 0, 0, 3));
         // Outside of this with a probability below 1e-8.
         assert!((8..=52).contains(&half), "{half} of 60");

@@ -115,9 +115,11 @@ fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<VecDeque<u8>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{HANG_GUARD, freeze_clock};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn bytes_pass_as_they_are_and_markers_have_lines_of_their_own() {
+        let _frozen = freeze_clock();
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = Log::to(file.reopen().unwrap());
         let (mut writer, output) = Output::open(&log, "=== one ===".to_owned()).unwrap();
@@ -136,13 +138,18 @@ mod tests {
         assert!(whole.starts_with(begins), "{:?}", &whole[..begins.len()]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_pipe_that_somebody_holds_does_not_hold_up_the_tail() {
         let log = Log::to(tempfile::tempfile().unwrap());
         let (mut writer, output) = Output::open(&log, "=== one ===".to_owned()).unwrap();
         writer.write_all(b"words\n").unwrap();
         let held = writer.try_clone().unwrap();
         drop(writer);
+        let deadline = std::time::Instant::now() + HANG_GUARD.duration();
+        while lock(&output.last).is_empty() {
+            assert!(std::time::Instant::now() < deadline, "the pipe was not read");
+            std::thread::sleep(Duration::from_millis(1));
+        }
         assert_eq!(output.tail().await, ["words"]);
         drop(held);
     }

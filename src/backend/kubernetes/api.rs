@@ -830,7 +830,7 @@ mod tests {
         Answer::Json(200, json!({}))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_set_of_objects_is_applied_in_three_waves() {
         let (client, seen) = server(|_| ok());
         let objects = [
@@ -858,7 +858,7 @@ mod tests {
         assert_eq!(seen[3].body["kind"], "StatefulSet");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_namespace_of_somebody_else_is_never_taken_over() {
         for (labels, ours) in [
             (json!({ objects::MANAGED_BY: "trialnet", objects::RUN: "r" }), true),
@@ -997,7 +997,7 @@ mod tests {
         assert!((5..12).contains(&tries), "{tries}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_is_not_there_is_an_answer() {
         let (client, seen) = server(|_| status(404, "NotFound", "not found"));
         let api = Api::new(client);

@@ -152,7 +152,7 @@ mod tests {
         alone(&Api::new(client), "a", &own, &pods).await
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn two_runs_never_strike_the_same_pod() {
         let later = "2999-01-01T00:00:00Z";
         let full = Claim::of(&attach("chain", "app=tm", &["role=full", "role=seed"]));

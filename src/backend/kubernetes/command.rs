@@ -135,12 +135,13 @@ impl<'a> Call<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::HANG_GUARD;
 
     fn sh(script: &str, limit: Duration) -> Call<'static> {
         Call::new("infra/image-load", "sh", &["-c", script], limit)
     }
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG: Duration = HANG_GUARD.duration();
 
     #[tokio::test]
     async fn what_a_program_says_is_kept() {
@@ -158,13 +159,25 @@ mod tests {
         assert_eq!(trouble.seen, "no-such-program-anywhere is not on PATH; install it");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_program_that_does_not_end_is_ended() {
         let folder = tempfile::tempdir().unwrap();
         let pid = folder.path().join("pid");
-        let script = format!("echo $$ > {}; echo waiting >&2; exec sleep 600", pid.display());
+        let script = format!("echo waiting >&2; echo $$ > {}; exec sleep 600", pid.display());
+        // The paused clock stands still while a blocking task runs, so the timeout waits for the script to start.
+        let started = tokio::task::spawn_blocking({
+            let (pid, deadline) = (pid.clone(), std::time::Instant::now() + LONG);
+            move || {
+                while !std::fs::read_to_string(&pid).is_ok_and(|text| text.ends_with('\n')) {
+                    assert!(std::time::Instant::now() < deadline, "the script did not start");
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+            }
+        });
         let trouble = sh(&script, Duration::from_secs(1)).output().await.unwrap_err();
         assert_eq!(trouble.seen, "it did not end within 1s: waiting");
+        started.await.unwrap();
+        tokio::time::resume();
         let process = std::path::Path::new("/proc").join(std::fs::read_to_string(pid).unwrap().trim());
         let gone = async {
             let mut looks = tokio::time::interval(Duration::from_millis(20));

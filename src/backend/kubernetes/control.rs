@@ -616,7 +616,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_question_under_way_is_asked_again_and_no_event_is_told_twice() {
         let doors = doors();
         let (control, mut heard) = line(&doors);
@@ -652,7 +652,7 @@ mod tests {
         ));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_trouble_is_told_once_and_heeded_as_often_as_it_is_said() {
         let doors = doors();
         let (_control, mut heard) = line(&doors);
@@ -678,7 +678,7 @@ mod tests {
         assert!(heard.try_recv().is_err(), "told twice");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_new_pod_ends_what_ran_in_the_old_one_and_generations_count_on() {
         let doors = doors();
         let (control, mut heard) = line(&doors);
@@ -715,7 +715,7 @@ mod tests {
         assert!(matches!(event(&mut heard).await, NodeEvent::Exited { asked: true, .. }));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_crash_is_done_when_the_line_breaks_and_never_asked_twice() {
         let doors = doors();
         let (control, _heard) = line(&doors);
@@ -742,7 +742,7 @@ mod tests {
         asking.await.unwrap().unwrap();
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_the_links_have_to_be_is_told_to_each_container_first_also_that_they_are_clear() {
         let doors = doors();
         let (control, _heard) = line(&doors);
@@ -766,7 +766,7 @@ mod tests {
         assert!(!control.shaped());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_does_not_outlast_a_container_is_told_to_that_one_alone() {
         let doors = doors();
         let (control, _heard) = line(&doors);
@@ -809,7 +809,7 @@ mod tests {
         drop(control);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_line_that_is_down_says_why() {
         let why = Arc::new(Mutex::new(0));
         let seen = Arc::clone(&why);

@@ -102,7 +102,7 @@ mod tests {
         json!({ "metadata": { "name": "registry" }, "type": kind, "data": { key: ByteString(b"{}".to_vec()) } })
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn credentials_are_read_where_they_are() {
         let credentials = of(|asked| {
             assert_eq!(asked.line(), "GET /api/v1/namespaces/ci/secrets/registry");
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(credentials[&wanted("ci/registry")], ByteString(b"{}".to_vec()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_is_missing_says_how_to_get_it() {
         let none = of(|_| status(404, "NotFound", "")).await.unwrap_err();
         assert_eq!(none.code, MISSING);

@@ -365,7 +365,7 @@ mod tests {
     /// A cluster with a run that goes on, one that expired a minute ago, and one that does not say.
     fn cluster() -> (Api, std::sync::Arc<std::sync::Mutex<Vec<super::super::mock::Asked>>>) {
         let all = vec![
-            namespace("alive", moment(90)),
+            namespace("alive", moment(86_400)),
             namespace("over", moment(-60)),
             namespace("silent", None),
         ];
@@ -425,7 +425,7 @@ mod tests {
                 "GET /api/v1/namespaces" => Answer::Json(200, json!({ "items": [namespace("over", moment(-60))] })),
                 "GET /api/v1/namespaces/over" => {
                     reads += 1;
-                    let expires = if late && reads == 1 { -60 } else { 90 };
+                    let expires = if late && reads == 1 { -60 } else { 86_400 };
                     Answer::Json(200, namespace("over", moment(expires)))
                 }
                 "DELETE /api/v1/namespaces/over" => status(409, "Conflict", "the object has been modified"),
@@ -445,7 +445,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn runs_are_listed_with_their_pods() {
         let (api, _) = cluster();
         let runs = list(&api).await.unwrap();
@@ -468,7 +468,7 @@ mod tests {
         assert_eq!(until(now - Duration::from_millis(5400), now), (Ms(5000), true));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn nothing_is_said_of_a_cluster_that_nobody_named() {
         let missing = Flags {
             kubeconfig: Some("/no/such/file".into()),

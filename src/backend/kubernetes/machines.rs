@@ -561,7 +561,7 @@ mod tests {
         state.lock().unwrap()["spec"]["unschedulable"] != true
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_machine_is_cordoned_and_given_back() {
         let (api, state) = machine(json!({}), false);
         cordon(&api, "m", "mine").await.unwrap();
@@ -579,7 +579,7 @@ mod tests {
         assert!(seen.seen.contains("somebody else"), "{seen}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_somebody_else_has_cordoned_is_left_so() {
         let (api, state) = machine(json!({}), true);
         let refused = cordon(&api, "m", "mine").await.unwrap_err();
@@ -590,7 +590,7 @@ mod tests {
         assert_eq!(takes_some(&api, "m").await.unwrap_err().code, "infra/machine-held");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn machines_of_runs_that_are_gone_are_mended() {
         let (api, state) = machine(json!({ CORDONED: "alive" }), true);
         assert_eq!(sweep(&api, &[], false).await, Swept::default());
@@ -632,7 +632,7 @@ mod tests {
         assert_eq!(*lost.lock().unwrap(), ["infra/lease-lost"]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn there_have_to_be_machines_enough() {
         let (api, _) = machine(json!({}), false);
         assert_eq!(room(&api, 1, false).await.unwrap(), ["m"]);

@@ -128,7 +128,7 @@ mod tests {
         offers(&Api::new(client), &cluster).await
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_cluster_offers_what_its_machines_and_the_credentials_allow() {
         let large = of(&[("plane", true), ("one", false), ("two", false)], "").await;
         assert!(large.agents.is_ok(), "{large:?}");

@@ -655,6 +655,7 @@ impl Display for Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{reserve_port, step_clock};
 
     /// A kubeconfig with these contexts and servers; the first is the current one.
     fn kubeconfig(folder: &Path, contexts: &[(&str, &str)]) -> PathBuf {
@@ -856,13 +857,15 @@ mod tests {
             node_image: Some("node:1".into()),
             ..Kubernetes::default()
         };
+        let before = SystemTime::now();
         let made = choose(&settings, &flags).unwrap();
         assert!(made.created && made.provider == Provider::Kind && made.node_image.as_deref() == Some("node:1"));
         assert_eq!(made.context, format!("kind-{}", made.name));
         // The longest container name of kind is a host name.
         assert!(made.name.len() + "-external-load-balancer".len() <= 63, "{}", made.name);
-        let age = SystemTime::now().duration_since(made_at(&made.name).unwrap()).unwrap();
-        assert!(age < Duration::from_secs(60), "{age:?}");
+        // The name has the time in whole seconds.
+        let meanwhile = before - Duration::from_secs(1)..=SystemTime::now();
+        assert!(meanwhile.contains(&made_at(&made.name).unwrap()), "{}", made.name);
         assert_ne!(choose(&settings, &flags).unwrap().name, made.name);
         for flags in [
             context("kind-work"),
@@ -894,15 +897,13 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_api_server_that_is_not_there_is_told_within_seconds() {
+        step_clock();
         let folder = tempfile::tempdir().unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let silent = listener.local_addr().unwrap();
-        let closed = std::net::TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap();
+        let (_reserved, closed) = reserve_port();
         for (address, limit, words) in [
             (closed, Duration::from_secs(5), "onnection refused"),
             (silent, Duration::from_millis(300), "no answer within"),

@@ -69,7 +69,7 @@ mod tests {
     use crate::chain::Dialect;
     use crate::chain::cosmos::tx::coins;
     use crate::chain::rpc::Client;
-    use crate::model::Ms;
+    use crate::testing::HANG_GUARD;
 
     /// A node that tells what there is after the block 7: this supply, and two pages with the holders of these amounts.
     async fn bank(supply: u128, pages: [&'static [u128]; 2]) -> Rpc {
@@ -92,7 +92,7 @@ mod tests {
             axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": { "response": response } }))
         };
         let address = crate::chain::rpc::serve(handler).await;
-        Client::new().unwrap().node(address, Dialect::Cosmos, Ms(5_000))
+        Client::new().unwrap().node(address, Dialect::Cosmos, HANG_GUARD)
     }
 
     #[tokio::test]

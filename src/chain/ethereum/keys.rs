@@ -181,6 +181,7 @@ mod tests {
 
     /// The test vector of the Web3 Secret Storage Definition.
     #[test]
+    #[ignore = "slow"]
     fn a_published_key_file() {
         let salt = hex::decode("ae3cd4e7013836a3df6bd7241b12db061dbe2c6785853cce422d148a624ce0bd").unwrap();
         let derived = derived("testpassword", &salt, 262_144);
@@ -197,6 +198,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn what_takes_long_was_reckoned_before() {
         assert_eq!(derived(PASSWORD, SALT, PATIENT_ROUNDS), PATIENT);
     }

@@ -214,7 +214,9 @@ async fn holding(held: BTreeMap<String, u128>) -> Rpc {
         async move { axum::Json(said) }
     };
     let address = crate::chain::rpc::serve(handler).await;
-    Client::new().unwrap().node(address, Dialect::Eth, Ms(5_000))
+    Client::new()
+        .unwrap()
+        .node(address, Dialect::Eth, crate::testing::HANG_GUARD)
 }
 
 #[tokio::test]

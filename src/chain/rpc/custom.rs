@@ -215,7 +215,7 @@ mod tests {
     use super::*;
     use crate::chain::Dialect;
     use crate::chain::rpc::Client;
-    use crate::model::Ms;
+    use crate::testing::HANG_GUARD;
 
     /// A node at height 3 that speaks like no other.
     async fn node() -> SocketAddr {
@@ -266,7 +266,7 @@ mod tests {
     async fn rpc(questions: Questions) -> Rpc {
         Client::new()
             .unwrap()
-            .node(node().await, Dialect::Own(questions), Ms(5_000))
+            .node(node().await, Dialect::Own(questions), HANG_GUARD)
     }
 
     #[tokio::test]

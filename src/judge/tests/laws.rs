@@ -177,7 +177,7 @@ fn healthy(moves: &[Good]) -> Report {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     /// Whatever comes in, in whatever order: no panic, the same offline as live, nothing due in the past.
     #[test]

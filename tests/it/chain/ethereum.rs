@@ -73,11 +73,9 @@ async fn peers(rpc: &Rpc, wanted: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "needs chain binaries"]
 async fn sealers_make_blocks_and_take_transfers() {
     for (slot, version) in (100..).step_by(4).zip(VERSIONS) {
-        if !is_there(&format!("geth-{version}")) {
-            continue;
-        }
         let mut net = sealers(version, slot);
         (0..3).for_each(|index| net.start(index));
         let mut chains = BTreeSet::new();
@@ -139,10 +137,8 @@ async fn sealers_make_blocks_and_take_transfers() {
 }
 
 #[tokio::test]
+#[ignore = "needs chain binaries"]
 async fn a_killed_sealer_has_all_that_it_had() {
-    if !is_there("geth-1.13.15") {
-        return;
-    }
     let mut net = sealers("1.13.15", 110);
     (0..3).for_each(|index| net.start(index));
     let before = net.until(1, "five blocks", |status| status.height >= 5).await;

@@ -35,6 +35,7 @@ fn behave(node: &Node) {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_frozen_node_keeps_transactions_until_it_behaves() {
     let mut net = Net::new(&[10, 0], &mesh(2));
     net.nodes[1].start_with(&["freeze"]);
@@ -56,6 +57,7 @@ fn a_frozen_node_keeps_transactions_until_it_behaves() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_frozen_node_keeps_its_votes_until_it_behaves() {
     let mut net = Net::new(&[10, 10], &mesh(2));
     net.nodes[0].start();
@@ -72,6 +74,7 @@ fn a_frozen_node_keeps_its_votes_until_it_behaves() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn what_is_withheld_or_not_due_is_not_heard() {
     for (order, kept, sent) in [
         ("withhold-votes:node-1", "Vote", "Proposal"),
@@ -91,6 +94,7 @@ fn what_is_withheld_or_not_due_is_not_heard() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn what_is_slow_makes_blocks_late() {
     // Each block needs a vote of the first, and three of its writes; every second one its proposal. One more may be under way.
     for (order, blocks) in [("delay-votes=1s", 2), ("delay-proposals=2s", 2), ("slow-disk=170ms", 4)] {
@@ -111,6 +115,7 @@ fn what_is_slow_makes_blocks_late() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 #[cfg(target_os = "linux")]
 fn a_leak_takes_memory_with_each_block() {
     let mut net = Net::new(&[10, 0], &mesh(2));
@@ -122,6 +127,7 @@ fn a_leak_takes_memory_with_each_block() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
 fn a_wrong_clock_shows_in_blocks() {
     let hour = Duration::from_secs(3600);
     let now = SystemTime::now();

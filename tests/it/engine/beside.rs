@@ -192,7 +192,7 @@ fn heights(records: &[Stamped], from: Ms, to: Ms) -> BTreeSet<u64> {
     records.iter().filter_map(height).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gap_in_the_line_is_no_gap_in_what_was_seen() {
     // The expectation begins and would have to be met while the line is down.
     let progress = expect(What::Progress { blocks: 3 }, Window::Within(Ms::secs(2)));
@@ -213,7 +213,7 @@ async fn a_gap_in_the_line_is_no_gap_in_what_was_seen() {
     assert_eq!(ended.records.iter().filter(late).count(), 0, "each has its own time");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_chain_that_stops_while_the_line_is_down_is_found() {
     let ended = run_beside(plan(vec![wait(Ms::secs(20))]), |beside, _| async move {
         beside.line.cut();
@@ -252,7 +252,7 @@ async fn a_chain_that_stops_while_the_line_is_down_is_found() {
     assert!(since >= down && since < up, "{since} lies in {down} to {up}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_observer_whose_records_are_lost_is_trouble_and_nothing_else() {
     let progress = expect(What::Progress { blocks: 3 }, Window::Within(Ms::secs(1)));
     let ended = run_beside(
@@ -270,9 +270,9 @@ async fn an_observer_whose_records_are_lost_is_trouble_and_nothing_else() {
     assert_eq!(ended.codes()[0], ("infra/observer-lost", None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn whoever_interrupts_does_not_wait_for_the_line() {
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     let progress = expect(What::Progress { blocks: 3 }, Window::Within(Ms::secs(1)));
     let ended = run_beside(plan(vec![wait(Ms(300)), ("", progress)]), |beside, cancel| async move {
         beside.line.cut();

@@ -53,7 +53,7 @@ async fn healed(plan: Plan) -> (Ended, Vec<Result<(), String>>) {
     (ended, answers)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fault_that_is_ended_by_hand_says_nothing_of_a_halt_and_accuses_nobody() {
     let halt = What::Halt { of: "split".to_owned() };
     let recovery = What::Recovery { of: "split".to_owned() };

@@ -48,7 +48,7 @@ fn damaged(ended: &Ended) -> Vec<(&str, &[u64])> {
     ended.records.iter().filter_map(damage).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn damage_is_recorded_with_what_was_seen_of_it() {
     let ended = run(corrupted("blocks", back()), Tamper::None).await;
     ended.verdict(Verdict::Passed);
@@ -60,7 +60,7 @@ async fn damage_is_recorded_with_what_was_seen_of_it() {
     assert_eq!(damaged(&again), [(file, offsets)], "the seed decides");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn damage_that_is_not_done_is_infrastructure() {
     for (file, tamper) in [("blocks", Tamper::CorruptNothing), ("others", Tamper::None)] {
         let ended = run(corrupted(file, back()), tamper).await;
@@ -70,7 +70,7 @@ async fn damage_that_is_not_done_is_infrastructure() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_node_that_ends_at_its_start_is_found() {
     let ended = run_with(corrupted("blocks", back()), Tamper::None, |memory, _, event| {
         if let Event::Record(Stamped {

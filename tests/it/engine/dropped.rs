@@ -44,7 +44,7 @@ const DROPPED_LIFE: [FaultState; 6] = [
     FaultState::RevertVerified,
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cut_that_is_dropped_ends_with_the_pod_and_one_that_is_not_goes_on() {
     let steps = |cut: Action, rest: Action| {
         let steps = vec![
@@ -79,7 +79,7 @@ async fn a_cut_that_is_dropped_ends_with_the_pod_and_one_that_is_not_goes_on() {
     assert_eq!(ended.states("cut"), WHOLE_LIFE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_is_paused_is_not_looked_at_once_the_platform_has_replaced_it() {
     let kind = || fault("frozen", FaultKind::Pause, &["validator-1"], Lasts::UntilHealed);
     let steps = |pause: Action| {
@@ -112,7 +112,7 @@ async fn who_is_paused_is_not_looked_at_once_the_platform_has_replaced_it() {
     assert!(dropped(&ended, "frozen").is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn it_goes_on_for_the_other_targets() {
     let kind = FaultKind::Stress(Stress {
         cpu: 1,

@@ -12,7 +12,7 @@ fn heal() -> Action {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_cannot_write_and_has_ended_is_started_when_it_can() {
     for (lasts, healed) in [(Lasts::UntilHealed, true), (Lasts::For(Ms::secs(2)), false)] {
         let mut steps = vec![("locked", locked(lasts)), ("", progress(3))];
@@ -30,7 +30,7 @@ async fn who_cannot_write_and_has_ended_is_started_when_it_can() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_volume_that_can_still_be_written_to_is_infrastructure() {
     let steps = vec![("locked", locked(Lasts::UntilHealed)), ("", progress(3))];
     let ended = run(plan(steps), Tamper::StressNothing).await;

@@ -39,7 +39,7 @@ fn details(ended: &Ended, fault: &str, wanted: FaultState) -> Vec<String> {
     ended.records.iter().filter_map(detail).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn growth_under_a_cut_that_somebody_else_opened_is_infrastructure() {
     let steps = || vec![("split", two_against_two("split")), ("", halt("split"))];
     let ended = run_then(plan(steps()), Memory::open_links).await;
@@ -55,7 +55,7 @@ async fn growth_under_a_cut_that_somebody_else_opened_is_infrastructure() {
     assert_eq!(ended.codes().len(), 1, "{:?}", ended.codes());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_timed_fault_that_vanishes_before_its_end_is_found() {
     for back in [true, false] {
         let kill = fault("victim", FaultKind::Kill, &["validator-1"], Lasts::For(Ms(3500)));
@@ -78,7 +78,7 @@ async fn a_timed_fault_that_vanishes_before_its_end_is_found() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fault_without_an_end_is_looked_at_all_the_time() {
     let steps = vec![
         ("alone", isolate("alone", "validator-3", Lasts::UntilHealed)),
@@ -94,7 +94,7 @@ async fn a_fault_without_an_end_is_looked_at_all_the_time() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_strikes_more_than_it_names_is_found_with_node_and_height() {
     let slow = |latency| {
         let kind = FaultKind::Delay {
@@ -132,7 +132,7 @@ async fn what_strikes_more_than_it_names_is_found_with_node_and_height() {
 }
 
 /// Whichever of the two came first.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_kill_that_ends_leaves_a_pause_on() {
     let both = || {
         [("frozen", FaultKind::Pause), ("victim", FaultKind::Kill)]
@@ -159,7 +159,7 @@ async fn a_kill_that_ends_leaves_a_pause_on() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_halt_of_all_nodes_is_seen() {
     let all = ["validator-0", "validator-1", "validator-2", "validator-3"];
     let steps = vec![
@@ -171,7 +171,7 @@ async fn a_halt_of_all_nodes_is_seen() {
     run(plan(steps), Tamper::None).await.verdict(Verdict::Passed);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restarts_of_a_rehearsal_keep_to_its_budget() {
     let restart = |id: &str, node: &str| {
         let Action::Fault(fault) = fault(id, FaultKind::Restart, &[node], Lasts::Itself) else {
@@ -193,7 +193,7 @@ async fn restarts_of_a_rehearsal_keep_to_its_budget() {
     assert_eq!(ended.states("chaos-2"), [FaultState::Skipped]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drawn_fault_whose_targets_nobody_can_see_is_infrastructure() {
     // What tells that they have their effect is what was there before.
     for (kind, lasts, backend) in [
@@ -223,7 +223,7 @@ async fn a_drawn_fault_whose_targets_nobody_can_see_is_infrastructure() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_teardown_that_fails_is_an_internal_error_and_leaves_nothing() {
     let ended = run(plan(vec![("", progress(1))]), Tamper::PanicAtEnd).await;
     ended.verdict(Verdict::Infrastructure);

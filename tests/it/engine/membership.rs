@@ -20,7 +20,7 @@ async fn asked(power: u64) -> Ended {
     run_with(plan, Tamper::None, |_, _, _| {}).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_the_chain_does_not_make_is_found() {
     let ended = asked(20).await;
     ended.verdict(Verdict::ExpectationFailed);
@@ -29,7 +29,7 @@ async fn a_change_that_the_chain_does_not_make_is_found() {
     assert!(seen.contains("validator-3=10"), "{seen}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nobody_is_removed_of_whom_it_is_not_known_that_he_validates() {
     let ended = asked(0).await;
     ended.verdict(Verdict::ExpectationFailed);

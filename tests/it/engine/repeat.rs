@@ -39,7 +39,7 @@ fn at(ended: &Ended, fault: &str, wanted: FaultState) -> Ms {
 
 const ON: Lasts = Lasts::For(Ms(300));
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_time_has_its_whole_life_and_recovery_comes_after_the_last() {
     let plan = repeated(ON, &[1_500, 3_000], vec![("", recovery()), ("", progress(2))]);
     let ended = run(plan, Tamper::None).await;
@@ -60,14 +60,14 @@ async fn each_time_has_its_whole_life_and_recovery_comes_after_the_last() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_the_file_says_is_done_although_no_step_waits_for_it() {
     let ended = run(repeated(ON, &[2_000], vec![("", progress(1))]), Tamper::None).await;
     ended.verdict(Verdict::Passed);
     assert_eq!(ended.states("crash.2"), WHOLE_LIFE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_heal_ends_the_series() {
     let heal = Action::Heal {
         faults: vec!["crash".to_owned()],
@@ -85,7 +85,7 @@ async fn a_heal_ends_the_series() {
     assert_eq!(why.as_deref(), Some("it was healed before its time"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_of_a_series_are_never_on_at_once() {
     let plan = repeated(Lasts::For(Ms(1_500)), &[300], vec![("", recovery())]);
     let ended = run(plan, Tamper::None).await;
@@ -94,7 +94,7 @@ async fn two_of_a_series_are_never_on_at_once() {
     assert!(at(&ended, "crash.2", FaultState::Planned) >= over);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_time_that_comes_far_too_late_is_infrastructure() {
     let plan = repeated(Lasts::For(Ms::secs(20)), &[300], vec![("", Action::Wait(Ms::secs(8)))]);
     let ended = run(plan, Tamper::None).await;
@@ -103,7 +103,7 @@ async fn a_time_that_comes_far_too_late_is_infrastructure() {
     assert_eq!(ended.states("crash.2"), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_ends_the_steps_ends_the_series() {
     let height = Bounds {
         at_least: Some(100_000),
@@ -115,7 +115,7 @@ async fn what_ends_the_steps_ends_the_series() {
     assert_eq!(ended.states("crash.2"), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_time_without_effect_is_infrastructure() {
     let ended = run_with(
         repeated(ON, &[1_500, 3_000], vec![("", recovery())]),

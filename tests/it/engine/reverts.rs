@@ -37,7 +37,7 @@ async fn interrupted(tamper: Tamper) -> Ended {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_last_fault_is_reverted_first_however_the_run_ends() {
     let too_many = expect(What::Progress { blocks: 1000 }, Window::Within(Ms(500)));
     let (passed, failed, signalled, panicked) = tokio::join!(
@@ -55,7 +55,7 @@ async fn the_last_fault_is_reverted_first_however_the_run_ends() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revert_that_fails_is_tried_again() {
     let ended = run(struck(progress(2)), Tamper::ResumeFails(2)).await;
     ended.verdict(Verdict::Passed);
@@ -66,7 +66,7 @@ async fn a_revert_that_fails_is_tried_again() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_could_not_be_reverted_before_the_teardown_is_not_said_to_be() {
     let ended = interrupted(Tamper::ResumeFails(u32::MAX)).await;
     ended.verdict(Verdict::Interrupted);
@@ -74,7 +74,7 @@ async fn what_could_not_be_reverted_before_the_teardown_is_not_said_to_be() {
     assert_eq!(ended.states("second").last(), Some(&FaultState::RevertFailed));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wipe_that_leaves_the_data_is_infrastructure() {
     let Action::Fault(kill) = fault("lost", FaultKind::Kill, &["validator-3"], Lasts::UntilHealed) else {
         unreachable!("it is a fault")

@@ -25,7 +25,7 @@ fn heal(id: &str) -> Action {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stress_adds_up_and_each_ends_by_itself() {
     let steps = vec![
         ("busy", stress("busy", 2, 0, &["validator-0"])),
@@ -71,7 +71,7 @@ async fn stress_adds_up_and_each_ends_by_itself() {
     assert!(said[1].contains("beside node of validator-1"), "{said:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stress_that_uses_nothing_is_infrastructure() {
     let ended = run(
         plan(vec![
@@ -85,7 +85,7 @@ async fn stress_that_uses_nothing_is_infrastructure() {
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memory_is_waited_for_as_long_as_more_of_it_is_taken() {
     // More than 300 looks, of which 250 fit into the time that an effect usually has.
     let asked = 20 << 20;
@@ -100,7 +100,7 @@ async fn memory_is_waited_for_as_long_as_more_of_it_is_taken() {
     assert_eq!(stuck.codes()[0].0, "infra/fault-no-effect");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stress_that_ends_before_its_time_is_infrastructure() {
     let steps = vec![
         ("busy", stress("busy", 2, 0, &["validator-0"])),
@@ -124,7 +124,7 @@ async fn stress_that_ends_before_its_time_is_infrastructure() {
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stress_that_cannot_be_ended_is_infrastructure() {
     let steps = vec![("busy", stress("busy", 2, 0, &["validator-0"])), ("", heal("busy"))];
     let ended = run(plan(steps), Tamper::StressForEver).await;
@@ -132,7 +132,7 @@ async fn stress_that_cannot_be_ended_is_infrastructure() {
     assert_eq!(ended.codes()[0].0, "infra/revert-failed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_ends_for_a_full_volume_is_started_when_there_is_room_again() {
     let full = |nodes: &[&str]| {
         let fill = Fill {

@@ -152,7 +152,7 @@ async fn played(killed: &[&str], expected: Action) -> Ended {
     run_of(&Toy, plan, Tamper::None, |_, _, _| {}).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_chain_is_one_file() {
     let goes_on = || expect(What::Progress { blocks: 3 }, Window::Within(Ms::secs(5)));
     let ended = played(&["validator-1"], goes_on()).await;

@@ -76,7 +76,7 @@ fn moves(ended: &Ended) -> Vec<(&str, &str, bool, bool)> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_after_the_other() {
     let ended = run_wrong(plan_of(&[&[0], &[1], &[2], &[3]], OnFailure::Stop), |_| {}).await;
     let report = &ended.finished.report;
@@ -111,7 +111,7 @@ async fn one_after_the_other() {
     assert_eq!(ended.records.iter().filter_map(started).collect::<Vec<_>>(), [NEW; 4]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_batch_that_halts_the_chain_is_one_moment() {
     let ended = run_wrong(plan_of(&[&[0, 1, 2, 3]], OnFailure::Stop), |_| {}).await;
     let report = &ended.finished.report;
@@ -123,7 +123,7 @@ async fn a_batch_that_halts_the_chain_is_one_moment() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_program_that_ends_at_its_start_goes_back() {
     for on_failure in [OnFailure::Rollback, OnFailure::Restore] {
         let plan = plan_of(&[&[0], &[1], &[2], &[3]], on_failure);
@@ -148,7 +148,7 @@ async fn a_program_that_ends_at_its_start_goes_back() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_was_moved_goes_back_in_reverse() {
     let mut plan = plan_of(&[&[2], &[1], &[0]], OnFailure::Rollback);
     // The third node of the step is of a version of its own, and cannot be anything else.
@@ -170,7 +170,7 @@ async fn what_was_moved_goes_back_in_reverse() {
 }
 
 /// The others have never moved, and the chain needs them while the first is down.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_rollback_step_takes_back_only_what_is_still_on() {
     for on_failure in [OnFailure::Stop, OnFailure::Rollback] {
         let mut plan = plan_of(&[&[0], &[1], &[2], &[3]], on_failure);
@@ -195,7 +195,7 @@ async fn a_rollback_step_takes_back_only_what_is_still_on() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stands_still_does_not_pass_its_gate() {
     let mut plan = plan_of(&[&[0], &[1]], OnFailure::Stop);
     plan.steps[0].go_on = false;
@@ -210,7 +210,7 @@ async fn a_node_that_stands_still_does_not_pass_its_gate() {
     assert_eq!(report.steps[1].state, StepEnd::NotReached);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_what_it_was_is_found_by_what_it_says() {
     let plan = plan_of(&[&[0], &[1]], OnFailure::Stop);
     let ended = run_wrong(plan, |memory| memory.tamper(Tamper::ReplaceNothing)).await;
@@ -220,7 +220,7 @@ async fn a_node_that_is_what_it_was_is_found_by_what_it_says() {
     assert!(finding.seen.contains("it calls itself 0.1.0"), "{finding:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_way_back_may_fail_too() {
     let mut plan = plan_of(&[&[0], &[1]], OnFailure::Rollback);
     plan.steps.pop();
@@ -242,7 +242,7 @@ async fn the_way_back_may_fail_too() {
     assert_eq!(ended.records.iter().filter(failed).count(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_records_give_the_same_verdict_again() {
     let plan = plan_of(&[&[0], &[1]], OnFailure::Rollback);
     let ended = run_wrong(plan, |memory| memory.flaw(None, NEW, Flaw::Dies)).await;
@@ -263,7 +263,7 @@ async fn run_and_after(plan: Plan, wrong: impl Fn(&Memory) + Send + Sync) -> End
     .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_ends_after_its_gate_is_found_for_itself() {
     let mut plan = plan_of(&[&[0]], OnFailure::Rollback);
     plan.limits.settle = Ms::secs(1);
@@ -283,7 +283,7 @@ async fn a_node_that_ends_after_its_gate_is_found_for_itself() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stands_still_after_its_gate_is_found_for_itself() {
     let mut plan = plan_of(&[&[0]], OnFailure::Rollback);
     plan.limits.settle = Ms::secs(1);
@@ -305,7 +305,7 @@ fn at_height(height: u64) -> Plan {
     plan
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_does_not_end_at_its_height_is_found() {
     let mut plan = at_height(10);
     plan.limits.start = Ms::secs(1);
@@ -323,7 +323,7 @@ async fn who_does_not_end_at_its_height_is_found() {
     assert_eq!(ended.memory.version("validator-0").as_deref(), Some("0.1.0"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn nodes_may_end_at_their_height_before_the_step_begins() {
     let mut plan = at_height(200);
     plan.invariants.max_lag = 200;
@@ -383,7 +383,7 @@ fn restarted(ended: &Ended) -> Vec<&str> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_key_moves_with_what_it_has_signed() {
     for chain in KEYS_MOVE {
         let ended = run_wrong(key_moves(chain), |_| {}).await;
@@ -403,7 +403,7 @@ async fn a_key_moves_with_what_it_has_signed() {
 }
 
 /// The observer names a key by whose it was at first, before and after.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_key_that_has_moved_counts_for_who_has_it() {
     let ended = run_wrong(key_moves(ChainKind::Cometbft), |_| {}).await;
     let set = |nodes: [&str; 3]| BTreeMap::from(nodes.map(|node| (node.to_owned(), 10)));
@@ -436,7 +436,7 @@ async fn a_key_that_has_moved_counts_for_who_has_it() {
 }
 
 /// Whoever had the key has run again since it was stopped, so that it may have signed more.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_key_that_was_used_meanwhile_does_not_start_elsewhere() {
     for chain in KEYS_MOVE {
         let ended = run_with(key_moves(chain), Tamper::StartMore, |_, _, _| {}).await;
@@ -453,7 +453,7 @@ async fn a_key_that_was_used_meanwhile_does_not_start_elsewhere() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_upgraded_node_is_asked_for_a_transaction_anew() {
     let tx = trialnet::model::Tx {
         id: "t".to_owned(),

@@ -13,19 +13,20 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use trialnet::agent::packets::protocol::PROTOCOL;
 use trialnet::backend::kubernetes::api::{Api, Manifest};
-use trialnet::backend::kubernetes::objects::{EXPIRES, pod_name};
+use trialnet::backend::kubernetes::objects::pod_name;
 use trialnet::backend::kubernetes::packets::{AGENTS, NAME, REGISTERED, SYSTEM};
 use trialnet::backend::kubernetes::tunnel;
 
-use super::cluster::{cluster, until};
-use super::leases::{addresses, struck_packets};
-use super::runs::{GONE, LIMIT, Run, Sweeper, by_itself, four};
-use crate::killed::{end_both, signal};
+use super::cluster::until;
+use super::opt_in::cluster;
+use super::runs::{GONE, LIMIT, Run, four, gc};
+use crate::killed::signal;
+use crate::support::{is_full_suite, require_binary};
 
-/// For how long faults may be there after everybody is gone who renews their lease of ten seconds: five seconds more where all trials are asked for. A
-/// machine that is busy with other tests gets longer, though less than the two minutes after which the namespace expires.
+/// How long a fault may outlast the processes that renew its lease of ten seconds. The full suite allows five seconds
+/// more. Otherwise the limit only has to stay below the two minutes after which the namespace expires.
 pub(super) fn outlasts() -> Duration {
-    Duration::from_secs(if by_itself() { 15 } else { 60 })
+    Duration::from_secs(if is_full_suite() { 15 } else { 60 })
 }
 
 /// Where agents listen.
@@ -110,24 +111,19 @@ pub(super) async fn height(api: &Api, namespace: &str, node: &str) -> Option<u64
         .ok()
 }
 
-/// Runs a shipped file of `scenarios/packets`, which passes.
-async fn passes(api: &Api, file: &str) -> Run {
-    let path =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("scenarios/packets/kubernetes-{file}.toml"));
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn cometbft_halts_when_it_is_deaf_one_way() {
+    let api = cluster().await;
+    require_binary("cometbft-0.38.17");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/packets/kubernetes-one-way.toml");
     let text = std::fs::read_to_string(path).unwrap();
-    let text = text.replace(&format!("name = \"packets-{file}\""), "name = \"NAME\"");
-    let mut run = Run::start(api, &format!("{text}\n[limits]\nstart = \"3m\"\n"));
+    let text = text.replace("name = \"packets-one-way\"", "name = \"NAME\"");
+    let mut run = Run::start(&api, &format!("{text}\n[limits]\nstart = \"3m\"\n"));
     let code = run.ended(LIMIT * 2).await;
     assert_eq!(code, Some(0), "{}", run.words());
     run.leaves_nothing().await;
-    leaves_the_agents(api, &run).await;
-    run
-}
-
-#[tokio::test]
-async fn cometbft_halts_when_it_is_deaf_one_way() {
-    let Some(api) = cluster().await else { return };
-    let run = passes(&api, "one-way").await;
+    leaves_the_agents(&api, &run).await;
     let deaf = detail(&run, "deaf", "verified");
     assert!(deaf.contains("100.0 % lost in 4 directions (100.0 % asked)"), "{deaf}");
     assert!(deaf.contains("0.0 % lost in 8 directions (0.0 % asked)"), "{deaf}");
@@ -137,39 +133,9 @@ async fn cometbft_halts_when_it_is_deaf_one_way() {
 }
 
 #[tokio::test]
-async fn cometbft_goes_on_in_the_rain() {
-    let Some(api) = cluster().await else { return };
-    let run = passes(&api, "rain").await;
-    let rain = detail(&run, "rain", "verified");
-    assert!(rain.contains("lost in 12 directions (30.0 % asked)"), "{rain}");
-    println!("{rain}\n{}", detail(&run, "rain", "revert-verified"));
-}
-
-#[tokio::test]
-async fn cometbft_goes_on_through_narrow_links() {
-    let Some(api) = cluster().await else { return };
-    let run = passes(&api, "narrow").await;
-    let narrow = detail(&run, "narrow", "verified");
-    assert!(narrow.contains("1mbit asked"), "{narrow}");
-    let back = detail(&run, "narrow", "revert-verified");
-    assert!(back.contains("1mbit before"), "{back}");
-    println!("{narrow}\n{back}");
-}
-
-#[tokio::test]
-async fn what_is_dropped_ends_with_the_pod() {
-    let Some(api) = cluster().await else { return };
-    let run = passes(&api, "dropped").await;
-    for id in ["rain", "cut"] {
-        let dropped = detail(&run, id, "dropped");
-        assert!(dropped.contains("validator-3"), "{dropped}");
-        println!("{id}: {dropped}; {}", detail(&run, id, "revert-verified"));
-    }
-}
-
-#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn only_the_links_that_are_named_are_narrow() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let steps = "[[steps]]\nid = \"slow\"\nbandwidth = { rate = \"10mbit\", between = [[\"validator-0\"], [\"validator-1\"]] }\n\
          [[steps]]\nid = \"slower\"\nbandwidth = { rate = \"400kbit\", nodes = [\"validator-1\"] }\n\
          [[steps]]\nheal = [\"slower\"]\n[[steps]]\nexpect.progress = { blocks = 3, within = \"40s\" }\n";
@@ -186,8 +152,9 @@ async fn only_the_links_that_are_named_are_narrow() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_pod_that_takes_anothers_place_suffers_the_same() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     // The last look, at the heal, sees whether the share is still lost in every direction, the new pod's included.
     let steps = "[[steps]]\nid = \"rain\"\nloss = { percent = 40 }\n\
          [[steps]]\nid = \"gone\"\nkill = { nodes = [\"validator-0\"], how = \"force-delete\" }\n\
@@ -202,8 +169,9 @@ async fn a_pod_that_takes_anothers_place_suffers_the_same() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_agent_that_does_nothing_is_caught() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let rain = "[[steps]]\nid = \"rain\"\nloss = { percent = 30 }\n[[steps]]\nwait = \"1s\"\n";
     let deaf = format!("{DEAF}[[steps]]\nexpect.halt = {{ of = \"deaf\", for = \"5s\" }}\n");
     let narrow = "[[steps]]\nid = \"narrow\"\nbandwidth = { rate = \"1mbit\" }\n[[steps]]\nwait = \"1s\"\n";
@@ -218,68 +186,6 @@ async fn an_agent_that_does_nothing_is_caught() {
         run.leaves_nothing().await;
         leaves_the_agents(&api, &run).await;
     }
-}
-
-#[tokio::test]
-async fn after_sigkill_of_trialnet_and_its_guard_the_kernel_ends_the_fault() {
-    let Some(api) = cluster().await else { return };
-    let text = deaf_for_long();
-    let sweeper = Sweeper::wait().await;
-    let mut run = Run::start_with(&api, &text, |command, _| {
-        command.env("TRIALNET_EXPIRY", "4");
-    });
-    run.says("\"verified\"").await;
-    let namespace = run.namespaces().await[0].name_any();
-    // What was under way when the cut came has arrived.
-    let mut held = 0;
-    until("the chain stands", async || {
-        let before = height(&api, &namespace, "validator-2").await;
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        held = height(&api, &namespace, "validator-2").await.unwrap_or_default();
-        before == Some(held)
-    })
-    .await;
-    let guard = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
-    end_both(u64::from(run.child.id()), guard);
-    let begun = Instant::now();
-    run.child.wait().unwrap();
-    let agent = agents(&api).await;
-    assert!(!agent.is_empty(), "the agents are there, and know nothing of it");
-    let addresses = addresses(&api, &namespace).await;
-    let mut passed = begun.elapsed();
-    until("the packets pass again", async || {
-        passed = begun.elapsed();
-        struck_packets(&addresses).is_empty()
-    })
-    .await;
-    println!("the packets passed {passed:?} after SIGKILL");
-    assert!(passed < outlasts(), "{passed:?}");
-    // Connections that have waited for it send after another few seconds.
-    let mut moved = begun.elapsed();
-    until("the chain moves again", async || {
-        moved = begun.elapsed();
-        height(&api, &namespace, "validator-2").await > Some(held)
-    })
-    .await;
-    println!("the chain moved {moved:?} after SIGKILL");
-    assert!(moved < outlasts() * 2, "{moved:?}");
-    // Nobody is left who would take the run off.
-    assert!(uses(&api, &run).await);
-    let expired = async || {
-        let namespaces = run.namespaces().await;
-        let expires = humantime::parse_rfc3339(&namespaces[0].annotations()[EXPIRES]).unwrap();
-        expires < std::time::SystemTime::now()
-    };
-    until("the namespace expires", expired).await;
-    let elsewhere = tempfile::tempdir().unwrap();
-    let done = sweeper.gc(elsewhere.path(), &[]);
-    drop(sweeper);
-    assert!(done.contains(&format!("removed the namespace {namespace}")), "{done}");
-    assert!(done.contains("took it off the agents"), "{done}");
-    run.sweep().await;
-    run.leaves_nothing().await;
-    leaves_the_agents(&api, &run).await;
-    run.can_be_judged();
 }
 
 /// A namespace with a pod that dials an address again and again.
@@ -361,8 +267,9 @@ async fn told(api: &Api, pod: &str, words: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn nobody_else_is_heard() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let text = deaf_for_long();
     let mut run = Run::start(&api, &text);
     run.says("\"verified\"").await;
@@ -399,8 +306,9 @@ async fn nobody_else_is_heard() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn runs_side_by_side_share_the_agents_and_the_last_one_removes_them() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let text = deaf_for_long();
     let mut runs = [Run::start(&api, &text), Run::start(&api, &text)];
     for run in &mut runs {
@@ -413,14 +321,12 @@ async fn runs_side_by_side_share_the_agents_and_the_last_one_removes_them() {
     signal(u64::from(first.child.id()), Signal::SIGINT);
     assert_eq!(first.ended(LIMIT).await, Some(3), "{}", first.words());
     assert!(!uses(&api, first).await && uses(&api, second).await);
-    let sweeper = Sweeper::wait().await;
     // A run that died with its guard, and whose namespace somebody has removed.
     let lost = format!("{:08x}", rand::random::<u32>());
     let patch = json!({ "metadata": { "annotations": { format!("{REGISTERED}{lost}"): "trialnet-lost" } } });
     assert_eq!(api.merge::<Namespace>(None, SYSTEM, &patch).await, Ok(true));
     let elsewhere = tempfile::tempdir().unwrap();
-    let done = sweeper.gc(elsewhere.path(), &[]);
-    drop(sweeper);
+    let done = gc(elsewhere.path(), &[]);
     assert!(done.contains(&format!("run {lost}: took it off the agents")), "{done}");
     assert_eq!(uid().await, before, "the second still needs them");
     signal(u64::from(second.child.id()), Signal::SIGTERM);

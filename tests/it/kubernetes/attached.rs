@@ -10,12 +10,12 @@ use kube::ResourceExt;
 use serde_json::Value;
 use trialnet::backend::kubernetes::api::Api;
 use trialnet::backend::kubernetes::image;
-use trialnet::backend::kubernetes::provider::{self, Flags};
 use trialnet::env;
-use trialnet::model::Kubernetes;
+use trialnet::model::verdict::Verdict;
 
-use super::cluster::{cluster, until};
-use super::runs::exe;
+use super::cluster::until;
+use super::opt_in::{cluster, test_cluster, tool, trialnet};
+use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
 
 const PROGRAM: &str = "cometbft-0.38.17";
 /// What the manifest is made of.
@@ -28,10 +28,9 @@ pub(super) struct Applied {
 }
 
 impl Applied {
-    pub(super) async fn up(api: &Api, program: &Path) -> Self {
-        let chosen = provider::choose(&Kubernetes::default(), &Flags::default()).unwrap();
-        let made = image::of_program(program).unwrap();
-        image::load(&chosen, std::slice::from_ref(&made)).await.unwrap();
+    pub(super) async fn up(api: &Api) -> Self {
+        let made = image::of_program(&require_binary(PROGRAM)).unwrap();
+        image::load(&test_cluster(), std::slice::from_ref(&made)).await.unwrap();
         let applied = Self {
             api: api.clone(),
             namespace: format!("found-{:08x}", rand::random::<u32>()),
@@ -51,7 +50,7 @@ impl Applied {
 
     fn kubectl(&self, args: &[&str], input: &str) -> String {
         use std::io::Write as _;
-        let mut kubectl = Command::new("kubectl")
+        let mut kubectl = tool("kubectl")
             .args(["--context", self.api.context().unwrap()])
             .args(args)
             .stdin(Stdio::piped())
@@ -69,7 +68,7 @@ impl Applied {
         let space = self.namespace.as_str();
         let account = format!("{space}/rehearsal");
         let role = ["rbac", "--attach", space, "--service-account", &account];
-        let role = Command::new(exe()).args(role).args(more).output().unwrap().stdout;
+        let role = support::trialnet(place).args(role).args(more).output().unwrap().stdout;
         self.kubectl(&["-n", space, "create", "serviceaccount", "rehearsal"], "");
         self.kubectl(&["apply", "-f", "-"], &String::from_utf8(role).unwrap());
         let token = self.kubectl(&["-n", space, "create", "token", "rehearsal"], "");
@@ -154,48 +153,35 @@ pub(super) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/found").join(name)
 }
 
-/// The chain's program, if it is on this machine.
-#[expect(clippy::print_stderr, reason = "a test that is passed over says so")]
-pub(super) fn program() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path)
-        .map(|folder| folder.join(PROGRAM))
-        .find(|path| path.is_file());
-    if found.is_none() {
-        assert!(
-            !env::requires("chains"),
-            "{PROGRAM} is not on PATH, and TRIALNET_REQUIRE asks for chains"
-        );
-        eprintln!("passed over: {PROGRAM} is not on PATH");
-    }
-    found
-}
-
 pub(super) fn command(place: &Path, scenario: &str, kubeconfig: &Path) -> Command {
     let file = place.join("attach.toml");
     fs::write(&file, scenario).unwrap();
-    let mut command = Command::new(exe());
+    let mut command = trialnet(place);
     command
         .args(["run", "--backend", "kubernetes"])
         .arg(&file)
         .arg("--run-dir")
         .arg(place.join("run"))
-        .env("TRIALNET_STATE_DIR", place.join("state"))
         .env("KUBECONFIG", kubeconfig);
     command
 }
 
 fn run(place: &Path, scenario: &str, kubeconfig: &Path) -> (Option<i32>, String) {
-    let output = command(place, scenario, kubeconfig).output().unwrap();
+    finish(&mut command(place, scenario, kubeconfig))
+}
+
+/// Runs a command to its end. Returns its exit code and output.
+fn finish(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     (output.status.code(), text)
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_then_on() {
-    let Some(api) = cluster().await else { return };
-    let Some(program) = program() else { return };
-    let network = Applied::up(&api, &program).await;
+    let api = cluster().await;
+    let network = Applied::up(&api).await;
     let before = network.pods().await;
     let place = tempfile::tempdir().unwrap();
     let text = fs::read_to_string(fixture("attach.toml")).unwrap();
@@ -204,12 +190,11 @@ async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_t
     let scenario = (head.to_owned() + steps).replace("NAMESPACE", &network.namespace);
     let file = place.path().join("attach.toml");
     fs::write(&file, scenario).unwrap();
-    let mut child = Command::new(exe())
+    let mut child = trialnet(place.path())
         .args(["run", "--backend", "kubernetes"])
         .arg(&file)
         .arg("--run-dir")
         .arg(place.path().join("run"))
-        .env("TRIALNET_STATE_DIR", place.path().join("state"))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
@@ -244,10 +229,10 @@ async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_t
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn a_network_of_somebody_else_is_struck_under_leases() {
-    let Some(api) = cluster().await else { return };
-    let Some(program) = program() else { return };
-    let network = Applied::up(&api, &program).await;
+    let api = cluster().await;
+    let network = Applied::up(&api).await;
     let keys = tempfile::tempdir().unwrap();
     let credentials = network.credentials(keys.path(), &["--packets"]);
     let (objects, pods) = (network.objects(), network.pods().await);
@@ -320,20 +305,21 @@ async fn a_network_of_somebody_else_is_struck_under_leases() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn a_network_of_somebody_else_is_judged_and_left_as_it_was() {
-    let Some(api) = cluster().await else { return };
-    let Some(program) = program() else { return };
-    let network = Applied::up(&api, &program).await;
+    let api = cluster().await;
+    let network = Applied::up(&api).await;
     let keys = tempfile::tempdir().unwrap();
     let credentials = network.credentials(keys.path(), &[]);
-    let run = |place: &Path, scenario: &str| run(place, scenario, &credentials);
     let (objects, pods) = (network.objects(), network.pods().await);
     let place = tempfile::tempdir().unwrap();
     let scenario = fs::read_to_string(fixture("attach.toml")).unwrap();
-    let scenario = scenario.replace("NAMESPACE", &network.namespace);
+    let scenario = with_hang_guards(&scenario.replace("NAMESPACE", &network.namespace));
 
-    let (code, text) = run(place.path(), &scenario);
-    println!("{text}");
+    let mut command = command(place.path(), &scenario, &credentials);
+    let (code, text) = finish(command.env(env::LEASE, "60"));
+    let verdict = fs::read(place.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
+    assert_verdict(&serde_json::from_slice(&verdict).unwrap(), Verdict::Passed, &text);
     assert_eq!(code, Some(0), "{text}");
     for log in ["validator-2.tm.log", "full-0.tm.log"] {
         let log = fs::read_to_string(place.path().join("run/logs").join(log)).unwrap();
@@ -363,8 +349,20 @@ async fn a_network_of_somebody_else_is_judged_and_left_as_it_was() {
             pod.metadata
         );
     }
+}
 
-    // One node too many in the file, and a namespace that is not there.
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn attaching_with_a_wrong_node_count_or_namespace_fails_and_changes_nothing() {
+    let api = cluster().await;
+    let network = Applied::up(&api).await;
+    let keys = tempfile::tempdir().unwrap();
+    let credentials = network.credentials(keys.path(), &[]);
+    let run = |place: &Path, scenario: &str| run(place, scenario, &credentials);
+    let (objects, pods) = (network.objects(), network.pods().await);
+    let scenario = fs::read_to_string(fixture("attach.toml")).unwrap();
+    let scenario = scenario.replace("NAMESPACE", &network.namespace);
+
     let place = tempfile::tempdir().unwrap();
     let (code, text) = run(place.path(), &scenario.replace("count = 1", "count = 2"));
     assert_eq!(code, Some(96), "{text}");
@@ -374,7 +372,7 @@ async fn a_network_of_somebody_else_is_judged_and_left_as_it_was() {
     assert_eq!(code, Some(96), "{text}");
     assert!(text.contains("no-such-namespace"), "{text}");
     assert_eq!(network.objects(), objects);
-    assert_eq!(network.pods().await, now);
+    assert_eq!(network.pods().await, pods);
     let namespace = api.get::<Namespace>(None, &network.namespace).await.unwrap().unwrap();
     assert!(namespace.metadata.deletion_timestamp.is_none());
 }

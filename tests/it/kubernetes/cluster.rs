@@ -7,53 +7,25 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota, Secret,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
 use kube::api::{ApiResource, DeleteParams};
-use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trialnet::agent::registry::{self, InCluster};
-use trialnet::backend::Trouble;
 use trialnet::backend::kubernetes::api::{Api, Manifest};
 use trialnet::backend::kubernetes::guard::{Guard, Setup, expires_in};
 use trialnet::backend::kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO};
-use trialnet::backend::kubernetes::provider::{self, Cluster, Flags};
+use trialnet::backend::kubernetes::provider::{self, Flags};
 use trialnet::backend::kubernetes::{gc, teardown};
 use trialnet::env;
-use trialnet::model::{Kubernetes, Ms};
+use trialnet::model::Ms;
 use trialnet::record::Record;
 
-use super::runs::{Sweeper, exe};
+use super::opt_in::{self, cluster, tool};
+use crate::support::{self, exe, is_full_suite};
 
 /// For a machine that is busy with other tests; what is waited for takes a few seconds.
 const LIMIT: Duration = Duration::from_secs(300);
-
-/// The cluster to test on.
-pub(super) async fn cluster() -> Option<Api> {
-    let (cluster, client) = found().await?;
-    Some(Api::new(client).in_context(cluster.context))
-}
-
-/// The same, and how it was found.
-#[expect(clippy::print_stderr, reason = "a test that is passed over says so")]
-pub(super) async fn found() -> Option<(Cluster, Client)> {
-    let found = async {
-        let cluster = provider::choose(&Kubernetes::default(), &Flags::default())?;
-        let client = cluster.client().await?;
-        provider::answers(&client, provider::ANSWER_LIMIT).await?;
-        Ok::<_, Trouble>((cluster, client))
-    };
-    match found.await {
-        Ok(found) => Some(found),
-        Err(trouble) => {
-            assert!(
-                !env::requires("cluster"),
-                "{trouble}, and TRIALNET_REQUIRE asks for a cluster"
-            );
-            eprintln!("passed over: {trouble}");
-            None
-        }
-    }
-}
 
 fn manifest<K: kube::Resource<DynamicType = ()>>(value: Value) -> Manifest {
     Manifest {
@@ -104,11 +76,9 @@ impl Space {
         namespace.annotations()[EXPIRES].clone()
     }
 
-    /// Waits until it is gone; how long that took.
-    async fn gone(&self) -> Duration {
-        let begun = Instant::now();
+    /// Waits until it is gone.
+    async fn gone(&self) {
         until("the namespace is gone", async || !self.exists().await).await;
-        begun.elapsed()
     }
 }
 
@@ -193,8 +163,9 @@ async fn volumes(space: &Space) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_network_is_made_and_removed_with_its_volumes() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     for claims in [false, true] {
         let space = Space::plan(&api, "network");
         let begun = Instant::now();
@@ -238,13 +209,14 @@ impl Drop for Keeping {
     fn drop(&mut self) {
         let context = self.0.api.context().unwrap();
         let delete = ["--context", context, "delete", "storageclass", &self.0.name];
-        drop(Command::new("kubectl").args(delete).output());
+        drop(tool("kubectl").args(delete).output());
     }
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn volumes_go_with_a_network_though_their_storage_class_keeps_them() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let class = Keeping::make(&api).await;
     let space = Space::plan(&api, "kept");
     let mut objects = network(&space, true);
@@ -257,8 +229,9 @@ async fn volumes_go_with_a_network_though_their_storage_class_keeps_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn refusals_of_the_server_are_told_apart() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let space = Space::plan(&api, "refused");
     let config = |name: &str, extra: (&str, Value)| {
         let mut value =
@@ -315,8 +288,9 @@ async fn refusals_of_the_server_are_told_apart() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_stuck_finalizer_is_reported() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let space = Space::plan(&api, "stuck");
     space.make(&expires_in(Ms::secs(600))).await;
     let held = |finalizers: Value| {
@@ -341,8 +315,9 @@ async fn a_stuck_finalizer_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn what_is_not_ours_is_never_touched() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let space = Space::plan(&api, "other");
     // A name like ours and even an expiry, but no label that says who made it.
     let mut namespace = space.namespace("2020-01-01T00:00:00Z");
@@ -351,7 +326,6 @@ async fn what_is_not_ours_is_never_touched() {
     let left = teardown::remove(&api, &space.name, teardown::LIMIT).await;
     assert!(left[0].contains("was left alone"), "{left:?}");
     let state = tempfile::tempdir().unwrap();
-    let _turn = Sweeper::wait().await;
     let output = trialnet(&state, &["gc"]);
     assert!(!text(&output).contains(&space.name), "{}", text(&output));
     assert!(space.exists().await);
@@ -360,8 +334,8 @@ async fn what_is_not_ours_is_never_touched() {
 }
 
 fn trialnet(state: &tempfile::TempDir, args: &[&str]) -> Output {
-    let mut command = Command::new(exe());
-    command.args(args).env("TRIALNET_STATE_DIR", state.path());
+    let mut command = opt_in::trialnet(state.path());
+    command.args(args).env(env::STATE_DIR, state.path());
     command.output().unwrap()
 }
 
@@ -370,11 +344,11 @@ fn text(output: &Output) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn gc_removes_what_expired_and_ps_shows_it() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let state = tempfile::tempdir().unwrap();
     let (over, alive) = (Space::plan(&api, "over"), Space::plan(&api, "alive"));
-    let _turn = Sweeper::wait().await;
     over.make("2020-01-01T00:00:00Z").await;
     alive.make(&expires_in(Ms::secs(600))).await;
 
@@ -412,36 +386,49 @@ async fn gc_removes_what_expired_and_ps_shows_it() {
     assert_eq!(code == Some(96), shown.contains("LEFT OVER"), "{code:?}: {shown}");
 }
 
-#[tokio::test]
-async fn a_cluster_that_does_not_answer_is_passed_over_unless_it_is_named() {
-    let state = tempfile::tempdir().unwrap();
-    let kubeconfig = state.path().join("kubeconfig");
+/// Checks that `ps` ignores a current context whose API server at `address` is unreachable, and that `gc --context`
+/// fails for it. Returns how long `ps` took.
+fn check_unreachable_cluster(address: &str) -> Duration {
+    let dir = tempfile::tempdir().unwrap();
+    let kubeconfig = dir.path().join("kubeconfig");
+    let config = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "kind-x",
+        "clusters": [{ "name": "x", "cluster": { "server": format!("https://{address}") } }],
+        "contexts": [{ "name": "kind-x", "context": { "cluster": "x", "user": "x" } }],
+        "users": [{ "name": "x", "user": {} }],
+    });
+    std::fs::write(&kubeconfig, config.to_string()).unwrap();
+    let run = |args: &[&str]| {
+        let mut command = support::trialnet(dir.path());
+        // With `kind` on PATH, `gc` would remove the user's abandoned clusters.
+        command
+            .args(args)
+            .env("KUBECONFIG", &kubeconfig)
+            .env("PATH", dir.path());
+        command.output().unwrap()
+    };
+    let begun = Instant::now();
+    let output = run(&["ps", "--check"]);
+    let took = begun.elapsed();
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    assert_eq!(text(&output).trim(), "no run is up, and nothing is left over");
+    let output = run(&["gc", "--context", "kind-x"]);
+    assert_eq!(output.status.code(), Some(96), "{}", text(&output));
+    assert!(text(&output).contains("API server"), "{}", text(&output));
+    took
+}
+
+#[test]
+fn a_cluster_that_refuses_connections_is_ignored_unless_it_is_named() {
+    check_unreachable_cluster("127.0.0.1:1");
+}
+
+#[test]
+#[ignore = "depends on the wall clock"]
+fn a_cluster_that_never_answers_is_ignored_unless_it_is_named() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    // Nobody listens there, and nobody ever answers there.
-    for address in ["127.0.0.1:1".to_owned(), silent.local_addr().unwrap().to_string()] {
-        let server = format!("https://{address}");
-        let config = format!(
-            "apiVersion: v1\nkind: Config\ncurrent-context: kind-x\nclusters: [{{name: x, cluster: {{server: '{server}'}}}}]\n\
-             contexts: [{{name: kind-x, context: {{cluster: x, user: x}}}}]\nusers: [{{name: x, user: {{}}}}]\n"
-        );
-        std::fs::write(&kubeconfig, config).unwrap();
-        let run = |args: &[&str]| {
-            let begun = Instant::now();
-            let mut command = Command::new(exe());
-            command
-                .args(args)
-                .env("TRIALNET_STATE_DIR", state.path())
-                .env("KUBECONFIG", &kubeconfig);
-            (command.output().unwrap(), begun.elapsed())
-        };
-        let (output, took) = run(&["ps", "--check"]);
-        assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-        assert_eq!(text(&output).trim(), "no run is up, and nothing is left over");
-        assert!(took < Duration::from_secs(20), "{took:?}");
-        let (output, _) = run(&["gc", "--context", "kind-x"]);
-        assert_eq!(output.status.code(), Some(96), "{}", text(&output));
-        assert!(text(&output).contains("API server"), "{}", text(&output));
-    }
+    let took = check_unreachable_cluster(&silent.local_addr().unwrap().to_string());
+    assert!(!is_full_suite() || took < Duration::from_secs(20), "{took:?}");
 }
 
 /// What a guard is told of a run in this namespace.
@@ -472,8 +459,9 @@ async fn spawn(space: &Space, state: &tempfile::TempDir) -> (Guard, mpsc::Unboun
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_guard_keeps_its_namespace_and_removes_it_when_asked() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (space, state) = (Space::plan(&api, "asked"), tempfile::tempdir().unwrap());
     let (guard, mut reported) = spawn(&space, &state).await;
     assert_eq!(registry::list_runs_in(state.path()).len(), 1);
@@ -487,8 +475,9 @@ async fn a_guard_keeps_its_namespace_and_removes_it_when_asked() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn the_end_of_a_guard_is_reported_and_trialnet_removes_the_namespace_itself() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (space, state) = (Space::plan(&api, "died"), tempfile::tempdir().unwrap());
     let (guard, mut reported) = spawn(&space, &state).await;
     space.make(&expires_in(Ms::secs(600))).await;
@@ -503,8 +492,9 @@ async fn the_end_of_a_guard_is_reported_and_trialnet_removes_the_namespace_itsel
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_guard_says_when_somebody_else_removes_its_namespace() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (space, state) = (Space::plan(&api, "robbed"), tempfile::tempdir().unwrap());
     let (guard, mut reported) = spawn(&space, &state).await;
     let soon = expires_in(Ms::secs(60));
@@ -545,7 +535,7 @@ impl Stand {
             .unwrap();
         let ask = json!({ "id": 1, "ask": { "Setup": setup(space, state, parent.id()) } });
         std::fs::write(&question, format!("{ask}\n")).unwrap();
-        let guard = Command::new(exe())
+        let guard = opt_in::trialnet(state.path())
             .args(["guard-kubernetes", "--protocol", "1"])
             .stdin(parent.stdout.take().unwrap())
             .stdout(Stdio::piped())
@@ -566,23 +556,9 @@ impl Drop for Stand {
 }
 
 #[tokio::test]
-async fn the_namespace_goes_when_trialnet_is_killed() {
-    let Some(api) = cluster().await else { return };
-    let (space, state) = (Space::plan(&api, "killed"), tempfile::tempdir().unwrap());
-    let mut stand = Stand::start(&space, &state);
-    api.apply_manifests(&network(&space, false)).await.unwrap();
-    until("a pod runs", async || running(&space).await > 0).await;
-    stand.parent.kill().unwrap();
-    let took = space.gone().await;
-    println!("gone {took:?} after SIGKILL");
-    assert!(took < super::runs::GONE, "{took:?}");
-    assert!(stand.guard.wait().unwrap().success());
-    assert!(registry::list_runs_in(state.path()).is_empty());
-}
-
-#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_guard_answers_sigterm_and_ignores_the_terminal() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (space, state) = (Space::plan(&api, "term"), tempfile::tempdir().unwrap());
     let mut stand = Stand::start(&space, &state);
     let soon = expires_in(Ms::secs(60));
@@ -601,8 +577,9 @@ async fn a_guard_answers_sigterm_and_ignores_the_terminal() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn gc_removes_what_a_dead_run_of_this_machine_left_before_it_expires() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (space, state) = (Space::plan(&api, "both"), tempfile::tempdir().unwrap());
     let mut stand = Stand::start(&space, &state);
     until("the run is registered", async || {

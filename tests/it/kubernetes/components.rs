@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
+use nix::sys::signal::Signal;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -17,8 +18,10 @@ use trialnet::backend::{
 };
 use trialnet::model::{self, Ms, Persistence, Resources};
 
-use super::cluster::{cluster, until};
-use super::runs::exe;
+use super::cluster::until;
+use super::containers::{component_in, pod_of};
+use super::opt_in::cluster;
+use crate::support::exe;
 
 /// The services of a CITA-Cloud node, each at a port of its own and dialling the next: `network` to its peer's.
 const SERVICES: [(&str, u16); 6] = [
@@ -91,30 +94,6 @@ async fn greets(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
     matches!(greeting, Ok(Ok(_)))
 }
 
-/// Ends the program of a component by a way of our own: those of a kind cluster are in this machine's table.
-pub(super) fn end_from_outside(run: &str, node: &str, component: &str) {
-    crate::killed::signal(process_of(run, node, component), nix::sys::signal::Signal::SIGKILL);
-}
-
-/// The process of a component in a kind cluster, as this machine knows it.
-pub(super) fn process_of(run: &str, node: &str, component: &str) -> u64 {
-    let wanted = [
-        format!("TRIALNET_RUN={run}"),
-        format!("TRIALNET_NODE={node}"),
-        format!("TRIALNET_COMPONENT={component}"),
-    ];
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir("/proc").unwrap().flatten() {
-        let environ = std::fs::read(entry.path().join("environ")).unwrap_or_default();
-        let has = |word: &String| environ.split(|byte| *byte == 0).any(|found| found == word.as_bytes());
-        if wanted.iter().all(has) {
-            found.push(entry.file_name().to_str().unwrap().parse().unwrap());
-        }
-    }
-    assert_eq!(found.len(), 1, "{component} of {node}");
-    found[0]
-}
-
 async fn network(backend: &Kubernetes) -> Result<(), Trouble> {
     let wanted = NODES.map(|node| Wanted {
         node: node.to_owned(),
@@ -143,13 +122,12 @@ async fn network(backend: &Kubernetes) -> Result<(), Trouble> {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_component_of_six_is_killed_and_started_again_and_the_others_go_on() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let place = tempfile::tempdir().unwrap();
     let (records, _seen) = mpsc::unbounded_channel();
-    let options = options(&place);
-    let run = options.run_id.clone();
-    let backend = Kubernetes::new(options, records);
+    let backend = Kubernetes::new(options(&place), records);
     let done = AssertUnwindSafe(async {
         network(&backend).await.unwrap();
         let pods = api.list::<Pod>(Some(backend.namespace()), "").await.unwrap();
@@ -188,8 +166,9 @@ async fn a_component_of_six_is_killed_and_started_again_and_the_others_go_on() {
         }
 
         // What ends beside a component that is held down starts with it when nobody renews.
+        let storage = component_in(&pod_of(&api, backend.namespace(), "node-1").await, "storage");
         ops.kill("node-1", Some("executor")).await.unwrap();
-        end_from_outside(&run, "node-1", "storage");
+        assert!(storage.signal(Signal::SIGKILL));
         until("both are gone", async || {
             let runs = components(&*ops, "node-1").await;
             runs[2].run == RunState::Gone && runs[3].run == RunState::Gone

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::runs::{GONE, exe, four};
+use super::opt_in::{self, tool};
+use super::runs::{GONE, four};
 use crate::killed::{end_both, processes, signal};
+use crate::support::{self, require_binary};
 
 /// How long a cluster may take to be made, and a network in it.
 const LIMIT: Duration = Duration::from_secs(400);
@@ -21,22 +23,20 @@ struct Run {
 }
 
 impl Run {
-    fn start(change: impl FnOnce(&mut Command, &Path)) -> Self {
+    /// `trialnet` builds the command for the directory of the run.
+    fn start(trialnet: fn(&Path) -> Command) -> Self {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("created.toml");
         let text = four("[[steps]]\nwait = \"10m\"\n", "").replace("NAME", "created");
         fs::write(&file, format!("{text}\n[limits]\nrun = \"20m\"\n")).unwrap();
         let said = fs::File::create(place.path().join("said")).unwrap();
-        let mut command = Command::new(exe());
+        let mut command = trialnet(place.path());
         command
             .args(["run", "--backend", "kubernetes", "--create", "--run-dir", "run"])
             .arg(&file)
-            .current_dir(place.path())
-            .env("TRIALNET_STATE_DIR", place.path().join("state"))
             .stdin(Stdio::null())
             .stdout(said.try_clone().unwrap())
             .stderr(said);
-        change(&mut command, place.path());
         let child = command.spawn().unwrap();
         Self { place, child }
     }
@@ -98,6 +98,14 @@ impl Run {
     }
 }
 
+impl Drop for Run {
+    /// Kills the run of a failed test. Its guard removes the cluster.
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
 /// A kind that says what it was asked, takes its time to make a cluster, and whose docker brings a machine up after its end.
 const SLOW: &str = r#"#!/bin/sh
 echo "$*" >> "$KIND_ASKED"
@@ -107,18 +115,21 @@ case "$1 $2" in
 esac
 "#;
 
-fn slow_kind(command: &mut Command, place: &Path) {
-    let folder = place.join("bin");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("kind"), SLOW).unwrap();
-    fs::set_permissions(folder.join("kind"), fs::Permissions::from_mode(0o755)).unwrap();
+/// A trialnet command that finds [`SLOW`] instead of `kind`, so that it needs neither docker nor a cluster.
+fn slow_kind(place: &Path) -> Command {
+    let bin = place.join("bin");
+    if !bin.exists() {
+        fs::create_dir(&bin).unwrap();
+        fs::write(bin.join("kind"), SLOW).unwrap();
+        fs::set_permissions(bin.join("kind"), fs::Permissions::from_mode(0o755)).unwrap();
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::iter::once(folder).chain(std::env::split_paths(&path));
+    let dirs = std::iter::once(bin).chain(std::env::split_paths(&path));
+    let mut command = support::trialnet(place);
     command
-        .env("PATH", std::env::join_paths(folders).unwrap())
-        .env("KIND_ASKED", place.join("asked"))
-        // No other cluster is looked at.
-        .env("KUBECONFIG", place.join("none"));
+        .env("PATH", std::env::join_paths(dirs).unwrap())
+        .env("KIND_ASKED", place.join("asked"));
+    command
 }
 
 fn gone(pid: &str) -> bool {
@@ -127,6 +138,7 @@ fn gone(pid: &str) -> bool {
 }
 
 #[test]
+#[ignore = "depends on the wall clock; slow"]
 fn kind_is_ended_and_what_it_made_removed_when_trialnet_is_killed() {
     let mut run = Run::start(slow_kind);
     let child = run.until("kind is at work", |run| {
@@ -144,6 +156,7 @@ fn kind_is_ended_and_what_it_made_removed_when_trialnet_is_killed() {
 }
 
 #[test]
+#[ignore = "depends on the wall clock; slow"]
 fn gc_ends_kind_and_removes_what_it_made_when_the_guard_was_killed_too() {
     let mut run = Run::start(slow_kind);
     let child = run.until("kind is at work", |run| {
@@ -153,13 +166,7 @@ fn gc_ends_kind_and_removes_what_it_made_when_the_guard_was_killed_too() {
     end_both(u64::from(run.child.id()), guard);
     run.child.wait().unwrap();
     assert!(!gone(&child) && run.entry().is_some(), "nobody was there to end it");
-    let mut gc = Command::new(exe());
-    gc.arg("gc").env("TRIALNET_STATE_DIR", run.path("state"));
-    gc.env("KIND_ASKED", run.path("asked"))
-        .env("KUBECONFIG", run.path("none"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::iter::once(run.path("bin")).chain(std::env::split_paths(&path));
-    let output = gc.env("PATH", std::env::join_paths(folders).unwrap()).output().unwrap();
+    let output = slow_kind(run.place.path()).arg("gc").output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.contains("removed the cluster trialnet-run-"), "{output:?}");
     run.leaves_nothing();
@@ -169,7 +176,7 @@ fn gc_ends_kind_and_removes_what_it_made_when_the_guard_was_killed_too() {
 /// The containers of a kind cluster, those that are only being made too.
 fn containers(cluster: &str) -> String {
     let filter = format!("label=io.x-k8s.kind.cluster={cluster}");
-    let output = Command::new("docker")
+    let output = tool("docker")
         .args(["ps", "--all", "--quiet", "--filter", &filter])
         .output()
         .unwrap();
@@ -178,10 +185,9 @@ fn containers(cluster: &str) -> String {
 }
 
 fn struck_with_a_real_cluster(what: &str, when: impl Fn(&Run, &str) -> bool) {
-    if !super::render::cluster() || Command::new("kind").arg("version").output().is_err() {
-        return;
-    }
-    let mut run = Run::start(|_, _| {});
+    opt_in::test_cluster();
+    require_binary("kind");
+    let mut run = Run::start(opt_in::trialnet);
     let name = run.until("the cluster's name", |run| {
         Some(run.entry()?["cluster"]["created"].as_str()?.to_owned())
     });
@@ -192,11 +198,13 @@ fn struck_with_a_real_cluster(what: &str, when: impl Fn(&Run, &str) -> bool) {
 }
 
 #[test]
+#[ignore = "needs a cluster"]
 fn sigkill_while_kind_makes_the_cluster_leaves_nothing() {
     struck_with_a_real_cluster("a machine is being made", |_, cluster| !containers(cluster).is_empty());
 }
 
 #[test]
+#[ignore = "needs a cluster"]
 fn sigkill_of_a_run_in_its_own_cluster_leaves_nothing() {
     struck_with_a_real_cluster("the chain runs", |run, _| {
         run.read("run/records.jsonl").contains("\"ready\"")

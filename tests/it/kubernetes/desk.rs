@@ -1,12 +1,19 @@
 //! A network on the cluster that stays: each command is a process of its own, and nothing of trialnet runs between them.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::core::v1::Pod;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use super::containers::supervisor_in;
+use super::opt_in::{test_cluster, tool, trialnet};
+use super::runs::GONE;
+use crate::support::with_hang_guards;
+
 const SCENARIO: &str = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \"validator\"\n\
-                        count = 4\n[[steps]]\nexpect.height = { at_least = 2, within = \"30s\" }\n";
+                        count = 4\n[[steps]]\nexpect.height = { at_least = 2, within = \"2m\" }\n";
 
 struct Space {
     place: tempfile::TempDir,
@@ -22,10 +29,12 @@ impl Drop for Space {
 impl Space {
     /// A network that is up and stays.
     fn up(prefix: &str) -> Self {
+        // Fail before there is a `Space`, whose `drop` would panic again.
+        test_cluster();
         let name = format!("{prefix}-{:06x}", rand::random::<u32>() & 0x00ff_ffff);
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("desk.toml");
-        std::fs::write(&file, SCENARIO.replace("NAME", &name)).unwrap();
+        std::fs::write(&file, with_hang_guards(&SCENARIO.replace("NAME", &name))).unwrap();
         let space = Self { place, name };
         space.good(&["up", file.to_str().unwrap(), "--backend", "kubernetes", "--for", "10m"]);
         space
@@ -34,10 +43,9 @@ impl Space {
     /// A registry folder of its own for each call, as on another machine.
     fn trialnet(&self, arguments: &[&str]) -> (Option<i32>, String) {
         let elsewhere = tempfile::tempdir().unwrap();
-        let output = Command::new(super::runs::exe())
+        let output = trialnet(elsewhere.path())
             .args(arguments)
             .current_dir(self.place.path())
-            .env("TRIALNET_STATE_DIR", elsewhere.path())
             .env("NO_COLOR", "1")
             .stdin(Stdio::null())
             .output()
@@ -65,7 +73,7 @@ fn state<'a>(status: &'a Value, name: &str) -> &'a Value {
 }
 
 fn namespaces() -> String {
-    let output = Command::new("kubectl")
+    let output = tool("kubectl")
         .args(["get", "namespaces", "-o", "name"])
         .output()
         .unwrap();
@@ -73,7 +81,7 @@ fn namespaces() -> String {
 }
 
 fn kubectl(arguments: &[&str]) -> String {
-    let output = Command::new("kubectl").args(arguments).output().unwrap();
+    let output = tool("kubectl").args(arguments).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -101,26 +109,14 @@ fn the_seed_is_a_secret(name: &str) {
 
 /// Kills the first process of the container of a node from the machine that it runs on, as nobody in the pod could.
 fn kill_container(namespace: &str, pod: &str) {
-    let pod: Value = serde_json::from_str(&kubectl(&["get", "pod", pod, "-n", namespace, "-o", "json"])).unwrap();
-    // As the cgroup of its processes is called, by either driver.
-    let uid = pod["metadata"]["uid"].as_str().unwrap().replace('-', "[-_]");
-    let machine = pod["spec"]["nodeName"].as_str().unwrap();
-    let script = format!(
-        "for group in $(grep -l {uid} /proc/[0-9]*/cgroup); do of=${{group%/cgroup}}; \
-         if tr '\\0' ' ' < $of/cmdline | grep -q -- 'supervise --spec'; then kill -9 ${{of#/proc/}} && echo killed; fi; done"
-    );
-    let output = Command::new("docker")
-        .args(["exec", machine, "sh", "-c", &script])
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(said.lines().count(), 1, "{output:?}");
+    let pod: Pod = serde_json::from_str(&kubectl(&["get", "pod", pod, "-n", namespace, "-o", "json"])).unwrap();
+    assert!(supervisor_in(&pod).signal(Signal::SIGKILL));
 }
 
 /// What a node's RPC says of its height, asked of the API server and not of trialnet.
 fn height(namespace: &str, pod: &str) -> Option<u64> {
     let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:26657/proxy/status");
-    let output = Command::new("kubectl").args(["get", "--raw", &path]).output().unwrap();
+    let output = tool("kubectl").args(["get", "--raw", &path]).output().unwrap();
     let said: Value = serde_json::from_slice(&output.stdout).ok()?;
     let height = &said["result"]["sync_info"]["latest_block_height"];
     height.as_str()?.parse().ok()
@@ -133,16 +129,14 @@ fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
+        assert!(begun.elapsed() < GONE, "{what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
 #[test]
+#[ignore = "needs a cluster"]
 fn a_cut_stays_when_a_container_is_started_again_and_nobody_is_there() {
-    if !super::render::cluster() {
-        return;
-    }
     let space = Space::up("it-cut");
     let name = space.name.as_str();
     let partition = r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3"]] }"#;
@@ -176,10 +170,8 @@ fn a_cut_stays_when_a_container_is_started_again_and_nobody_is_there() {
 }
 
 #[test]
+#[ignore = "needs a cluster"]
 fn a_network_in_a_cluster_is_worked_at_from_several_processes() {
-    if !super::render::cluster() {
-        return;
-    }
     let space = Space::up("it-desk");
     let name = space.name.as_str();
     assert!(namespaces().contains(name));

@@ -2,18 +2,20 @@
 //! which trialnet is told that it is another; what a registry would give is loaded beforehand by kind itself.
 
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use trialnet::model::Provider;
+
+use super::opt_in::{self, test_cluster, tool};
 
 /// What is wrong from the beginning is known within this time.
 const SOON: Duration = Duration::from_secs(60);
 
 fn trialnet(place: &Path, arguments: &[&str]) -> Output {
-    Command::new(super::runs::exe())
+    opt_in::trialnet(place)
         .args(arguments)
-        .current_dir(place)
         .env("NO_COLOR", "1")
         .stdin(Stdio::null())
         .output()
@@ -64,11 +66,7 @@ impl Drop for Beside {
 }
 
 fn call(program: &str, arguments: &[&str]) -> String {
-    let output = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
+    let output = tool(program).args(arguments).stdin(Stdio::null()).output().unwrap();
     assert!(
         output.status.success() || std::thread::panicking(),
         "{program} {arguments:?}: {output:?}"
@@ -91,14 +89,11 @@ fn scenario(place: &Path, name: &str, settings: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs a cluster"]
 fn a_cluster_into_which_nothing_can_be_loaded_runs_images_by_name() {
-    if !super::render::cluster() {
-        return;
-    }
-    let cluster = call("kubectl", &["config", "current-context"]);
-    let Some(cluster) = cluster.trim().strip_prefix("kind-") else {
-        return;
-    };
+    let cluster = test_cluster();
+    assert_eq!(cluster.provider, Provider::Kind, "this test needs a kind cluster");
+    let cluster = cluster.name.as_str();
     let place = tempfile::tempdir().unwrap();
     let place = place.path();
     let random = format!("{:08x}", rand::random::<u32>());
@@ -160,10 +155,8 @@ fn a_cluster_into_which_nothing_can_be_loaded_runs_images_by_name() {
 }
 
 #[test]
+#[ignore = "needs a cluster"]
 fn what_has_no_name_or_is_not_there_is_said_before_anything_starts() {
-    if !super::render::cluster() {
-        return;
-    }
     let place = tempfile::tempdir().unwrap();
     let place = place.path();
     let random = format!("{:08x}", rand::random::<u32>());

@@ -2,7 +2,6 @@
 //! the cause.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::Deployment;
@@ -17,15 +16,15 @@ use tokio::sync::watch;
 use trialnet::backend::kubernetes::access::{self, Who};
 use trialnet::backend::kubernetes::api::{Api, Manifest};
 use trialnet::backend::kubernetes::image;
-use trialnet::backend::kubernetes::provider::{self, Flags};
-use trialnet::model::Kubernetes;
 
-use super::cluster::{cluster, until};
-use super::runs::{LIMIT, Run, by_itself, four};
+use super::cluster::until;
+use super::opt_in::{self, cluster, test_cluster, tool};
+use super::runs::{LIMIT, Run, four};
+use crate::support::{is_full_suite, require_binary};
 
 /// Between the fact and the finding: on a busy machine less than what the start may take. What it takes is printed.
 fn soon() -> Duration {
-    Duration::from_secs(if by_itself() { 15 } else { 60 })
+    Duration::from_secs(if is_full_suite() { 15 } else { 60 })
 }
 
 /// Two CometBFT validators of a version that is this.
@@ -102,8 +101,9 @@ async fn ends_as_infrastructure(run: &mut Run, code: &str, words: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_image_that_nobody_has() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let image = "image = \"localhost:1/nobody/nothing:1\"";
     let run = Run::start(&api, &of_version(image, ""));
     let words = [
@@ -121,8 +121,10 @@ async fn an_image_that_nobody_has() {
 
 /// The pod of the new revision never runs, and is not waited for.
 #[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn an_upgrade_to_an_image_that_nobody_has() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
+    require_binary("cometbft-0.38.17");
     let steps = "[[steps]]\nupgrade = { to = \"0.38.26\", nodes = [\"full-0\"] }\n";
     let scenario = format!(
         "format = 1\nname = \"NAME\"\n[versions.\"0.38.26\"]\nimage = \"localhost:1/nobody/nothing:2\"\n\
@@ -141,8 +143,9 @@ async fn an_upgrade_to_an_image_that_nobody_has() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_quota_that_is_too_small() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let run = Run::start(&api, &four("", "[backend.kubernetes.quota]\npods = \"2\"\n"));
     fails(
         &api,
@@ -155,8 +158,9 @@ async fn a_quota_that_is_too_small() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_node_of_the_cluster_without_room() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let run = Run::start(&api, &four("", "resources = { cpu = \"500\" }\n"));
     fails(
         &api,
@@ -203,8 +207,9 @@ fn said(run: &Run, component: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_program_that_ends_at_once() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     // It does not know the chain's arguments, and says so. The supervisor holds it down, so that it is no loop.
     let mut run = Run::start(&api, &of_version("binary = \"/bin/ls\"", ""));
     let finding = ends_soon_after(&mut run, |run| run.records().contains("\"exited\"")).await;
@@ -217,12 +222,10 @@ async fn a_program_that_ends_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn a_container_with_too_little_memory() {
-    let Some(api) = cluster().await else { return };
-    if trialnet::backend::local::find_program("cometbft-0.38.17").is_none() {
-        assert!(!trialnet::env::requires("chains"), "no cometbft-0.38.17 on PATH");
-        return;
-    }
+    let api = cluster().await;
+    require_binary("cometbft-0.38.17");
     // An application that reads a line without an end, and keeps all of it.
     let app = "app = { binary = \"tail\", args = [\"/dev/zero\", \"unix://{socket}\"] }\n[network.groups";
     let resources = "count = 2\nresources = { memory = \"64Mi\", memory_limit = \"64Mi\" }";
@@ -245,9 +248,8 @@ struct Loop {
 
 impl Loop {
     async fn make(api: &Api) -> Self {
-        let chosen = provider::choose(&Kubernetes::default(), &Flags::default()).unwrap();
         let made = image::of_program(Path::new("/bin/ls")).unwrap();
-        image::load(&chosen, std::slice::from_ref(&made)).await.unwrap();
+        image::load(&test_cluster(), std::slice::from_ref(&made)).await.unwrap();
         let namespace = format!("loop-it-{:08x}", rand::random::<u32>());
         let apply = |resource, value| {
             let manifest = Manifest { resource, value };
@@ -286,15 +288,16 @@ impl Drop for Loop {
     fn drop(&mut self) {
         let context = self.api.context().unwrap();
         let delete = ["--context", context, "delete", "namespace", "--wait=false"];
-        let deleted = Command::new("kubectl").args(delete).arg(&self.namespace).output();
+        let deleted = tool("kubectl").args(delete).arg(&self.namespace).output();
         let deleted = deleted.unwrap();
         assert!(deleted.status.success() || std::thread::panicking(), "{deleted:?}");
     }
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_crash_loop() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let looping = Loop::make(&api).await;
     let begun = Instant::now();
     while !looping.loops().await {
@@ -359,9 +362,7 @@ impl Door {
 
 /// The kubeconfig of the tests, as it is.
 fn kubeconfig() -> Value {
-    let home = std::env::var("HOME").unwrap_or_default();
-    let path = std::env::var("KUBECONFIG").unwrap_or_else(|_| format!("{home}/.kube/config"));
-    serde_saphyr::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
+    serde_json::to_value(opt_in::kubeconfig()).unwrap()
 }
 
 /// The entry of a list of the kubeconfig that the current context names.
@@ -403,8 +404,9 @@ fn start_by(api: &Api, scenario: &str, config: impl FnOnce(&Path) -> PathBuf) ->
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_api_server_that_does_not_answer() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     // One where nobody listens, and one that takes connections and says nothing.
     let closed = {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -437,8 +439,9 @@ async fn cut_off(api: &Api) -> (Door, Run) {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_api_server_that_goes_away() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (door, mut run) = cut_off(&api).await;
     let begun = Instant::now();
     while !run.words().contains("infra/cluster-unreachable") {
@@ -453,8 +456,9 @@ async fn an_api_server_that_goes_away() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_api_server_that_stays_away() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let (door, mut run) = cut_off(&api).await;
     let begun = Instant::now();
     let code = run.ended(LIMIT).await;
@@ -510,7 +514,7 @@ impl Account {
         let who = format!("--as=system:serviceaccount:default:{}", account.name);
         until("the role counts", async || {
             let asked = ["auth", "can-i", "create", "namespaces", &who];
-            Command::new("kubectl").args(asked).output().unwrap().status.success()
+            tool("kubectl").args(asked).output().unwrap().status.success()
         })
         .await;
         account
@@ -550,8 +554,9 @@ impl Account {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn the_role_that_rbac_prints_suffices_and_without_one_verb_does_not() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let whole = Account::make(&api, None).await;
     let config = whole.kubeconfig().await;
     let steps = "[[steps]]\nkill = { nodes = [\"validator-0\"], down = \"1s\" }\n\

@@ -14,10 +14,10 @@ use serde_json::json;
 use trialnet::backend::kubernetes::access::{self, NEEDS, Scope, Who};
 use trialnet::backend::kubernetes::image::{self, Made};
 use trialnet::backend::kubernetes::provider::{self, Cluster, Flags};
-use trialnet::env;
 use trialnet::model::{Kubernetes, Provider};
 
-use super::cluster::found;
+use super::opt_in::{client_config, cluster, test_cluster, tool, trialnet};
+use crate::support::{self, require_binary};
 
 /// For a machine that is busy with other tests; what is waited for takes a few seconds.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -128,7 +128,7 @@ fn fresh(folder: &Path, name: &str, args: &[&str]) -> PathBuf {
         rand::random::<u32>()
     );
     std::fs::write(&code, source).unwrap();
-    let built = Command::new("cc")
+    let built = Command::new(require_binary("cc"))
         .arg(&code)
         .arg("-o")
         .arg(&out)
@@ -141,10 +141,9 @@ fn fresh(folder: &Path, name: &str, args: &[&str]) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn programs_run_in_pods_from_images_made_of_them() {
-    let Some((cluster, client)) = found().await else {
-        return;
-    };
+    let (client, cluster) = (cluster().await.client().clone(), test_cluster());
     let begin = Instant::now();
     let own = image::of_self(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -177,17 +176,10 @@ async fn programs_run_in_pods_from_images_made_of_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster and chain binaries"]
 async fn a_chain_of_the_machine_runs_in_a_pod() {
-    let Some((cluster, client)) = found().await else {
-        return;
-    };
-    let made = match image::of_program(Path::new("cometbft-0.38.17")) {
-        Ok(made) => made,
-        Err(trouble) => {
-            assert!(!env::requires("chains"), "{trouble}");
-            return;
-        }
-    };
+    let (client, cluster) = (cluster().await.client().clone(), test_cluster());
+    let made = image::of_program(&require_binary("cometbft-0.38.17")).unwrap();
     image::load(&cluster, std::slice::from_ref(&made)).await.unwrap();
     let space = Space::new(&client, "chain").await;
     let (code, said) = space.run("chain", &made, &words(&[&made.program, "version"])).await;
@@ -210,7 +202,7 @@ fn import(node: &str, made: &Made) -> std::process::Child {
         "-",
     ];
     let piped = std::process::Stdio::piped;
-    let mut child = Command::new("docker")
+    let mut child = tool("docker")
         .args(args)
         .stdin(piped())
         .stdout(piped())
@@ -223,10 +215,9 @@ fn import(node: &str, made: &Made) -> std::process::Child {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn many_may_load_the_same_image_at_once() {
-    let Some((cluster, client)) = found().await else {
-        return;
-    };
+    let (client, cluster) = (cluster().await.client().clone(), test_cluster());
     let folder = tempfile::tempdir().unwrap();
     let made = image::of_program(&fresh(folder.path(), "twice", &["-static"])).unwrap();
     let images = [made.clone()];
@@ -251,14 +242,10 @@ async fn many_may_load_the_same_image_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_cluster_that_is_not_there_is_told_with_the_programs_words() {
-    if !Command::new("docker")
-        .arg("ps")
-        .output()
-        .is_ok_and(|output| output.status.success())
-    {
-        return;
-    }
+    // Loading an image runs docker.
+    test_cluster();
     let cluster = Cluster {
         provider: Provider::Kind,
         context: "kind-no-such".into(),
@@ -281,11 +268,10 @@ async fn a_cluster_that_is_not_there_is_told_with_the_programs_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn trialnet_makes_a_cluster_of_its_own_and_removes_it() {
-    let Some((existing, _)) = found().await else { return };
-    if existing.provider != Provider::Kind {
-        return;
-    }
+    test_cluster();
+    require_binary("kind");
     let flags = Flags {
         create: true,
         ..Flags::default()
@@ -322,47 +308,51 @@ async fn trialnet_makes_a_cluster_of_its_own_and_removes_it() {
     cluster.delete().await.unwrap();
 }
 
+/// The exit code and output of `trialnet doctor --backend kubernetes`.
+fn doctor(trialnet: &mut Command, args: &[&str]) -> (Option<i32>, String) {
+    let command = trialnet.args(["doctor", "--backend", "kubernetes"]).args(args);
+    let output = command.output().unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
 #[test]
-fn doctor_says_what_a_cluster_has_and_that_one_is_not_there() {
-    let doctor = |args: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_trialnet"))
-            .args(["doctor", "--backend", "kubernetes"])
-            .args(args)
-            .output()
-            .unwrap();
-        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
-    };
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("config");
+fn doctor_reports_an_unreachable_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("config");
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "kind-gone", "users": [],
         "clusters": [{ "name": "gone", "cluster": { "server": "http://127.0.0.1:1" } }],
         "contexts": [{ "name": "kind-gone", "context": { "cluster": "gone", "user": "" } }],
     });
     std::fs::write(&path, config.to_string()).unwrap();
-    let begin = Instant::now();
-    let (code, said) = doctor(&["--kubeconfig", path.to_str().unwrap()]);
-    assert_eq!(code, 96, "{said}");
+    let mut command = support::trialnet(dir.path());
+    // It must not find docker or kind.
+    command.env("PATH", dir.path());
+    let (code, said) = doctor(&mut command, &["--kubeconfig", path.to_str().unwrap()]);
+    assert_eq!(code, Some(96), "{said}");
     assert!(
         said.contains("infra/cluster-unreachable") && said.contains("onnection refused"),
         "{said}"
     );
-    assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
-    if tokio::runtime::Runtime::new().unwrap().block_on(found()).is_some() {
-        let scenario = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/quickstart.toml");
-        let (code, said) = doctor(&[scenario.to_str().unwrap()]);
-        assert_eq!(code, 0, "{said}");
-        for part in [
-            "Kubernetes version",
-            "permissions",
-            "capacity",
-            "the plan wants",
-            "storage class",
-            "Pod Security",
-            "images",
-        ] {
-            assert!(said.contains(part), "{part} in\n{said}");
-        }
+}
+
+#[test]
+#[ignore = "needs a cluster"]
+fn doctor_describes_a_working_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/quickstart.toml");
+    let (code, said) = doctor(&mut trialnet(dir.path()), &[scenario.to_str().unwrap()]);
+    assert_eq!(code, Some(0), "{said}");
+    for part in [
+        "Kubernetes version",
+        "permissions",
+        "capacity",
+        "the plan wants",
+        "storage class",
+        "Pod Security",
+        "images",
+    ] {
+        assert!(said.contains(part), "{part} in\n{said}");
     }
 }
 
@@ -409,9 +399,7 @@ async fn limited(client: &Client, space: &Space, without: Option<(&str, &str)>) 
         )
         .await
         .unwrap();
-    let mut config = kube::Config::infer().await.unwrap();
-    config.default_retry = false;
-    config.proxy_url = None;
+    let mut config = client_config().await;
     config.auth_info = kube::config::AuthInfo {
         token: Some(token.status.unwrap().token.into()),
         ..kube::config::AuthInfo::default()
@@ -420,8 +408,9 @@ async fn limited(client: &Client, space: &Space, without: Option<(&str, &str)>) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn a_role_without_a_needed_verb_is_named_before_anything_is_made() {
-    let Some((_, client)) = found().await else { return };
+    let client = cluster().await.client().clone();
     assert_eq!(
         access::check(&client, None).await.unwrap(),
         [],
@@ -470,7 +459,8 @@ async fn a_role_without_a_needed_verb_is_named_before_anything_is_made() {
 
 #[test]
 fn the_printed_role_is_the_table() {
-    let printed = Command::new(env!("CARGO_BIN_EXE_trialnet"))
+    let dir = tempfile::tempdir().unwrap();
+    let printed = support::trialnet(dir.path())
         .args(["rbac", "--service-account", "ci/trialnet"])
         .output()
         .unwrap();

@@ -6,12 +6,14 @@ use std::time::{Duration, SystemTime};
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
 use trialnet::backend::kubernetes::objects::EXPIRES;
 
 use super::agent::leaves_the_agents;
-use super::cluster::cluster;
-use super::runs::{GONE, LIMIT, Others, Run, STRUCK, Sweeper, four};
+use super::opt_in::cluster;
+use super::runs::{GONE, LIMIT, Others, Run, STRUCK, four, gc};
 use crate::killed::{end_both, signal};
+use crate::support::{repetitions, rng};
 
 /// Longer than a run usually takes until all its faults are on.
 const LATEST_MOMENT: u64 = 15_000;
@@ -20,10 +22,9 @@ const TEARDOWN: u64 = 500;
 /// After so many seconds without its guard a namespace is nobody's.
 const EXPIRY: &str = "4";
 
-/// Twenty in full; each takes up to a minute.
+/// Each trial takes up to a minute.
 fn trials() -> u64 {
-    let asked = std::env::var("TRIALNET_TRIALS").ok().and_then(|text| text.parse().ok());
-    asked.unwrap_or(2).min(20)
+    repetitions(2, 20)
 }
 
 /// Every other run has volumes; the others have agents that lose packets.
@@ -44,7 +45,7 @@ fn scenario(trial: u64) -> String {
 
 /// Waits for a random moment, but not longer than until every fault is on; or, in every other trial, for one while the run takes its faults and its
 /// network away.
-async fn random_moment(run: &mut Run, trial: u64) {
+async fn random_moment(run: &mut Run, trial: u64, rng: &mut ChaCha8Rng) {
     let ends = trial % 2 == 1;
     if ends {
         run.says("\"ready\"").await;
@@ -52,19 +53,21 @@ async fn random_moment(run: &mut Run, trial: u64) {
         run.says("\"tearing-down\"").await;
     }
     let latest = if ends { TEARDOWN } else { LATEST_MOMENT };
-    let moment = Duration::from_millis(rand::rng().random_range(0..latest));
+    let moment = Duration::from_millis(rng.random_range(0..latest));
     let from = if ends { " of its teardown" } else { "" };
     println!("{} is struck after {moment:?}{from}", run.name);
     tokio::time::sleep(moment).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
+    let mut rng = rng();
     let others = Others::make(&api).await;
     for trial in 0..trials() {
         let mut run = Run::start(&api, &scenario(trial));
-        random_moment(&mut run, trial).await;
+        random_moment(&mut run, trial, &mut rng).await;
         signal(u64::from(run.child.id()), Signal::SIGKILL);
         let status = run.child.wait().unwrap();
         assert_eq!(
@@ -81,12 +84,14 @@ async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn sigkill_of_the_guard_is_infrastructure_and_trialnet_takes_its_faults_back() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
+    let mut rng = rng();
     for trial in 0..trials() {
         let mut run = Run::start(&api, &scenario(trial));
         run.says("\"injected\"").await;
-        let moment = Duration::from_millis(rand::rng().random_range(0..5000));
+        let moment = Duration::from_millis(rng.random_range(0..5000));
         tokio::time::sleep(moment).await;
         let guard = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
         signal(guard, Signal::SIGKILL);
@@ -108,13 +113,12 @@ async fn sigkill_of_the_guard_is_infrastructure_and_trialnet_takes_its_faults_ba
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_expires() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
+    let mut rng = rng();
     let others = Others::make(&api).await;
-    // As many as the others in full, and one where those are few.
-    let count = if trials() < 10 { 1 } else { trials() };
-    for trial in 0..count {
-        let sweeper = Sweeper::wait().await;
+    for trial in 0..repetitions(1, 20) {
         let mut run = Run::start_with(&api, &scenario(trial), |command, _| {
             command.env("TRIALNET_EXPIRY", EXPIRY);
         });
@@ -123,21 +127,20 @@ async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_e
             assert!(begun.elapsed() < LIMIT, "no namespace:\n{}", run.words());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        random_moment(&mut run, 0).await;
+        random_moment(&mut run, 0, &mut rng).await;
         let entry = run.entry().unwrap();
         let guard = entry["guard"]["pid"].as_u64().unwrap();
         end_both(u64::from(run.child.id()), guard);
         run.child.wait().unwrap();
         // A machine that knows nothing of the run, as when its own is lost.
         let elsewhere = tempfile::tempdir().unwrap();
-        let gc = |arguments: &[&str]| sweeper.gc(elsewhere.path(), arguments);
         let [namespace] = &run.namespaces().await[..] else {
             panic!("the namespace is gone without a guard")
         };
         let name = namespace.name_any();
         let expires = humantime::parse_rfc3339(&namespace.annotations()[EXPIRES]).unwrap();
         let ahead = expires.duration_since(SystemTime::now()).unwrap_or_default();
-        let words = gc(&["--dry-run"]);
+        let words = gc(elsewhere.path(), &["--dry-run"]);
         // It may have taken its time.
         if SystemTime::now() < expires {
             assert!(!words.contains(&name), "{words}");
@@ -145,11 +148,10 @@ async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_e
         assert!(ahead < Duration::from_secs(6), "{ahead:?}");
         let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
         tokio::time::sleep(left + Duration::from_millis(100)).await;
-        let words = gc(&[]);
+        let words = gc(elsewhere.path(), &[]);
         assert!(words.contains(&format!("removed the namespace {name}")), "{words}");
         // Its own machine forgets it too; what is there is only an entry.
-        drop(sweeper);
-        run.sweep().await;
+        run.sweep();
         run.leaves_nothing().await;
         leaves_the_agents(&api, &run).await;
         run.can_be_judged();
@@ -158,12 +160,14 @@ async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_e
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn polite_signals_interrupt_with_a_complete_run_folder() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
+    let mut rng = rng();
     for polite in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         let mut run = Run::start(&api, &scenario(0));
         run.says("\"ready\"").await;
-        tokio::time::sleep(Duration::from_millis(rand::rng().random_range(0..6000))).await;
+        tokio::time::sleep(Duration::from_millis(rng.random_range(0..6000))).await;
         signal(u64::from(run.child.id()), polite);
         let code = run.ended(GONE).await;
         assert_eq!(code, Some(3), "{polite}:\n{}", run.words());
@@ -188,15 +192,17 @@ async fn polite_signals_interrupt_with_a_complete_run_folder() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn polite_signals_at_any_moment_leave_nothing() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
+    let mut rng = rng();
     let others = Others::make(&api).await;
     let polite = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
     for (trial, polite) in (0..trials()).zip(polite.into_iter().cycle()) {
         let mut run = Run::start(&api, &scenario(trial));
         // Before its first record it has made nothing, and may not listen for signals yet.
         run.says("\"record\"").await;
-        random_moment(&mut run, 0).await;
+        random_moment(&mut run, 0, &mut rng).await;
         signal(u64::from(run.child.id()), polite);
         let code = run.ended(GONE).await;
         assert_eq!(code, Some(3), "{polite}:\n{}", run.words());

@@ -1,29 +1,24 @@
 //! Faults end by themselves when trialnet and its guard are killed, and the agents with them: at random moments, with faults of all kinds on, seen by
 //! looks of our own.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 use rand::RngExt;
 use trialnet::backend::kubernetes::api::Api;
 
 use super::agent::{ask, height, leaves_the_agents, outlasts};
-use super::cluster::{cluster, until};
+use super::cluster::until;
 use super::lost_agent::end_agents;
-use super::runs::{Run, by_itself, four};
-use super::stress::{holding, limited, some_bytes};
+use super::opt_in::{cluster, tool};
+use super::runs::{Run, four};
+use super::stress::{HELD, holding, limited};
 use crate::killed::end_both;
+use crate::support::{repetitions, rng};
 
-/// Twenty-five in full; each takes half a minute.
-fn trials() -> usize {
-    let asked = std::env::var("TRIALNET_TRIALS").ok().and_then(|text| text.parse().ok());
-    asked.unwrap_or(3).min(25)
-}
-
-/// The steps of a run with faults on; `BYTES` stands for a number that no other process holds.
+/// The steps of a run with faults on; `BYTES` stands for [`HELD`].
 const STRUCK: [&str; 6] = [
     "[[steps]]\nid = \"cut\"\n\
      partition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \"validator-3\"]] }\n\
@@ -62,21 +57,24 @@ async fn interval(api: &Api, namespace: &str) -> Option<Duration> {
 }
 
 /// Under which addresses the pods of a namespace are.
-pub(super) async fn addresses(api: &Api, namespace: &str) -> Vec<String> {
+async fn addresses(api: &Api, namespace: &str) -> Vec<String> {
     let pods = api.list::<Pod>(Some(namespace), "").await.unwrap();
     pods.into_iter().filter_map(|pod| pod.status?.pod_ip).collect()
 }
 
-/// Which packets of these addresses the kernel of the machine loses or slows, in any network namespace.
-pub(super) fn struck_packets(addresses: &[String]) -> Vec<String> {
+/// Which packets of these addresses the kernel loses or slows, in any network namespace of any cluster node.
+async fn struck_packets(api: &Api, addresses: &[String]) -> Vec<String> {
     let script =
         "for space in /var/run/netns/*; do nsenter --net=$space nft list table ip trialnet 2>/dev/null; done; true";
-    let output = Command::new("docker")
-        .args(["exec", &machine(), "sh", "-c", script])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let rules = String::from_utf8(output.stdout).unwrap();
+    let mut rules = String::new();
+    for node in api.list::<Node>(None, "").await.unwrap() {
+        let output = tool("docker")
+            .args(["exec", &node.name_any(), "sh", "-c", script])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        rules += &String::from_utf8(output.stdout).unwrap();
+    }
     rules
         .lines()
         .filter(|line| line.contains("expires") && addresses.iter().any(|one| line.contains(&format!("{one} "))))
@@ -84,32 +82,27 @@ pub(super) fn struck_packets(addresses: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// The one node of the kind cluster.
-fn machine() -> String {
-    let args = ["get", "nodes", "--output", "jsonpath={.items[0].metadata.name}"];
-    let output = Command::new("kubectl").args(args).output().unwrap();
-    String::from_utf8(output.stdout).unwrap()
-}
-
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn faults_end_with_their_lease() {
-    let Some(api) = cluster().await else { return };
-    let first = rand::rng().random_range(0..STRUCK.len());
-    for trial in 0..trials() {
-        let bytes = some_bytes();
-        let steps = STRUCK[(first + trial) % STRUCK.len()].replace("BYTES", &bytes.to_string());
+    let api = cluster().await;
+    let mut rng = rng();
+    let first = rng.random_range(0..STRUCK.len());
+    // Each trial takes half a minute.
+    for trial in 0..usize::try_from(repetitions(3, 25)).unwrap() {
+        let steps = STRUCK[(first + trial) % STRUCK.len()].replace("BYTES", &HELD.to_string());
         let mut run = Run::start(&api, &four(&steps, &limited()));
         run.says("\"state\":\"injected\"").await;
-        let more = Duration::from_millis(rand::rng().random_range(0..4000));
+        let more = Duration::from_millis(rng.random_range(0..4000));
         tokio::time::sleep(more).await;
         let namespace = run.namespaces().await[0].name_any();
         let addresses = addresses(&api, &namespace).await;
         let guard = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
         end_both(u64::from(run.child.id()), guard);
         let begun = Instant::now();
-        // All share them. Some steps need none.
-        let agents = if by_itself() && trial % 2 == 1 {
-            end_agents().len()
+        // Some steps need no agents.
+        let agents = if trial % 2 == 1 {
+            end_agents(&api).await.len()
         } else {
             0
         };
@@ -132,7 +125,8 @@ async fn faults_end_with_their_lease() {
         loop {
             let now = heights(&api, &namespace).await;
             let interval = interval(&api, &namespace).await;
-            let (packets, held) = (struck_packets(&addresses), holding(bytes));
+            let packets = struck_packets(&api, &addresses).await;
+            let held = holding(&api, &namespace).await;
             let moves = now.len() == 4 && now.iter().all(|height| *height > tip + 3);
             let quick = interval.is_some_and(|interval| interval < Duration::from_millis(600));
             if packets.is_empty() && held.is_empty() && now.len() == 4 && (lossy || moves && quick) {
@@ -142,7 +136,7 @@ async fn faults_end_with_their_lease() {
                 break;
             }
             seen =
-                format!("heights {now:?} after {tip}, {interval:?} between blocks, {packets:?}, {held:?} hold {bytes}");
+                format!("heights {now:?} after {tip}, {interval:?} between blocks, {packets:?}, {held:?} hold memory");
             let limit = if over.is_some() { outlasts() * 2 } else { outlasts() };
             assert!(begun.elapsed() < limit, "{over:?}: {seen}");
             tokio::time::sleep(super::runs::POLL).await;
@@ -152,7 +146,7 @@ async fn faults_end_with_their_lease() {
         // Nobody is left who would remove it before it expires.
         let background = DeleteParams::background();
         api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
-        run.sweep().await;
+        run.sweep();
         run.leaves_nothing().await;
         leaves_the_agents(&api, &run).await;
         run.can_be_judged();

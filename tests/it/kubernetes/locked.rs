@@ -1,4 +1,4 @@
-//! Volumes that nobody can write to: real nodes on them, an agent that does nothing, and what is left when everybody is gone.
+//! Read-only volumes: a node agent that does not inject the fault, and cleanup after SIGKILL of trialnet and its guard.
 
 use std::time::Instant;
 
@@ -6,8 +6,9 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 
-use super::agent::{detail, leaves_the_agents, outlasts};
-use super::cluster::{cluster, until};
+use super::agent::{leaves_the_agents, outlasts};
+use super::cluster::until;
+use super::opt_in::cluster;
 use super::runs::{LIMIT, Run, four};
 use crate::killed::end_both;
 
@@ -36,43 +37,9 @@ fn mounts(pod: &str) -> (usize, usize) {
 }
 
 #[tokio::test]
-async fn nodes_end_on_a_volume_that_nobody_can_write_to_and_come_back() {
-    let Some(api) = cluster().await else { return };
-    for (file, name, component) in [
-        ("kubernetes-read-only.toml", "read-only-disk", "devnode"),
-        (
-            "kubernetes-read-only-cometbft.toml",
-            "read-only-disk-of-cometbft",
-            "cometbft",
-        ),
-    ] {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("scenarios/stress")
-            .join(file);
-        let text = std::fs::read_to_string(path).unwrap();
-        let text = text.replace(&format!("name = \"{name}\""), "name = \"NAME\"");
-        let mut run = Run::start(&api, &format!("{text}\n[limits]\nstart = \"3m\"\n"));
-        let code = run.ended(LIMIT * 2).await;
-        assert_eq!(code, Some(0), "{}", run.words());
-        let seen = detail(&run, "locked", "verified");
-        assert!(
-            seen.contains("Read-only file system") && seen.contains(&format!("beside {component} of validator-3")),
-            "{seen}"
-        );
-        let back = detail(&run, "locked", "revert-verified");
-        assert!(
-            back.starts_with(&format!("a file can be made beside {component} of validator-3")),
-            "{back}"
-        );
-        println!("{seen}\n{back}");
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
-    }
-}
-
-#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_agent_that_locks_nothing_is_caught() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let text = four(
         &format!("{LOCKED}[[steps]]\nwait = \"1s\"\n"),
         "[limits]\nstart = \"3m\"\n",
@@ -89,8 +56,9 @@ async fn an_agent_that_locks_nothing_is_caught() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn after_sigkill_of_trialnet_and_its_guard_the_next_container_can_write() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let text = four(
         &format!("{LOCKED}[[steps]]\nwait = \"5m\"\n"),
         "[limits]\nstart = \"3m\"\n",
@@ -122,7 +90,7 @@ async fn after_sigkill_of_trialnet_and_its_guard_the_next_container_can_write() 
     // Nobody is left who would remove it before it expires.
     let background = DeleteParams::background();
     api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
-    run.sweep().await;
+    run.sweep();
     run.leaves_nothing().await;
     leaves_the_agents(&api, &run).await;
 }

@@ -1,4 +1,4 @@
-//! An agent whose pod goes, or that is killed. Apart from the other tests of agents, which would lose theirs.
+//! An agent whose pod goes, or that is killed.
 
 use std::time::Duration;
 
@@ -7,38 +7,38 @@ use kube::ResourceExt;
 use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
 use rand::RngExt;
+use trialnet::backend::kubernetes::api::Api;
 use trialnet::backend::kubernetes::packets::{AGENTS, SYSTEM};
 
 use super::agent::{DEAF, agents, detail, height, leaves_the_agents};
 use super::attached::{self, Applied};
-use super::cluster::{cluster, until};
+use super::cluster::until;
+use super::containers::{Process, processes_in};
+use super::opt_in::cluster;
 use super::runs::{LIMIT, Run, four};
-use super::stress::called;
-use crate::killed::signal;
+use crate::support::{repetitions, rng};
 
-/// Ends the processes of all agents on this machine, a kind cluster's too; their containers start again. Returns whom.
-pub(super) fn end_agents() -> Vec<u64> {
-    let agents = called(|words| (words.windows(2)).any(|two| two == [b"agent".as_slice(), b"--key"]));
-    agents.iter().for_each(|agent| signal(*agent, Signal::SIGKILL));
-    agents
-}
-
-/// Ten in full; each takes a minute.
-fn trials() -> u64 {
-    let asked = std::env::var("TRIALNET_TRIALS").ok().and_then(|text| text.parse().ok());
-    asked.unwrap_or(2).min(10)
+/// Kills the agent process in each agent pod of the test cluster; the kubelet restarts their containers. Returns the
+/// killed processes.
+pub(super) async fn end_agents(api: &Api) -> Vec<Process> {
+    let mut processes: Vec<Process> = agents(api).await.iter().flat_map(processes_in).collect();
+    processes.retain(|process| process.has_args(&["agent", "--key"]) && process.signal(Signal::SIGKILL));
+    processes
 }
 
 /// The kubelet starts a container again at once the first time, and later only after more than a lease: so the kernel has ended the fault by then, and
 /// that has to be said.
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn agents_that_are_killed_at_random_moments_make_no_run_pass_falsely() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let steps = format!(
         "{DEAF}[[steps]]\nexpect.halt = {{ of = \"deaf\", for = \"25s\" }}\n[[steps]]\nheal = [\"deaf\"]\n\
          [[steps]]\nexpect.recovery = {{ of = \"deaf\", within = \"60s\" }}\n"
     );
-    for trial in 0..trials() {
+    let mut rng = rng();
+    // Each trial takes a minute.
+    for trial in 0..repetitions(2, 10) {
         let mut run = Run::start(&api, &four(&steps, "[limits]\nstart = \"3m\"\n"));
         run.says("\"verified\"").await;
         let namespace = run.namespaces().await[0].name_any();
@@ -49,15 +49,15 @@ async fn agents_that_are_killed_at_random_moments_make_no_run_pass_falsely() {
         })
         .await;
         for _ in 0..=trial % 2 {
-            let moment = Duration::from_millis(rand::rng().random_range(0..4000));
+            let moment = Duration::from_millis(rng.random_range(0..4000));
             tokio::time::sleep(moment).await;
             let mut killed = Vec::new();
             until("there are agents, or the run has ended", async || {
-                killed = end_agents();
+                killed = end_agents(&api).await;
                 !killed.is_empty() || run.child.try_wait().unwrap().is_some()
             })
             .await;
-            println!("{}: killed the agents {killed:?} after {moment:?}", run.name);
+            println!("{}: killed {} agents after {moment:?}", run.name, killed.len());
         }
         // How far the chain is when the fault is about to end; the fourth step takes it back.
         let mut last = tip;
@@ -89,8 +89,9 @@ async fn agents_that_are_killed_at_random_moments_make_no_run_pass_falsely() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_agent_that_dies_comes_back_and_the_fault_stays_on() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     // Longer than a lease: somebody has renewed it.
     let steps = format!(
         "{DEAF}[[steps]]\nexpect.halt = {{ of = \"deaf\", for = \"40s\" }}\n[[steps]]\nheal = [\"deaf\"]\n\
@@ -115,10 +116,10 @@ async fn an_agent_that_dies_comes_back_and_the_fault_stays_on() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn what_ends_with_its_agent_is_infrastructure() {
-    let Some(api) = cluster().await else { return };
-    let Some(program) = attached::program() else { return };
-    let network = Applied::up(&api, &program).await;
+    let api = cluster().await;
+    let network = Applied::up(&api).await;
     let (keys, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let credentials = network.credentials(keys.path(), &["--packets"]);
     let scenario = std::fs::read_to_string(attached::fixture("struck.toml")).unwrap();

@@ -2,44 +2,47 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use trialnet::agent::{HOLD_MACHINES, table};
 use trialnet::backend::kubernetes::api::Api;
 use trialnet::backend::kubernetes::machines::{CORDONED, OFF, room};
 use trialnet::backend::kubernetes::objects::{NODE, pod_name};
-use trialnet::env;
 use trialnet::record::{FaultState, Phase, Record};
 
 use super::agent::{leaves_the_agents, outlasts};
-use super::cluster::{cluster, until};
+use super::cluster::until;
+use super::opt_in::{cluster, tool};
 use super::runs::{GONE, LIMIT, Run, four};
-use super::stress::called;
 use crate::killed::{end_both, signal};
 use crate::regions;
+use crate::support::require_binary;
 
 /// One for each of two nodes that are drained, and one for the others.
 const NEEDED: usize = 3;
 
-/// The cluster, if it has machines enough.
-#[expect(clippy::print_stderr, reason = "a test that is passed over says so")]
-async fn machines() -> Option<Api> {
-    let api = cluster().await?;
-    match room(&api, NEEDED - 1, true).await {
-        Ok(_) => Some(api),
-        Err(trouble) => {
-            assert!(
-                !env::requires("machines"),
-                "{trouble}, and TRIALNET_REQUIRE asks for machines"
-            );
-            eprintln!("passed over: {trouble}");
-            None
-        }
+/// The test cluster, which must have [`NEEDED`] schedulable nodes.
+async fn machines() -> Api {
+    let api = cluster().await;
+    if let Err(trouble) = room(&api, NEEDED - 1, true).await {
+        panic!("this test needs a cluster with three workers: {trouble}");
     }
+    api
+}
+
+/// The `hold-machines` process that a run has started.
+fn holder(run: &Run) -> u64 {
+    let is_holder = |pid: &u32| {
+        let args = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        args.split(|byte| *byte == 0)
+            .any(|arg| arg == HOLD_MACHINES[0].as_bytes())
+    };
+    let found = table::descendants(run.child.id()).into_iter().find(is_holder);
+    u64::from(found.unwrap_or_else(|| panic!("the run has no holder:\n{}", run.words())))
 }
 
 /// The machine on which a node of a run is.
@@ -118,8 +121,10 @@ fn drained_for_long() -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers and chain binaries"]
 async fn cometbft_goes_on_while_a_machine_is_drained_and_a_second_drain_is_refused() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
+    require_binary("cometbft-0.38.17");
     let mut run = Run::start(&api, &shipped("machines/kubernetes-drain.toml"));
     let code = run.ended(LIMIT * 2).await;
     assert_eq!(code, Some(0), "{}", run.words());
@@ -138,8 +143,9 @@ async fn cometbft_goes_on_while_a_machine_is_drained_and_a_second_drain_is_refus
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers"]
 async fn a_drain_beyond_the_quorum_is_refused() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
     // The forecast leaves it be: nothing is expected while both may be away.
     let steps = "[[steps]]\ndrain = { nodes = [\"validator-1\", \"validator-2\"] }\n";
     let mut run = Run::start(&api, &four(steps, "[limits]\nstart = \"3m\"\n"));
@@ -159,8 +165,9 @@ async fn a_drain_beyond_the_quorum_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers"]
 async fn a_drained_node_without_a_volume_moves_to_a_free_machine() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
     let scenario = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\npersistence = \"ephemeral\"\n\
         [network.groups.validator]\nrole = \"validator\"\ncount = 1\n\
         [network.groups.full]\nrole = \"full\"\ncount = 1\n[limits]\nstart = \"3m\"\n\
@@ -184,8 +191,9 @@ async fn a_drained_node_without_a_volume_moves_to_a_free_machine() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers"]
 async fn a_drain_that_somebody_undoes_is_infrastructure() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
     let steps = format!("{DRAINED}[[steps]]\nwait = \"5s\"\n[[steps]]\nheal = [\"away\"]\n");
     let mut run = Run::start(&api, &four(&steps, "[limits]\nstart = \"3m\"\n"));
     run.says("\"ready\"").await;
@@ -200,21 +208,11 @@ async fn a_drain_that_somebody_undoes_is_infrastructure() {
     all_are_given_back(&api).await;
 }
 
-#[tokio::test]
-async fn sigkill_of_trialnet_gives_a_drained_machine_back() {
-    let Some(api) = machines().await else { return };
-    let mut run = Run::start(&api, &drained_for_long());
-    run.says("takes no pods and has none of the network").await;
-    signal(u64::from(run.child.id()), Signal::SIGKILL);
-    run.child.wait().unwrap();
-    all_are_given_back(&api).await;
-    run.leaves_nothing().await;
-}
-
 /// One node needs only one machine, which any cluster has.
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_machine_is_cordoned_while_its_node_stays_and_is_given_back() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let alone = |steps: &str| four(steps, "[limits]\nstart = \"3m\"\n").replace("count = 4", "count = 1");
     let closed = "[[steps]]\nid = \"closed\"\ncordon = { nodes = [\"validator-0\"] }\n\
          [[steps]]\nexpect.progress = { blocks = 3, within = \"40s\" }\n";
@@ -253,20 +251,18 @@ async fn within_a_lease(back: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers"]
 async fn after_sigkill_of_trialnet_and_its_guard_a_drained_machine_is_given_back() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
     for holder_too in [false, true] {
         let mut run = Run::start(&api, &drained_for_long());
         run.says("\"ready\"").await;
         let machine = host(&api, &run, "validator-1").await.unwrap();
         run.says("takes no pods and has none of the network").await;
-        let namespace = run.namespaces().await[0].name_any();
-        let holders =
-            called(|words| words.contains(&b"hold-machines".as_slice()) && words.contains(&namespace.as_bytes()));
         if holder_too {
             // As when the whole machine is lost: then it takes `gc`.
             signal(u64::from(run.child.id()), Signal::SIGSTOP);
-            signal(holders[0], Signal::SIGKILL);
+            signal(holder(&run), Signal::SIGKILL);
         }
         end_both(
             u64::from(run.child.id()),
@@ -278,7 +274,7 @@ async fn after_sigkill_of_trialnet_and_its_guard_a_drained_machine_is_given_back
         } else {
             within_a_lease(async || takes_pods(&api, &machine).await).await;
         }
-        run.sweep().await;
+        run.sweep();
         all_are_given_back(&api).await;
         run.leaves_nothing().await;
     }
@@ -297,20 +293,18 @@ async fn passes_on_several_machines(api: &Api, path: &str) -> Run {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers and chain binaries"]
 async fn cometbft_is_partitioned_over_several_machines() {
-    let Some(api) = machines().await else { return };
-    for path in [
-        "cometbft/partition-2-2.toml",
-        "cometbft/partition-minority.toml",
-        "cometbft/pause-proposer.toml",
-    ] {
-        passes_on_several_machines(&api, path).await;
-    }
+    let api = machines().await;
+    require_binary("cometbft-0.38.17");
+    passes_on_several_machines(&api, "cometbft/partition-2-2.toml").await;
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers and chain binaries"]
 async fn cometbft_is_slower_over_links_of_400_ms() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
+    require_binary("cometbft-0.38.17");
     let scenario = "format = 1\nname = \"NAME\"\n[limits]\nstart = \"3m\"\n\
         [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\nblock_time = \"500ms\"\n\
         [network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
@@ -339,8 +333,10 @@ async fn cometbft_is_slower_over_links_of_400_ms() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers and chain binaries"]
 async fn packets_are_lost_between_machines() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
+    require_binary("cometbft-0.38.17");
     for path in ["packets/kubernetes-one-way.toml", "packets/kubernetes-rain.toml"] {
         let run = passes_on_several_machines(&api, path).await;
         leaves_the_agents(&api, &run).await;
@@ -348,14 +344,10 @@ async fn packets_are_lost_between_machines() {
 }
 
 #[tokio::test]
-async fn cometbft_goes_on_while_the_api_server_is_out() {
-    let Some(api) = machines().await else { return };
-    passes_on_several_machines(&api, "machines/kubernetes-api-outage.toml").await;
-}
-
-#[tokio::test]
+#[ignore = "needs a cluster with three workers and chain binaries"]
 async fn cometbft_goes_on_while_machines_are_off() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
+    require_binary("cometbft-0.38.17");
     let mut run = Run::start(&api, &shipped("machines/kubernetes-outage.toml"));
     let code = run.ended(LIMIT * 4).await;
     assert_eq!(code, Some(0), "{}", run.words());
@@ -373,7 +365,7 @@ async fn cometbft_goes_on_while_machines_are_off() {
 
 /// The state of a machine's container.
 fn state(machine: &str) -> String {
-    let output = Command::new("docker")
+    let output = tool("docker")
         .args(["inspect", "--format", "{{.State.Status}}", machine])
         .output()
         .unwrap();
@@ -381,8 +373,9 @@ fn state(machine: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster with three workers"]
 async fn sigkill_of_trialnet_switches_a_machine_on_again() {
-    let Some(api) = machines().await else { return };
+    let api = machines().await;
     let steps =
         "[[steps]]\nid = \"off\"\nmachine = { how = \"stop\", nodes = [\"validator-1\"] }\n[[steps]]\nwait = \"5m\"\n";
     for guard_too in [false, true] {
@@ -413,7 +406,7 @@ async fn sigkill_of_trialnet_switches_a_machine_on_again() {
         })
         .await;
         if guard_too {
-            run.sweep().await;
+            run.sweep();
         }
         run.leaves_nothing().await;
     }

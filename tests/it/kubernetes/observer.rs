@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,8 +12,9 @@ use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::cluster::cluster;
-use super::runs::{LIMIT, Run, exe, four};
+use super::opt_in::{self, cluster};
+use super::runs::{LIMIT, Run, four};
+use crate::support;
 
 /// What makes the observer a pod.
 const CLUSTER: &str = "[observe]\nfrom = \"cluster\"\n";
@@ -65,7 +65,7 @@ impl Way {
 
 /// The current kubeconfig, and the address of the server of its current context.
 fn kubeconfig() -> (Kubeconfig, SocketAddr) {
-    let config = Kubeconfig::read().unwrap();
+    let config = opt_in::kubeconfig();
     let name = config.current_context.clone().unwrap();
     let context = config.contexts.iter().find(|known| known.name == name).unwrap();
     let cluster = &context.context.as_ref().unwrap().cluster;
@@ -127,7 +127,7 @@ fn answers(records: &[Value]) -> u64 {
 
 /// The folder alone gives the same verdict.
 fn judged_again(run: &Run) {
-    let judged = Command::new(exe())
+    let judged = support::trialnet(run.place.path())
         .args(["judge", "--json"])
         .arg(run.folder())
         .output()
@@ -148,8 +148,9 @@ fn shipped(file: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn the_quickstart_is_seen_from_within_as_from_here() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let mut took = Vec::new();
     for from in ["", CLUSTER] {
         let mut run = Run::start(&api, &(shipped("quickstart.toml") + from));
@@ -171,8 +172,9 @@ async fn the_quickstart_is_seen_from_within_as_from_here() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_lie_is_caught_from_within() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let mut run = Run::start(&api, &(shipped("caught/another-hash.toml") + CLUSTER));
     let code = run.ended(LIMIT).await;
     assert_eq!(code, Some(100), "{}", run.words());
@@ -188,8 +190,8 @@ async fn a_lie_is_caught_from_within() {
 }
 
 /// A run over a way that is cut for a while once the chain is at a height; when that was, in the run's time.
-async fn over_an_outage(scenario: &str, height: u64) -> Option<(Run, Option<i32>, std::ops::Range<u64>)> {
-    let api = cluster().await?;
+async fn over_an_outage(scenario: &str, height: u64) -> (Run, Option<i32>, std::ops::Range<u64>) {
+    let api = cluster().await;
     let (config, server) = kubeconfig();
     let way = Way::to(server).await;
     let mut run = Run::start_with(&api, scenario, |command, place| {
@@ -205,16 +207,15 @@ async fn over_an_outage(scenario: &str, height: u64) -> Option<(Run, Option<i32>
     way.is_cut_for(OUTAGE).await;
     let end = now();
     let code = run.ended(LIMIT).await;
-    Some((run, code, begin..end))
+    (run, code, begin..end)
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_outage_of_the_api_server_is_no_stall() {
     let steps = "[[steps]]\nwait = \"25s\"\n[[steps]]\nexpect.progress = { blocks = 3, within = \"10s\" }\n";
     let more = format!("[invariants]\nmax_stall = \"6s\"\n{CLUSTER}");
-    let Some((run, code, outage)) = over_an_outage(&four(steps, &more), 3).await else {
-        return;
-    };
+    let (run, code, outage) = over_an_outage(&four(steps, &more), 3).await;
     assert_eq!(code, Some(0), "{}", run.words());
     assert_eq!(run.verdict()["findings"], Value::Array(Vec::new()));
     let records = records(&run);
@@ -232,6 +233,7 @@ async fn an_outage_of_the_api_server_is_no_stall() {
 }
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn a_chain_that_stops_in_an_outage_is_found() {
     // Two of four stop voting at a height that comes in the middle of the outage.
     let scenario = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\nblock_time = \"500ms\"\n\
@@ -239,9 +241,7 @@ async fn a_chain_that_stops_in_an_outage_is_found() {
          [network.groups.liar]\nrole = \"validator\"\ncount = 2\nconfig = { misbehave = \"silent@26\" }\n\
          [invariants]\nmax_stall = \"6s\"\n[limits]\nsettle = \"5s\"\n[observe]\nfrom = \"cluster\"\n\
          [[steps]]\nexpect.height = { at_least = 2, within = \"60s\" }\n[[steps]]\nwait = \"60s\"\n";
-    let Some((run, code, outage)) = over_an_outage(scenario, 12).await else {
-        return;
-    };
+    let (run, code, outage) = over_an_outage(scenario, 12).await;
     assert_eq!(code, Some(100), "{}", run.words());
     let finding = run.verdict()["findings"][0].clone();
     assert_eq!(finding["code"], "liveness/stall", "{finding}");

@@ -1,14 +1,17 @@
 //! `trialnet render`: what every shipped scenario would be in a cluster, against a policy and against a real API server.
 
+use std::ffi::OsStr;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
-use trialnet::env;
 use trialnet::scenario::run_names;
+
+use super::opt_in::{test_cluster, tool};
+use crate::support::{self, is_full_suite};
 
 /// Keys that no object of a run may have anywhere.
 const NEVER: [&str; 9] = [
@@ -66,12 +69,17 @@ fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     runs
 }
 
+/// Renders with an empty `PATH`, so that chains come from their published images whatever is installed.
 fn render(file: &Path, arguments: &[&str]) -> String {
-    rendered(file, arguments).expect("its programs are here, or images are named")
+    render_with_path(file, arguments, OsStr::new(""))
 }
 
-/// `None` where a program is not on this machine and no image has it; where it is required the test fails.
-fn rendered(file: &Path, arguments: &[&str]) -> Option<String> {
+/// Renders with the chain binaries on `PATH`, which chains without a published image need.
+fn render_with_binaries(file: &Path, arguments: &[&str]) -> String {
+    render_with_path(file, arguments, &std::env::var_os("PATH").unwrap_or_default())
+}
+
+fn render_with_path(file: &Path, arguments: &[&str], path: &OsStr) -> String {
     let python = "binary = \"python3\"";
     let text = std::fs::read_to_string(file).unwrap();
     let place = tempfile::tempdir().unwrap();
@@ -82,20 +90,11 @@ fn rendered(file: &Path, arguments: &[&str]) -> Option<String> {
         file = place.path().join(file.file_name().unwrap());
         std::fs::write(&file, text.replace(python, &image)).unwrap();
     }
-    let output = Command::new(super::runs::exe())
-        .arg("render")
-        .arg(&file)
-        .args(arguments)
-        .env_remove("TRIALNET_SEED")
-        .output()
-        .unwrap();
-    let words = String::from_utf8_lossy(&output.stderr);
-    if words.contains("on this machine, or an image that has it") && !env::requires("chains") {
-        println!("passed over: {}: {words}", file.display());
-        return None;
-    }
+    let mut command = support::trialnet(place.path());
+    command.current_dir(root()).env("PATH", path);
+    let output = command.arg("render").arg(&file).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}: {output:?}", file.display());
-    Some(String::from_utf8(output.stdout).unwrap())
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn documents(stream: &str) -> Vec<Value> {
@@ -238,54 +237,63 @@ fn the_budget_of_four_validators_keeps_three() {
     assert_eq!(budget["spec"]["minAvailable"], 3);
 }
 
+/// Checks the objects of one run of a scenario against the policy. Returns them as rendered, with their secrets.
+fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[&str]) -> String {
+    let stream = render(file, &[arguments, &["--show-secrets"]].concat());
+    let objects = documents(&stream);
+    assert_eq!(complaints(&objects), [""; 0], "{}", file.display());
+    assert_eq!(objects[0]["kind"], "Namespace", "what others are in comes first");
+    let mut keys = Vec::new();
+    secret_values(&objects)
+        .iter()
+        .for_each(|content| keys_of(content, &mut keys));
+    let node = |object: &&Value| {
+        object["kind"] == "StatefulSet" && object["metadata"]["labels"]["trialnet.dev/node"].is_string()
+    };
+    let nodes = objects.iter().filter(node).count();
+    // The key format of a custom chain is unknown.
+    let known = !std::fs::read_to_string(file).unwrap().contains("chain = \"custom\"");
+    assert!(
+        !known || keys.len() >= nodes,
+        "a key for each node, in a Secret: {keys:?}"
+    );
+    stream
+}
+
+/// Checks that rendering again gives `stream` again, and that secrets are redacted by default.
+fn check_repeatable_and_redacted(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[&str], stream: &str) {
+    let again = render(file, &[arguments, &["--show-secrets"]].concat());
+    assert_eq!(stream, again, "the same text again");
+    for content in secret_values(&documents(&render(file, arguments))) {
+        assert_eq!(content, b"REDACTED");
+    }
+}
+
+/// The decoded values of all Secrets.
+fn secret_values(objects: &[Value]) -> Vec<Vec<u8>> {
+    let secrets = objects.iter().filter(|object| object["kind"] == "Secret");
+    let values = secrets.flat_map(|secret| secret["data"].as_object().unwrap().values());
+    values
+        .map(|value| BASE64.decode(value.as_str().unwrap()).unwrap())
+        .collect()
+}
+
 #[test]
+fn the_quickstart_keeps_to_the_policy() {
+    let file = root().join("scenarios/quickstart.toml");
+    let stream = check_policy(render, &file, &[]);
+    check_repeatable_and_redacted(render, &file, &[], &stream);
+}
+
+#[test]
+#[ignore = "needs chain binaries; slow"]
 fn every_shipped_scenario_keeps_to_the_policy() {
-    let mut folders = std::collections::BTreeSet::new();
     for (file, run) in scenarios() {
-        let run = run.iter().map(String::as_str);
-        let hidden: Vec<&str> = run.chain(["--seed", "1"]).collect();
-        let shown = [hidden.as_slice(), &["--show-secrets"]].concat();
-        let Some(stream) = rendered(&file, &shown) else {
-            continue;
-        };
-        let objects = documents(&stream);
-        assert_eq!(complaints(&objects), [""; 0], "{}", file.display());
-        assert_eq!(objects[0]["kind"], "Namespace", "what others are in comes first");
-        let mut keys = Vec::new();
-        for secret in objects.iter().filter(|object| object["kind"] == "Secret") {
-            for value in secret["data"].as_object().unwrap().values() {
-                let content = BASE64.decode(value.as_str().unwrap()).unwrap();
-                keys_of(&content, &mut keys);
-            }
-        }
-        let node = |object: &&Value| {
-            object["kind"] == "StatefulSet" && object["metadata"]["labels"]["trialnet.dev/node"].is_string()
-        };
-        let nodes = objects.iter().filter(node).count();
-        // Nobody knows which keys a chain has that a file describes.
-        let text = std::fs::read_to_string(&file).unwrap();
-        let known = !text.contains("chain = \"custom\"");
-        assert!(
-            !known || keys.len() >= nodes,
-            "a key for each node, in a Secret: {keys:?}"
-        );
-        // Each rendering sums all programs, which takes long: but for the long trials, one file for each chain of a folder has to do.
-        let chain = text
-            .lines()
-            .find(|line| line.starts_with("chain = "))
-            .map(str::to_owned);
-        if !folders.insert((file.parent().unwrap().to_owned(), chain)) && std::env::var_os("TRIALNET_TRIALS").is_none()
-        {
-            continue;
-        }
-        assert_eq!(stream, render(&file, &shown), "the same text again");
-        for secret in documents(&render(&file, &hidden))
-            .iter()
-            .filter(|object| object["kind"] == "Secret")
-        {
-            for value in secret["data"].as_object().unwrap().values() {
-                assert_eq!(BASE64.decode(value.as_str().unwrap()).unwrap(), b"REDACTED");
-            }
+        let arguments: Vec<&str> = run.iter().map(String::as_str).collect();
+        let stream = check_policy(render_with_binaries, &file, &arguments);
+        // Each rendering hashes all binaries, which is slow.
+        if is_full_suite() {
+            check_repeatable_and_redacted(render_with_binaries, &file, &arguments, &stream);
         }
     }
 }
@@ -364,7 +372,8 @@ fn version(says: &str) -> Output {
          [[steps]]\nexpect.height = {{ at_least = 2, within = \"30s\" }}\n"
     );
     std::fs::write(&file, text).unwrap();
-    Command::new(super::runs::exe())
+    support::trialnet(place.path())
+        .env("PATH", "")
         .arg("render")
         .arg(&file)
         .output()
@@ -394,6 +403,8 @@ struct Space(String);
 
 impl Space {
     fn new() -> Self {
+        // Fail before there is a `Space`, whose `drop` would panic again.
+        test_cluster();
         let space = Self(format!("render-{:08x}", rand::random::<u32>()));
         let made = json!({
             "apiVersion": "v1",
@@ -423,7 +434,7 @@ impl Drop for Space {
 }
 
 fn kubectl(arguments: &[&str], input: &str) -> Output {
-    let mut child = Command::new("kubectl")
+    let mut child = tool("kubectl")
         .arg("--request-timeout=20s")
         .args(arguments)
         .stdin(Stdio::piped())
@@ -440,46 +451,21 @@ fn kubectl(arguments: &[&str], input: &str) -> Output {
     output
 }
 
-/// Whether kubectl is there and leads to a local cluster that answers.
-#[expect(clippy::print_stderr, reason = "a test that is passed over says so")]
-pub(super) fn cluster() -> bool {
-    let asked = |arguments: &[&str]| {
-        let output = Command::new("kubectl").args(arguments).output().ok()?;
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let context = asked(&["config", "current-context"]).unwrap_or_default();
-    let local = context.starts_with("kind-") || context == "minikube";
-    if local && asked(&["version", "--request-timeout=5s"]).is_some() {
-        return true;
-    }
-    assert!(
-        !env::requires("cluster"),
-        "no local cluster answers to kubectl (context \"{context}\"), and TRIALNET_REQUIRE asks for one"
-    );
-    eprintln!("passed over: no local cluster answers to kubectl");
-    false
-}
-
 #[test]
+#[ignore = "needs a cluster and chain binaries"]
 fn a_real_server_takes_every_shipped_scenario() {
-    if !cluster() {
-        return;
-    }
     let (files, space) = (scenarios(), &Space::new());
     // Many at once: each kubectl begins by reading the server's schemas.
     for some in files.chunks(16) {
-        let streams = some.iter().filter_map(|(file, run)| {
+        let streams = some.iter().map(|(file, run)| {
             let run = run.iter().map(String::as_str);
-            rendered(file, &run.chain(["--namespace", &space.0]).collect::<Vec<_>>())
+            render_with_binaries(file, &run.chain(["--namespace", &space.0]).collect::<Vec<_>>())
         });
         let (taken, said) = space.dry_run(&streams.collect::<Vec<_>>().join("---\n"));
         assert!(taken && !said.contains("Warning"), "{some:?}: {said}");
     }
     // It would have said so.
-    let stream = render(&files[0].0, &["--namespace", &space.0]);
+    let stream = render_with_binaries(&files[0].0, &["--namespace", &space.0]);
     let (_, said) = space.dry_run(&stream.replace("runAsNonRoot: true", "runAsNonRoot: false"));
     assert!(said.contains("would violate PodSecurity"), "{said}");
     let (taken, said) = space.dry_run(&stream.replace("podManagementPolicy: Parallel", "podManagementPolicy: None"));

@@ -13,9 +13,11 @@ use kube::discovery::{Discovery, Scope, verbs};
 use serde_json::{Value, json};
 use trialnet::backend::kubernetes::api::{Api, Manifest};
 use trialnet::backend::kubernetes::objects::{MANAGED_BY, MANAGER, RUN};
+use trialnet::model::verdict::Verdict;
 
-pub(super) use crate::exe;
+use super::opt_in::{tool, trialnet};
 use crate::killed::processes;
+use crate::support::{self, assert_verdict, is_full_suite};
 
 /// How long a run may need for what it does by itself on a machine that is busy with others.
 pub(super) const LIMIT: Duration = Duration::from_secs(400);
@@ -25,40 +27,17 @@ pub(super) const GONE: Duration = Duration::from_secs(200);
 /// Between two questions to the cluster while something is waited for: its API server shares the processors with what is tested.
 pub(super) const POLL: Duration = Duration::from_millis(300);
 
-/// The turn to call `gc`, which removes what has expired whosever it is. A test that wants to see it remove something has the turn before that is left.
-pub(super) struct Sweeper {
-    /// A lock on a file, since tests may be processes of their own.
-    _turn: fs::File,
-}
-
-impl Sweeper {
-    pub(super) async fn wait() -> Self {
-        let file = fs::File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("gc.lock")).unwrap();
-        let locked = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
-        Self {
-            _turn: locked.await.unwrap().unwrap(),
-        }
-    }
-
-    /// What `trialnet gc` says with this registry and these arguments; it succeeds.
-    pub(super) fn gc(&self, state: &Path, arguments: &[&str]) -> String {
-        let mut command = Command::new(exe());
-        command.arg("gc").args(arguments).env("TRIALNET_STATE_DIR", state);
-        let output = command.output().unwrap();
-        let words = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{words}");
-        words
-    }
-}
-
-/// Whether all trials are asked for, which run by themselves: then limits are those that people are told.
-pub(super) fn by_itself() -> bool {
-    std::env::var_os("TRIALNET_TRIALS").is_some()
+/// The output of a successful `trialnet gc` with the registry in `dir/state`.
+pub(super) fn gc(dir: &Path, arguments: &[&str]) -> String {
+    let output = trialnet(dir).arg("gc").args(arguments).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{text}");
+    text
 }
 
 /// How long anything of a run may be there after its end.
 fn gone() -> Duration {
-    if by_itself() { Duration::from_secs(60) } else { GONE }
+    if is_full_suite() { Duration::from_secs(60) } else { GONE }
 }
 
 /// Four devnodes and these steps; `more` are tables of the file.
@@ -107,14 +86,12 @@ impl Run {
         let file = place.path().join("scenario.toml");
         fs::write(&file, scenario.replace("NAME", &name)).unwrap();
         let output = |name: &str| fs::File::create(place.path().join(name)).unwrap();
-        let mut command = Command::new(exe());
+        let mut command = trialnet(place.path());
         command
             .args(["run", "--backend", "kubernetes"])
             .arg(&file)
             .arg("--run-dir")
             .arg(place.path().join("run"))
-            .env("TRIALNET_STATE_DIR", place.path().join("state"))
-            .env_remove("TRIALNET_SEED")
             .stdout(output("out"))
             .stderr(output("err"));
         more(&mut command, place.path());
@@ -158,8 +135,8 @@ impl Run {
     }
 
     /// Removes what it has left, as its own machine does.
-    pub(super) async fn sweep(&self) {
-        Sweeper::wait().await.gc(&self.place.path().join("state"), &[]);
+    pub(super) fn sweep(&self) {
+        gc(self.place.path(), &[]);
     }
 
     /// What every name begins with that the run has in the cluster.
@@ -192,6 +169,9 @@ impl Run {
         let begun = Instant::now();
         while !self.records().contains(what) {
             let ended = self.child.try_wait().unwrap();
+            if ended.is_some() && self.folder().join("verdict.json").exists() {
+                assert_verdict(&self.verdict(), Verdict::Passed, self.words());
+            }
             assert!(ended.is_none(), "it ended before it said {what}:\n{}", self.words());
             assert!(begun.elapsed() < LIMIT, "it never said {what}:\n{}", self.words());
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -250,9 +230,9 @@ impl Run {
         for node in self.api.list::<Node>(None, "").await.unwrap() {
             let node = node.name_any();
             let ask = |arguments: &[&str]| {
-                let mut command = Command::new("docker");
+                let mut command = tool("docker");
                 command.args(["exec", &node, "ctr", "-n", "k8s.io"]).args(arguments);
-                let output = command.stdin(Stdio::null()).output().ok()?;
+                let output = command.stdin(Stdio::null()).output().unwrap();
                 let list = String::from_utf8_lossy(&output.stdout).into_owned();
                 output.status.success().then_some(list)
             };
@@ -271,7 +251,11 @@ impl Run {
         if self.records().is_empty() {
             return;
         }
-        let judged = Command::new(exe()).arg("judge").arg(self.folder()).output().unwrap();
+        let judged = support::trialnet(self.place.path())
+            .arg("judge")
+            .arg(self.folder())
+            .output()
+            .unwrap();
         let code = judged.status.code();
         let text = String::from_utf8_lossy(&judged.stdout).into_owned() + &String::from_utf8_lossy(&judged.stderr);
         assert!(matches!(code, Some(3 | 96)), "exit code {code:?}:\n{text}");

@@ -1,7 +1,6 @@
 //! Ten scenarios at the same time on one cluster: nobody is in anybody's way.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -9,13 +8,15 @@ use kube::ResourceExt;
 use serde_json::Value;
 use trialnet::backend::kubernetes::objects::OWNER;
 
-use super::cluster::{cluster, until};
-use super::runs::{Others, exe};
+use super::cluster::until;
+use super::opt_in::{cluster, trialnet};
+use super::runs::Others;
 use crate::killed::processes;
 
 #[tokio::test]
+#[ignore = "needs a cluster"]
 async fn ten_scenarios_side_by_side_do_not_collide() {
-    let Some(api) = cluster().await else { return };
+    let api = cluster().await;
     let others = Others::make(&api).await;
     let place = tempfile::tempdir().unwrap();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -53,12 +54,10 @@ async fn ten_scenarios_side_by_side_do_not_collide() {
         })
         .collect();
     let begun = Instant::now();
-    let child = Command::new(exe())
+    let child = trialnet(place.path())
         .args(["run", "--jobs", "10", "--backend", "kubernetes", "--run-dir"])
         .arg(place.path().join("runs"))
         .args(&files)
-        .env("TRIALNET_STATE_DIR", place.path().join("state"))
-        .env_remove("TRIALNET_SEED")
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped())
         .spawn()

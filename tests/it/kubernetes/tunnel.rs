@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ use trialnet::backend::kubernetes::tunnel;
 use trialnet::backend::kubernetes::watch::{Pods, State, View};
 use trialnet::record::Silence;
 
+use super::opt_in::{client_config, cluster, tool};
+
 /// For a machine that is busy with other tests.
 const LIMIT: Duration = Duration::from_secs(90);
 /// Within this time a fact has to be known.
@@ -40,9 +42,7 @@ struct Space {
 
 /// Runs a test in a namespace that goes afterwards, also when the test fails.
 async fn within<F: Future<Output = ()>>(purpose: &str, labels: Value, test: impl FnOnce(Space) -> F) {
-    let Some((client, config)) = cluster().await else {
-        return;
-    };
+    let (client, config) = prepare().await;
     let name = format!("trialnet-it-{purpose}-{:08x}", rand::random::<u32>());
     let spaces: Api<Namespace> = Api::all(client.clone());
     let made = serde_json::from_value(json!({ "metadata": { "name": name, "labels": labels } })).unwrap();
@@ -69,45 +69,20 @@ async fn within<F: Future<Output = ()>>(purpose: &str, labels: Value, test: impl
     }
 }
 
-/// The cluster of the current context, if it is local.
-#[expect(clippy::print_stderr, reason = "a test that is passed over says so")]
-async fn cluster() -> Option<(Client, Config)> {
-    let found = async {
-        let mut config = Config::from_kubeconfig(&kube::config::KubeConfigOptions::default())
-            .await
-            .map_err(|error| error.to_string())?;
-        config.default_retry = false;
-        let host = config.cluster_url.host().unwrap_or_default().to_owned();
-        if !["127.0.0.1", "localhost", "[::1]"].contains(&host.as_str()) {
-            return Err(format!("the cluster is not local: {host}"));
-        }
-        let client = Client::try_from(config.clone()).map_err(|error| error.to_string())?;
-        let nodes: Api<Node> = Api::all(client.clone());
-        let nodes = timeout(Duration::from_secs(30), nodes.list(&ListParams::default()))
-            .await
-            .map_err(|_| "no answer".to_owned())?
-            .map_err(|error| error.to_string())?;
-        let nodes: Vec<String> = nodes.iter().map(|node| node.name_any()).collect();
-        static LOADED: OnceLock<Result<(), String>> = OnceLock::new();
-        LOADED.get_or_init(|| load_image(&nodes)).clone()?;
-        Ok((client, config))
-    };
-    match found.await {
-        Ok(found) => Some(found),
-        Err(why) => {
-            let required =
-                std::env::var("TRIALNET_REQUIRE").is_ok_and(|what| what.split(',').any(|one| one == "cluster"));
-            assert!(!required, "{why}, and TRIALNET_REQUIRE asks for a cluster");
-            eprintln!("passed over: {why}");
-            None
-        }
-    }
+/// The test cluster, with [`IMAGE`] on all of its nodes.
+async fn prepare() -> (Client, Config) {
+    let api = cluster().await;
+    let nodes = api.list::<Node>(None, "").await.unwrap();
+    let nodes: Vec<String> = nodes.iter().map(|node| node.name_any()).collect();
+    static LOADED: OnceLock<Result<(), String>> = OnceLock::new();
+    LOADED.get_or_init(|| load_image(&nodes)).clone().unwrap();
+    (api.client().clone(), client_config().await)
 }
 
 /// Puts the image on every node of the kind cluster, made of the busybox that is on them.
 fn load_image(nodes: &[String]) -> Result<(), String> {
     let docker = |args: &[&str], input: &[u8]| {
-        let mut child = Command::new("docker")
+        let mut child = tool("docker")
             .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -361,6 +336,7 @@ fn echo_server() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn a_local_address_leads_to_whatever_pod_has_the_name() {
     within("tunnel", json!({}), |space| async move {
         let pods = Pods::spawn(&api::Api::new(space.client.clone()), &space.name, None);
@@ -499,6 +475,7 @@ async fn whole_and_in_order(address: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn a_broken_way_is_not_a_silent_node() {
     within("way", json!({}), |space| async move {
         space.pod("echo", &echo_server(), json!({})).await;
@@ -541,6 +518,7 @@ async fn a_broken_way_is_not_a_silent_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn a_single_connection_says_what_is_wrong() {
     within("connect", json!({}), |space| async move {
         let to = |pod: &'static str, port| {
@@ -576,6 +554,7 @@ async fn a_single_connection_says_what_is_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn what_keeps_pods_from_running_is_known_in_seconds() {
     within("trouble", json!({}), |space| async move {
         let one = |more: Value| json!({ "containers": [more] });
@@ -625,6 +604,7 @@ async fn what_keeps_pods_from_running_is_known_in_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn a_pod_that_is_not_even_made_has_its_reason() {
     let restricted = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
     within("refused", restricted, |space| async move {
@@ -677,6 +657,7 @@ const COUNTING: &str = "cd /state; busybox --install -s /state; PATH=/state; \
     while [ $gen -ge 3 ] || [ $i -lt 150 ]; do i=$((i + 1)); echo $gen $i; usleep 10000; done";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn logs_are_whole_across_restarts_pods_and_broken_streams() {
     within("logs", json!({}), |space| async move {
         let folder = tempfile::tempdir().unwrap();
@@ -800,7 +781,7 @@ fn dumped(folder: &Path) {
 
 /// What tunnels cost; for the books, not a judgement: `cargo test --test it kubernetes::tunnel::cost -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement"]
+#[ignore = "needs a cluster; measurement"]
 async fn cost_of_tunnels() {
     within("cost", json!({}), |space| async move {
         space.pod("echo", &echo_server(), json!({})).await;
@@ -846,6 +827,7 @@ async fn cost_of_tunnels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster"]
 async fn the_view_outlives_a_broken_watch() {
     within("watch", json!({}), |space| async move {
         let (client, relay) = space.by_relay().await;

@@ -32,20 +32,12 @@ impl Drop for Browser {
 }
 
 impl Browser {
-    /// `None`, said on stdout, where there is none; unless `TRIALNET_REQUIRE` asks for a `browser`.
-    pub(crate) fn start() -> Option<Self> {
+    /// Starts the first Chromium on PATH. Panics if there is none.
+    pub(crate) fn start() -> Self {
         let folders = env::var_os("PATH").unwrap_or_default();
         let mut programs = env::split_paths(&folders).flat_map(|folder| NAMES.map(|name| folder.join(name)));
-        let Some(program) = programs.find(|program| program.is_file()) else {
-            let required = env::var("TRIALNET_REQUIRE").is_ok_and(|what| what.split(',').any(|one| one == "browser"));
-            assert!(
-                !required,
-                "there is no Chromium on PATH, and TRIALNET_REQUIRE asks for a browser"
-            );
-            println!("passed over: there is no Chromium on PATH");
-            return None;
-        };
-        Some(Self::of(program))
+        let program = programs.find(|program| program.is_file());
+        Self::of(program.unwrap_or_else(|| panic!("this test needs one of {NAMES:?} on PATH; see CONTRIBUTING.md")))
     }
 
     fn of(program: PathBuf) -> Self {

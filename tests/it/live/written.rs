@@ -76,8 +76,9 @@ fn fault(id: &str, recovery: Option<u64>) -> Value {
 
 /// One test, since a run and a browser are what takes time.
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_of_a_failed_run_on_a_phone() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     browser.resize(400, 800);
     let place = tempfile::tempdir().unwrap();
     fs::write(place.path().join("upgraded.toml"), SCENARIO).unwrap();

@@ -37,6 +37,7 @@ fn processes(supervisor: &Supervisor) -> Vec<u32> {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn stress_is_beside_the_program_and_adds_up() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
@@ -85,6 +86,7 @@ async fn stress_is_beside_the_program_and_adds_up() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn stress_ends_with_its_lease() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
@@ -109,6 +111,7 @@ async fn stress_ends_with_its_lease() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn a_volume_that_is_larger_than_was_said_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["home"]));
@@ -133,6 +136,7 @@ async fn a_volume_that_is_larger_than_was_said_is_left_alone() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn stress_that_ends_by_itself_is_told() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
@@ -152,6 +156,7 @@ async fn stress_that_ends_by_itself_is_told() {
 }
 
 #[tokio::test]
+#[ignore = "starts node processes"]
 async fn stress_does_not_outlive_its_supervisor() {
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));

@@ -247,9 +247,9 @@ fn shown(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+    use crate::testing::freeze_clock;
 
     /// A program that writes down how it was called, and does what the script says with `$folder`.
     fn recorded(folder: &Path, script: &str) -> String {
@@ -258,8 +258,14 @@ mod tests {
             "#!/bin/sh\nfolder={}\necho \"$*\" >> $folder/calls\n{script}\n",
             folder.display()
         );
-        fs::write(&path, text).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        // A child writes the file. If this process did, a process that a parallel test forks could inherit the open
+        // file, and executing it would fail with ETXTBSY.
+        let written = std::process::Command::new("sh")
+            .args(["-c", r#"printf %s "$1" > "$0" && chmod 755 "$0""#])
+            .arg(&path)
+            .arg(text)
+            .status();
+        assert!(written.unwrap().success());
         path.display().to_string()
     }
 
@@ -280,8 +286,9 @@ case "$1 $2" in
 *) echo "unknown command" >&2; exit 2;;
 esac"#;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn minikube_is_given_an_archive_of_what_it_lacks() {
+        let _frozen = freeze_clock();
         let folder = tempfile::tempdir().unwrap();
         let program = recorded(folder.path(), MINIKUBE_SCRIPT);
         let image = made();
@@ -308,8 +315,9 @@ esac"#;
         assert_eq!(calls(folder.path()).len(), 5, "it has it now, so it is asked once");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_image_that_minikube_has_not_taken_is_trouble() {
+        let _frozen = freeze_clock();
         let folder = tempfile::tempdir().unwrap();
         let program = recorded(folder.path(), "exit 0");
         let trouble = minikube(&program, "trialnet-tests", &[made()]).await.unwrap_err();
@@ -333,8 +341,9 @@ case "$*" in
 *) echo "unknown call" >&2; exit 2;;
 esac"#;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn nodes_of_kind_are_given_what_they_lack() {
+        let _frozen = freeze_clock();
         let folder = tempfile::tempdir().unwrap();
         let docker = recorded(folder.path(), DOCKER_SCRIPT);
         let image = made();
@@ -369,8 +378,9 @@ esac"#;
         assert_eq!(imports(calls(folder.path())).len(), 1, "nothing is loaded twice");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn whoever_loads_at_the_same_time_is_no_trouble() {
+        let _frozen = freeze_clock();
         let folder = tempfile::tempdir().unwrap();
         let refuse = "if mkdir \"$folder/first\"; then cat > /dev/null; echo 'ctr: image: already exists' >&2; exit 1; fi; cat >";
         let script = DOCKER_SCRIPT.replace("import*) cat >", &format!("import*) {refuse}"));
@@ -384,8 +394,9 @@ esac"#;
         assert_eq!(imports, 2);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_takes_no_image_is_tried_again_and_told() {
+        let _frozen = freeze_clock();
         let folder = tempfile::tempdir().unwrap();
         let script = DOCKER_SCRIPT.replace(
             "cat > \"$folder/archive.tar\";",

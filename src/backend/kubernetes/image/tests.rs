@@ -1,9 +1,11 @@
 use std::fs;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use super::*;
+use crate::testing::HANG_GUARD;
 
 /// The files of the layer of an image, unpacked; the archive's own bytes as well.
 fn unpack(made: &Made) -> (tempfile::TempDir, Vec<u8>) {
@@ -26,6 +28,22 @@ fn unpack(made: &Made) -> (tempfile::TempDir, Vec<u8>) {
     (folder, bytes)
 }
 
+/// Runs a binary that this process has just written.
+///
+/// Retries on ETXTBSY: a process that a parallel test has forked holds the file open until it calls exec.
+fn run_unpacked(command: &mut Command) -> Output {
+    let deadline = Instant::now() + HANG_GUARD.duration();
+    loop {
+        match command.output() {
+            Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            output => return output.unwrap(),
+        }
+    }
+}
+
+/// Compiles C code with `cc`, which building this crate requires as well.
 fn cc(folder: &Path, out: &str, source: &str, args: &[&str]) -> PathBuf {
     let (code, out) = (folder.join("code.c"), folder.join(out));
     fs::create_dir_all(out.parent().unwrap()).unwrap();
@@ -63,11 +81,11 @@ fn trialnet_itself_is_cut_and_runs_from_its_folder() {
             }
         })
         .collect();
-    let listed = Command::new(&command[0])
-        .args(&command[1..])
-        .args(["--list", "image::tests"])
-        .output()
-        .unwrap();
+    let listed = run_unpacked(
+        Command::new(&command[0])
+            .args(&command[1..])
+            .args(["--list", "image::tests"]),
+    );
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     assert!(
         listed.contains("trialnet_itself_is_cut_and_runs_from_its_folder"),
@@ -96,7 +114,9 @@ fn the_same_program_is_the_same_image() {
 #[test]
 fn an_image_has_a_user_and_a_folder_for_temporary_files() {
     let folder = tempfile::tempdir().unwrap();
-    let made = of_program(&cc(folder.path(), "program", "int main() { return 0; }", &["-static"])).unwrap();
+    // Without libc, because not every distribution installs a static one.
+    let exe = cc(folder.path(), "program", "void _start() {}", &["-static", "-nostdlib"]);
+    let made = of_program(&exe).unwrap();
     let (root, _) = unpack(&made);
     assert!(
         fs::read_to_string(root.path().join("etc/passwd"))
@@ -162,9 +182,7 @@ fn libraries_are_found_where_the_program_says() {
         assert!(root.path().join("usr/local/bin/program").is_file());
         assert!(root.path().join("usr/local/lib/libone.so").is_file(), "{tags}");
         assert!(root.path().join("usr/local/lib/two/libtwo.so").is_file(), "{tags}");
-        let ran = Command::new(root.path().join("usr/local/bin/program"))
-            .status()
-            .unwrap();
+        let ran = run_unpacked(&mut Command::new(root.path().join("usr/local/bin/program"))).status;
         assert_eq!(ran.code(), Some(42), "{tags}: at the same distance from the program");
     }
 }
@@ -210,7 +228,7 @@ fn what_is_no_program_is_told_so() {
 #[test]
 fn what_a_program_carries_behind_its_sections_is_kept() {
     let folder = tempfile::tempdir().unwrap();
-    let exe = cc(folder.path(), "program", "int main() { return 0; }", &["-g", "-static"]);
+    let exe = cc(folder.path(), "program", "int main() { return 0; }", &["-g"]);
     let length = |path: &Path| elf::open(path).unwrap().part.length;
     let whole = fs::metadata(&exe).unwrap().len();
     assert!(length(&exe) < whole);
@@ -226,7 +244,8 @@ fn what_a_program_carries_behind_its_sections_is_kept() {
 #[test]
 fn a_program_that_changes_meanwhile_is_found_out() {
     let folder = tempfile::tempdir().unwrap();
-    let exe = cc(folder.path(), "program", "int main() { return 0; }", &["-static"]);
+    let source = "const char padding[8192] = {1}; int main() { return 0; }";
+    let exe = cc(folder.path(), "program", source, &[]);
     let made = of_program(&exe).unwrap();
     let mut bytes = fs::read(&exe).unwrap();
     bytes[5000] ^= 1;

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::super::*;
 use super::*;
+use crate::testing::{HANG_GUARD, reserve_port};
 
 /// What the programs of these versions answered (one validator, one transaction `a=b`).
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
@@ -33,13 +34,13 @@ fn body(status: u16, body: impl Into<Body>) -> Response {
     response
 }
 
-fn rpc(address: SocketAddr, limit: u64) -> Rpc {
-    Client::new().unwrap().node(address, Dialect::Comet, Ms(limit))
+fn rpc(address: SocketAddr, limit: Ms) -> Rpc {
+    Client::new().unwrap().node(address, Dialect::Comet, limit)
 }
 
 /// A client of a server that always answers this.
 async fn always(status: u16, text: &'static str) -> Rpc {
-    rpc(serve(move |_| body(status, text)).await, 5_000)
+    rpc(serve(move |_| body(status, text)).await, HANG_GUARD)
 }
 
 /// A client of a server that answers as a program did, with HTTP status 500 for errors as the programs do.
@@ -53,7 +54,7 @@ async fn recorded(version: &'static str, names: &'static [(&'static str, &'stati
         let failed = String::from_utf8_lossy(&bytes).contains("\"error\"");
         body(if failed { 500 } else { 200 }, bytes)
     };
-    rpc(serve(answer).await, 5_000)
+    rpc(serve(answer).await, HANG_GUARD)
 }
 
 fn cause<T: fmt::Debug>(result: Result<T, RpcError>) -> Silence {
@@ -168,7 +169,7 @@ async fn validators_come_in_pages_of_one_height() {
         _ => body(404, uri),
     })
     .await;
-    let set = rpc(address, 5_000).validators(None).await.unwrap();
+    let set = rpc(address, HANG_GUARD).validators(None).await.unwrap();
     assert_eq!(set.height, 7);
     assert_eq!(set.validators.len(), 130);
 }
@@ -221,7 +222,7 @@ async fn redirects_are_not_followed() {
         response
     })
     .await;
-    assert_eq!(cause(rpc(address, 5_000).status().await), Silence::Garbage);
+    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), Silence::Garbage);
     assert_eq!(hits.load(Ordering::Relaxed), 1);
 }
 
@@ -233,27 +234,24 @@ async fn endless_answers_end() {
         body(200, Body::from_stream(stream))
     };
     assert_eq!(
-        cause(rpc(serve(endless).await, 60_000).status().await),
+        cause(rpc(serve(endless).await, HANG_GUARD).status().await),
         Silence::Garbage
     );
 }
 
 #[tokio::test]
 async fn silence_has_a_cause() {
-    // Bound, so that nobody else takes the port, and not listening.
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let closed = socket.local_addr().unwrap();
-    assert_eq!(cause(rpc(closed, 5_000).status().await), Silence::Refused);
+    let (_reserved, closed) = reserve_port();
+    assert_eq!(cause(rpc(closed, HANG_GUARD).status().await), Silence::Refused);
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute = listener.local_addr().unwrap();
-    assert_eq!(cause(rpc(mute, 50).status().await), Silence::Timeout);
+    assert_eq!(cause(rpc(mute, Ms(50)).status().await), Silence::Timeout);
 
     let closing = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = closing.local_addr().unwrap();
     tokio::spawn(async move { while closing.accept().await.is_ok() {} });
-    assert_eq!(cause(rpc(address, 5_000).status().await), Silence::Broken);
+    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), Silence::Broken);
 }
 
 #[tokio::test]
@@ -265,9 +263,9 @@ async fn a_tunnel_says_whose_fault_silence_is() {
     let mute = listener.local_addr().unwrap();
     let garbage = serve(|_| body(200, "{")).await;
     for (address, limit, own) in [
-        (closing, 5_000, Silence::Broken),
-        (mute, 50, Silence::Timeout),
-        (garbage, 5_000, Silence::Garbage),
+        (closing, HANG_GUARD, Silence::Broken),
+        (mute, Ms(50), Silence::Timeout),
+        (garbage, HANG_GUARD, Silence::Garbage),
     ] {
         let tunnel = Tunnel::default();
         let endpoint = Endpoint {
@@ -275,7 +273,7 @@ async fn a_tunnel_says_whose_fault_silence_is() {
             tunnel: Some(tunnel.clone()),
             inside: None,
         };
-        let rpc = Client::new().unwrap().node(endpoint, Dialect::Comet, Ms(limit));
+        let rpc = Client::new().unwrap().node(endpoint, Dialect::Comet, limit);
         assert_eq!(cause(rpc.status().await), own);
         for known in [Silence::Refused, Silence::Tunnel] {
             tunnel.failed(known, "the pod is gone");

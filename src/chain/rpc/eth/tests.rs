@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::chain::Dialect;
 use crate::chain::rpc::Client;
-use crate::model::Ms;
+use crate::testing::HANG_GUARD;
 
 /// A server that answers each request of a batch, or the only one, by its method and parameters; `None`: nothing at all.
 async fn serve(answer: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> SocketAddr {
@@ -28,7 +28,7 @@ async fn serve(answer: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + S
 }
 
 fn rpc(address: SocketAddr) -> Rpc {
-    Client::new().unwrap().node(address, Dialect::Eth, Ms(5_000))
+    Client::new().unwrap().node(address, Dialect::Eth, HANG_GUARD)
 }
 
 async fn always(text: &'static str) -> Rpc {

@@ -1,0 +1,47 @@
+//! Runs the commands that the tasks consist of.
+
+use std::process::Command;
+
+/// A `cargo` command with these arguments.
+pub(crate) fn cargo(arguments: &[&str]) -> Command {
+    let mut command = Command::new("cargo");
+    remove_package_variables(&mut command).args(arguments);
+    command
+}
+
+/// Prints a command and runs it.
+///
+/// # Errors
+/// If it cannot be started or does not exit with code 0.
+pub(crate) fn run(command: &mut Command) -> Result<(), String> {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let line = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    println!("+ {line}");
+    match command.status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("`{line}` failed ({status})")),
+        Err(error) => Err(format!("could not start `{line}`: {error}")),
+    }
+}
+
+/// Checks that a cargo subcommand such as `nextest` is installed.
+pub(crate) fn require_subcommand(name: &str) -> Result<(), String> {
+    match cargo(&[name, "--version"]).output() {
+        Ok(output) if output.status.success() => Ok(()),
+        _ => Err(format!(
+            "cargo-{name} is not installed; run `cargo install --locked cargo-{name}`"
+        )),
+    }
+}
+
+/// Removes the variables that describe the xtask package. The build script of `ring` tracks them, so a nested cargo
+/// that inherited them would rebuild `ring` and everything that depends on it.
+fn remove_package_variables(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    command
+}

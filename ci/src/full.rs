@@ -1,0 +1,166 @@
+//! The full suite: everything that is too slow or too dependent on timing for the gate.
+//!
+//! It takes hours on two CPUs, so each part can run alone, and a part that fails does not stop the others.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::process::Command;
+use std::time::Instant;
+
+use crate::command::{cargo, run};
+use crate::nextest::{self, Nextest};
+use crate::{bench, mutants, tiers};
+
+/// A part of the suite.
+struct Part {
+    name: &'static str,
+    about: &'static str,
+    /// Takes the seed. Returns the details for the summary table.
+    run: fn(&str) -> Result<String, String>,
+}
+
+const PARTS: &[Part] = &[
+    Part {
+        name: "seeded",
+        about: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
+        run: |seed| {
+            let overflow_checks = "--config=profile.release.package.trialnet.overflow-checks=true";
+            run_tests(seeded(seed).args(&["--release", overflow_checks]))
+        },
+    },
+    Part {
+        name: "local",
+        about: "all tests on real processes, including kill storms and the browser",
+        run: |seed| run_tests(ignored(seed, "not test(/^kubernetes::/)")),
+    },
+    Part {
+        name: "local-scenarios",
+        about: "all scenarios on the local backend",
+        run: |_| run_tests(scenarios("local", "chains", "all()")),
+    },
+    Part {
+        name: "cluster",
+        about: "all tests on a cluster, except those of multi-node",
+        run: |seed| run_on_cluster(ignored(seed, "test(/^kubernetes::/) - test(/^kubernetes::machines::/)")),
+    },
+    Part {
+        name: "cluster-scenarios",
+        about: "all scenarios on the Kubernetes backend, except those of multi-node-scenarios",
+        // The chain of `custom/majority` is a Python script, from which trialnet cannot build an image.
+        run: |_| {
+            let filter = "not (test(scenarios/machines/) | test(scenarios/custom/majority))";
+            run_on_cluster(scenarios("kubernetes", "chains,cluster", filter))
+        },
+    },
+    Part {
+        name: "multi-node",
+        about: "tests that drain and stop cluster nodes; needs three workers",
+        run: |seed| run_on_cluster(ignored(seed, "test(/^kubernetes::machines::/)")),
+    },
+    Part {
+        name: "multi-node-scenarios",
+        about: "scenarios that drain and stop cluster nodes; needs three workers",
+        run: |_| {
+            let filter = "test(scenarios/machines/)";
+            run_on_cluster(scenarios("kubernetes", "chains,cluster,machines", filter))
+        },
+    },
+    Part {
+        name: "mutants",
+        about: "mutation testing of the judge and the quorum calculation",
+        run: |_| mutants::run(&[]).map(|()| String::new()),
+    },
+    Part {
+        name: "benchmarks",
+        about: "the benchmarks; those on Kubernetes only if a cluster is allowed",
+        run: |_| bench::run(&[]).map(|()| String::new()),
+    },
+    Part {
+        name: "portable",
+        about: "type-check for a system other than Linux",
+        run: |_| check_portable().map(|()| String::new()),
+    },
+];
+
+/// Runs the named parts, or all of them, and prints a summary table.
+pub(crate) fn run_parts(names: &[&str]) -> Result<(), String> {
+    if let Some(unknown) = names.iter().find(|name| PARTS.iter().all(|part| part.name != **name)) {
+        return Err(format!("the full suite has no part `{unknown}`\n{}", list_parts()));
+    }
+    let seed = std::env::var("TRIALNET_SEED").unwrap_or_else(|_| (RandomState::new().hash_one(0) >> 32).to_string());
+    println!("TRIALNET_SEED={seed}");
+
+    let mut rows = vec![format!("{:<22} {:<7} {:>8}  details", "part", "result", "time")];
+    let mut failed = Vec::new();
+    for part in PARTS {
+        if !names.is_empty() && !names.contains(&part.name) {
+            continue;
+        }
+        println!("\n=== {}: {}", part.name, part.about);
+        let start = Instant::now();
+        let (result, details) = match (part.run)(&seed) {
+            Ok(details) => ("passed", details),
+            Err(error) => {
+                failed.push(part.name);
+                ("FAILED", error)
+            }
+        };
+        let seconds = start.elapsed().as_secs();
+        rows.push(format!("{:<22} {result:<7} {seconds:>6} s  {details}", part.name));
+    }
+    println!("\n{}", rows.join("\n"));
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "failed: {}. The tests ran with TRIALNET_SEED={seed}; a failed scenario prints its own seed.",
+        failed.join(", ")
+    ))
+}
+
+/// The names and descriptions of the parts, for help and error messages.
+pub(crate) fn list_parts() -> String {
+    let rows = PARTS.iter().map(|part| format!("\n  {:<22} {}", part.name, part.about));
+    format!("Parts of the full suite:{}", rows.collect::<String>())
+}
+
+/// Tests with this seed and their full number of repetitions.
+fn seeded(seed: &str) -> Nextest {
+    Nextest::new("full")
+        .env("TRIALNET_TEST_FULL", "1")
+        .env("TRIALNET_SEED", seed)
+        .env("PROPTEST_RNG_SEED", seed)
+}
+
+/// The `#[ignore]`d tests that match a filterset, one at a time.
+fn ignored(seed: &str, filter: &str) -> Nextest {
+    seeded(seed).args(&["--run-ignored=only", "--test-threads=1", "--filterset", filter])
+}
+
+/// The scenarios that match a filterset. Each run draws its own seed and prints it if it fails. A scenario is left out
+/// only if it is written for the other backend: a missing prerequisite that `required` names is a failure.
+fn scenarios(backend: &str, required: &str, filter: &str) -> Nextest {
+    Nextest::new("full")
+        .args(&["--test=scenarios", "--filterset", filter])
+        .env("TRIALNET_BACKEND", backend)
+        .env("TRIALNET_REQUIRE", required)
+}
+
+fn run_on_cluster(tests: Nextest) -> Result<String, String> {
+    tiers::require_cluster()?;
+    run_tests(tests)
+}
+
+fn run_tests(tests: Nextest) -> Result<String, String> {
+    let results = tests.run()?;
+    nextest::require_success(&results)?;
+    Ok(format!("{} tests", results.len()))
+}
+
+/// Nothing is linked, so the host's C compiler can stand in for a cross compiler.
+fn check_portable() -> Result<(), String> {
+    let target = "x86_64-unknown-freebsd";
+    run(Command::new("rustup").args(["target", "add", target]))?;
+    run(cargo(&["check", "--bin", "trialnet", "--target", target])
+        .env("CC_x86_64_unknown_freebsd", "cc")
+        .env("AR_x86_64_unknown_freebsd", "ar"))
+}

@@ -1,0 +1,66 @@
+//! The four test tiers of the CI gate. `CONTRIBUTING.md` says what belongs in each.
+
+use std::process::Command;
+
+use crate::command::{self, cargo, run};
+use crate::nextest::{self, Nextest};
+
+/// Names the kubeconfig context that tests may use. Without it, nothing here contacts a cluster.
+pub(crate) const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
+
+/// Checks formatting, lints, documentation and licences.
+pub(crate) fn run_static() -> Result<(), String> {
+    command::require_subcommand("deny")?;
+    run(&mut cargo(&["fmt", "--all", "--check"]))?;
+    // `--all-targets` leaves out the test targets that have `test = false`.
+    for targets in ["--all-targets", "--test=*"] {
+        run(cargo(&["clippy", "--workspace", targets, "--quiet"]).args(["--", "-D", "warnings"]))?;
+    }
+    run(cargo(&["doc", "--no-deps", "--workspace", "--quiet"]).env("RUSTDOCFLAGS", "-D warnings"))?;
+    // Advisories are left out: they need the network and change without a commit.
+    run(cargo(&["deny", "--all-features", "check"]).args(["bans", "licenses", "sources"]))
+}
+
+/// Runs the tests that are not `#[ignore]`d.
+pub(crate) fn run_unit(filters: &[&str]) -> Result<(), String> {
+    nextest::require_success(&Nextest::new("unit").args(filters).run()?)
+}
+
+/// Runs the gate's tests on real processes.
+pub(crate) fn run_process(filters: &[&str]) -> Result<(), String> {
+    run_listed("process", filters)
+}
+
+/// Runs the gate's tests on the cluster that [`CONTEXT`] names.
+pub(crate) fn run_cluster(filters: &[&str]) -> Result<(), String> {
+    require_cluster()?;
+    run_listed("cluster", filters)
+}
+
+/// Runs the tests that a profile lists by name, with one retry for a verdict that the host can cause.
+fn run_listed(profile: &'static str, filters: &[&str]) -> Result<(), String> {
+    let profile = Nextest::new(profile).args(&["--run-ignored=only"]).args(filters);
+    let mut results = profile.run()?;
+    profile.retry(&mut results)?;
+    nextest::require_success(&results)?;
+    if filters.is_empty() {
+        profile.check_listed_tests_ran(&results)?;
+    }
+    Ok(())
+}
+
+/// Checks that the user has opted in to tests on the current context of the kubeconfig.
+pub(crate) fn require_cluster() -> Result<(), String> {
+    let allowed = std::env::var(CONTEXT).map_err(|_| {
+        format!("these tests modify a cluster; set {CONTEXT} to the context of a disposable kind cluster to allow it")
+    })?;
+    let output = Command::new("kubectl").args(["config", "current-context"]).output();
+    let output = output.map_err(|error| format!("could not start kubectl: {error}"))?;
+    let current = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    if current.is_empty() || current != allowed {
+        return Err(format!(
+            "{CONTEXT} is `{allowed}`, but the current context is `{current}`; run `kubectl config use-context {allowed}`"
+        ));
+    }
+    Ok(())
+}

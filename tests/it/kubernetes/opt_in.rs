@@ -1,0 +1,82 @@
+//! Access to the test cluster. Every client and command for it comes from this module and checks the opt-in first.
+
+use std::path::Path;
+use std::process::Command;
+
+use kube::Config;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use trialnet::backend::kubernetes::api::Api;
+use trialnet::backend::kubernetes::provider::{self, Cluster, Flags};
+use trialnet::env;
+use trialnet::model::Kubernetes;
+
+use crate::support;
+
+/// The variable that names the context of the cluster that the tests may change.
+const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
+
+/// The test cluster. This function sends no request to it.
+///
+/// # Panics
+/// Unless [`CONTEXT`] is set to the current context of the kubeconfig, and that context is a local cluster.
+#[track_caller]
+pub(super) fn test_cluster() -> Cluster {
+    let Some(allowed) = env::var(CONTEXT) else {
+        panic!(
+            "this test changes a Kubernetes cluster or uses docker. To allow that, set {CONTEXT} to the current \
+             context of the kubeconfig, which must be a disposable kind cluster; see CONTRIBUTING.md"
+        )
+    };
+    let cluster = provider::choose(&Kubernetes::default(), &Flags::default())
+        .unwrap_or_else(|trouble| panic!("{CONTEXT} is {allowed:?}, but there is no usable cluster: {trouble}"));
+    assert!(
+        cluster.context == allowed,
+        "{CONTEXT} is {allowed:?}, but the current context of the kubeconfig is {:?}",
+        cluster.context
+    );
+    cluster
+}
+
+/// A client for the test cluster, whose API server has answered.
+pub(super) async fn cluster() -> Api {
+    let cluster = test_cluster();
+    let client = cluster.client().await.unwrap();
+    if let Err(trouble) = provider::answers(&client, super::runs::GONE).await {
+        panic!("the test cluster {} is unreachable: {trouble}", cluster.context);
+    }
+    Api::new(client).in_context(cluster.context)
+}
+
+/// The kubeconfig whose current context is the test cluster.
+pub(super) fn kubeconfig() -> Kubeconfig {
+    test_cluster();
+    Kubeconfig::read().unwrap()
+}
+
+/// The client configuration of the test cluster, for a test that changes the server address or the credentials.
+pub(super) async fn client_config() -> Config {
+    let options = KubeConfigOptions::default();
+    let mut config = Config::from_custom_kubeconfig(kubeconfig(), &options).await.unwrap();
+    config.default_retry = false;
+    config.proxy_url = None;
+    config
+}
+
+/// A [`support::trialnet`] command that can reach the test cluster and create kind clusters.
+pub(super) fn trialnet(dir: &Path) -> Command {
+    test_cluster();
+    let mut command = support::trialnet(dir);
+    for name in ["KUBECONFIG", env::NODE_IMAGE] {
+        match std::env::var_os(name) {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    command
+}
+
+/// A command for a tool that manages clusters: `kubectl`, `kind` or `docker`.
+pub(super) fn tool(name: &str) -> Command {
+    test_cluster();
+    Command::new(support::require_binary(name))
+}

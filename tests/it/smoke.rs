@@ -1,0 +1,62 @@
+//! One shipped scenario for each chain on the local backend, with its time limits replaced by hang guards.
+//!
+//! The full suite runs the same files unchanged.
+
+use std::fs;
+
+use trialnet::model::verdict::Verdict;
+
+use crate::killed::processes;
+use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
+
+/// Runs a scenario that must pass and leave no process behind.
+#[track_caller]
+fn assert_passes(scenario: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
+    let mut command = support::trialnet(dir.path());
+    let output = command
+        .args(["run", "scenario.toml", "--run-dir", "run"])
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
+    let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
+    assert_verdict(&serde_json::from_slice(&report).unwrap(), Verdict::Passed, &text);
+    assert!(output.status.success(), "{text}");
+    assert_eq!(processes(dir.path()), [""; 0]);
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn the_quickstart_passes() {
+    assert_passes(include_str!("../../scenarios/quickstart.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn cometbft_is_upgraded_under_load() {
+    require_binary("cometbft-0.38.17");
+    require_binary("cometbft-0.38.26");
+    assert_passes(include_str!("../../scenarios/upgrades/cometbft-rolling.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn geth_commits_transfers_over_slow_links() {
+    require_binary("geth-1.13.15");
+    assert_passes(include_str!("../../scenarios/kuberneteth/transfers.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn a_cosmos_sdk_validator_recovers_from_a_kill() {
+    require_binary("simd-0.46.16");
+    assert_passes(include_str!("../../scenarios/cosmos-sdk/kill-one.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn a_custom_chain_halts_while_it_is_paused() {
+    require_binary("geth-1.13.15");
+    assert_passes(include_str!("../../scenarios/custom/geth-dev.toml"));
+}

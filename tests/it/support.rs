@@ -1,0 +1,104 @@
+//! Helpers shared by the integration tests: an isolated `trialnet` command, seeds, prerequisites and verdict checks.
+//!
+//! `CONTRIBUTING.md` describes the test tiers.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rand::SeedableRng as _;
+use rand_chacha::ChaCha8Rng;
+use trialnet::env;
+use trialnet::model::verdict::Verdict;
+
+/// The seed of every random choice unless `TRIALNET_SEED` is set.
+const DEFAULT_SEED: u64 = 1;
+
+/// The `trialnet` binary of this build.
+pub(crate) fn exe() -> PathBuf {
+    PathBuf::from(env!("CARGO_BIN_EXE_trialnet"))
+}
+
+/// A `trialnet` command that runs in `dir`, keeps its state in `dir/state` and cannot find the user's clusters.
+///
+/// It inherits no `TRIALNET_*` variable, and its seed is [`seed`]. `trialnet gc` also looks for clusters through
+/// `kind`, so give that command an empty `PATH`.
+pub(crate) fn trialnet(dir: &Path) -> Command {
+    let mut command = Command::new(exe());
+    isolate(&mut command, dir).current_dir(dir);
+    command
+}
+
+/// Gives `command` the environment of [`trialnet`]. Use it for a script or wrapper that starts trialnet.
+pub(crate) fn isolate<'a>(command: &'a mut Command, dir: &Path) -> &'a mut Command {
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("TRIALNET_") {
+            command.env_remove(name);
+        }
+    }
+    command
+        .env(env::STATE_DIR, dir.join("state"))
+        .env(env::SEED, seed().to_string())
+        .env("KUBECONFIG", dir.join("no-kubeconfig"))
+}
+
+/// The seed of all random choices in a test: fixed in the gate, random in the full suite.
+pub(crate) fn seed() -> u64 {
+    env::seed().unwrap().unwrap_or(DEFAULT_SEED)
+}
+
+/// A random number generator that is seeded with [`seed`]. The seed is printed with the output of a failed test.
+pub(crate) fn rng() -> ChaCha8Rng {
+    println!("{}={}", env::SEED, seed());
+    ChaCha8Rng::seed_from_u64(seed())
+}
+
+/// Whether the test runs in the full suite, which sets `TRIALNET_TEST_FULL`. Only there may a test enforce time limits.
+pub(crate) fn is_full_suite() -> bool {
+    env::var("TRIALNET_TEST_FULL").is_some()
+}
+
+/// How many times a randomized test repeats: `full` in the full suite, `quick` everywhere else.
+pub(crate) fn repetitions(quick: u64, full: u64) -> u64 {
+    if is_full_suite() { full } else { quick }
+}
+
+/// The path of a binary on `PATH`.
+///
+/// # Panics
+/// If it is missing. A test with a prerequisite is `#[ignore]`d, so the test was selected explicitly and must not pass.
+#[track_caller]
+pub(crate) fn require_binary(name: &str) -> PathBuf {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path)
+        .map(|dir| dir.join(name))
+        .find(|file| file.is_file());
+    found.unwrap_or_else(|| panic!("this test needs `{name}` on PATH; see CONTRIBUTING.md"))
+}
+
+/// Replaces the time limits of a scenario with hang guards, so that a slow host cannot change its verdict.
+pub(crate) fn with_hang_guards(scenario: &str) -> String {
+    // Edited as text, because `toml::Table` sorts its keys and the order of a scenario's groups is significant.
+    let mut tables: Vec<&str> = scenario.split("\n[").collect();
+    tables.retain(|table| !table.starts_with("limits]") && !table.starts_with("invariants]"));
+    let text = tables.join("\n[");
+    let mut parts: Vec<&str> = text.split("within = \"").collect();
+    for part in &mut parts[1..] {
+        (_, *part) = part.split_once('"').unwrap();
+    }
+    parts.join("within = \"2m\"")
+        + "\n[limits]\nstart = \"4m\"\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\nmax_lag = 200\n"
+}
+
+/// Asserts the `verdict` field of a `verdict.json`. `output` is what the run printed.
+///
+/// Check a run's verdict with this function before anything else about the run: `cargo xtask` reads the message to
+/// decide whether the test may be retried.
+#[track_caller]
+pub(crate) fn assert_verdict(report: &serde_json::Value, expected: Verdict, output: impl Display) {
+    let actual: Verdict = serde_json::from_value(report["verdict"].clone()).unwrap();
+    assert!(
+        actual == expected,
+        "unexpected verdict: {actual} (expected {expected})\n{output}"
+    );
+}
