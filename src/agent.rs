@@ -5,6 +5,7 @@
 //! It decides nothing: it does what it is told over its standard input, and reverts when nobody tells it any more.
 
 pub mod guard;
+pub mod launch;
 pub mod packets;
 pub mod protocol;
 pub mod proxy;
@@ -73,6 +74,7 @@ pub fn is_hidden_call(args: &[&str]) -> bool {
         args,
         ["guard" | "guard-kubernetes", "--protocol", ..]
             | ["hold-machines", "--namespace", ..]
+            | ["launch-job", "--home", ..]
             | ["shim", "--guard", ..]
             | ["supervise", "--spec", ..]
             | ["supervise-install", _]

@@ -536,6 +536,7 @@ pub struct Component {
     /// Its arguments.
     pub args: Vec<String>,
     /// Its environment; nothing else of trialnet's own environment is passed on but PATH. HOME and TMPDIR are the node's.
+    /// In a pod it is added to the image's environment.
     pub env: BTreeMap<String, String>,
     /// The names of the ports at which it listens.
     pub ports: Vec<String>,
@@ -564,7 +565,22 @@ pub enum Program {
         program: String,
         /// How to get the program, for the message when it is missing.
         hint: String,
+        /// The table of the scenario that sets `binary`, `image` and `program`, as messages write it.
+        table: String,
+        /// Prefixes of the variables that override the program's flags and files. It does not inherit them from an image.
+        unset_env: Vec<String>,
     },
+}
+
+impl Program {
+    /// The `table` and `unset_env` of a chain's program; empty for any other.
+    #[must_use]
+    pub fn launch_settings(&self) -> (&str, &[String]) {
+        match self {
+            Self::Chain { table, unset_env, .. } => (table, unset_env),
+            Self::Trialnet | Self::Found => ("", &[]),
+        }
+    }
 }
 
 /// A file that a component needs.

@@ -229,6 +229,20 @@ pub trait ChainAdapter: Send + Sync {
     /// Safe defaults of the invariants for this network, with as many nodes down as it stands: (max_stall, max_lag).
     fn default_invariants(&self, network: &Network) -> (Ms, u64);
 
+    /// The programs that a node of this version runs, each with its name for people, for example `version 0.38.17`.
+    ///
+    /// # Errors
+    /// The plan names no binary or image for the version.
+    fn programs(&self, _plan: &Plan, _node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        Ok(Vec::new())
+    }
+
+    /// Prefixes of the environment variables that override the flags and files of a node. `binary` is the file name of
+    /// its program.
+    fn overriding_env(&self, _binary: &str) -> Vec<String> {
+        Vec::new()
+    }
+
     /// What has to run before the nodes can be rendered: those of one node in their order, those of different nodes side by side.
     ///
     /// # Errors
@@ -416,12 +430,25 @@ pub(crate) fn program_of(
         ),
         None => own,
     };
+    let program = given.program.unwrap_or_else(|| usual.into());
     Ok(Program::Chain {
         binary,
         image,
-        program: given.program.unwrap_or_else(|| usual.into()),
+        unset_env: adapter.overriding_env(program.rsplit('/').next().unwrap_or(&program)),
+        program,
         hint,
+        table: version_table(name),
     })
+}
+
+/// The table of a version in the scenario, as messages write it.
+fn version_table(version: &str) -> String {
+    format!("`[versions.\"{version}\"]`")
+}
+
+/// A node's own program as an entry of [`ChainAdapter::programs`].
+fn named_by_version(node: &Node, program: Program) -> (String, Program) {
+    (format!("version {}", node.version), program)
 }
 
 /// Puts a value at `section.key` (or deeper) of a TOML document.

@@ -2,6 +2,7 @@
 //!
 //! A command takes its arguments and the printer and gives an exit code of [`crate::exit`].
 
+mod binaries;
 pub mod cluster;
 pub mod completions;
 pub mod desk;

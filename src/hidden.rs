@@ -38,6 +38,7 @@ enum HiddenCommand {
     Guard(GuardArgs),
     GuardKubernetes(GuardKubernetesArgs),
     HoldMachines(HoldMachinesArgs),
+    LaunchJob(agent::launch::LaunchJobArgs),
     Shim(ShimArgs),
     Devnode(DevnodeArgs),
     Testnode(TestnodeArgs),
@@ -74,6 +75,7 @@ pub fn answer() -> Option<ExitCode> {
         HiddenCommand::Guard(args) => agent::guard::run(args),
         HiddenCommand::GuardKubernetes(args) => kubernetes::guard::run(args),
         HiddenCommand::HoldMachines(args) => kubernetes::machines::lease::run(&args),
+        HiddenCommand::LaunchJob(args) => agent::launch::run_job(&args),
         HiddenCommand::Shim(args) => agent::shim::run(args),
         HiddenCommand::Devnode(args) => match devnode::main(args) {
             Ok(()) => ExitCode::SUCCESS,

@@ -39,8 +39,11 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "cluster",
-        about: "all tests on a cluster, except those of multi-node",
-        run: |seed| run_on_cluster(ignored(seed, "test(/^kubernetes::/) - test(/^kubernetes::machines::/)")),
+        about: "all tests on a cluster, except those of multi-node and minikube",
+        run: |seed| {
+            let filter = "test(/^kubernetes::/) - test(/^kubernetes::(machines|minikube)::/)";
+            run_on_cluster(ignored(seed, filter))
+        },
     },
     Part {
         name: "cluster-scenarios",
@@ -63,6 +66,11 @@ const PARTS: &[Part] = &[
             let filter = "test(scenarios/machines/)";
             run_on_cluster(scenarios("kubernetes", "chains,cluster,machines", filter))
         },
+    },
+    Part {
+        name: "minikube",
+        about: "tests on minikube; needs a profile with at least two nodes",
+        run: |seed| run_on_cluster(ignored(seed, "test(/^kubernetes::minikube::/)")),
     },
     Part {
         name: "mutants",

@@ -52,7 +52,7 @@ fn run_listed(profile: &'static str, filters: &[&str]) -> Result<(), String> {
 /// Checks that the user has opted in to tests on the current context of the kubeconfig.
 pub(crate) fn require_cluster() -> Result<(), String> {
     let allowed = std::env::var(CONTEXT).map_err(|_| {
-        format!("these tests modify a cluster; set {CONTEXT} to the context of a disposable kind cluster to allow it")
+        format!("these tests modify a cluster; set {CONTEXT} to the context of a disposable cluster to allow it")
     })?;
     let output = Command::new("kubectl").args(["config", "current-context"]).output();
     let output = output.map_err(|error| format!("could not start kubectl: {error}"))?;

@@ -45,7 +45,7 @@ use super::lease::Lease;
 use super::proxy::{Links, Shape};
 use super::reach::Way;
 use super::table::{self, Proc};
-use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, guard, node_trouble, nodes, snapshots};
+use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, guard, launch, node_trouble, nodes, snapshots};
 use crate::backend::{Copying, Damage, LinkId, LinkLook, LinkShape, PROBER, RunState, Trouble};
 use crate::model::{Ms, Stress};
 use crate::record::NodeEvent;
@@ -107,12 +107,18 @@ fn log(what: impl std::fmt::Display) {
 }
 
 fn try_run(spec: &Path) -> io::Result<u8> {
-    let spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
+    let mut spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
     if spec.protocol != PROTOCOL {
         return Err(io::Error::other(format!(
             "the spec is of version {}, this program of version {PROTOCOL}",
             spec.protocol
         )));
+    }
+    if let Some(program) = &mut spec.program {
+        match launch::find_binary(program, &spec.env, &spec.table) {
+            Ok(binary) => *program = binary,
+            Err(reason) => return Ok(launch::report_not_found(&reason)),
+        }
     }
     guard::raise_file_limit();
     // The first process of a container inherits orphans anyway; so does any other one then, and nothing that it starts escapes.
@@ -511,7 +517,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Starts the next generation. Does not wait for anything. A program that is not there is seen as its exit, with a line of the shim that says so.
+    /// Starts the next generation. Does not wait for anything. A program that cannot be executed is seen as its exit, with a line of the shim that says so.
     fn spawn(&mut self) -> io::Result<Proc> {
         let Spec {
             run,
@@ -533,8 +539,10 @@ impl Supervisor {
         self.memory_kills = memory::kills();
         let marker = nodes::marker(component, version, self.state.generation() + 1);
         let (writer, output) = Output::open(&self.log, marker)?;
+        let mut command = nodes::through_shim(Path::new(exe), first, &program, &args);
+        launch::unset_inherited(&mut command, &self.spec.unset_env);
         // Dropped without a wait: whatever ends is reaped by the loop.
-        let child = nodes::through_shim(Path::new(exe), first, &program, &args)
+        let child = command
             .env("HOME", home)
             .envs(env)
             .env(RUN_VARIABLE, run)

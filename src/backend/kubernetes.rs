@@ -26,6 +26,7 @@ pub mod outage;
 pub mod packets;
 pub mod provider;
 pub mod replace;
+pub mod storage;
 pub mod survey;
 pub mod teardown;
 pub mod tunnel;
@@ -198,6 +199,17 @@ struct Site {
     api: Api,
     /// What the pods may pull images with.
     credentials: Credentials,
+    /// The cluster node to which the storage class restricts all pods.
+    pin: Option<storage::Pin>,
+}
+
+impl Site {
+    /// The error that keeps a node's pod from running, if there is one.
+    async fn pod_trouble(&self, pods: &Pods, node: &NodeName) -> Option<Trouble> {
+        let trouble = pods.trouble(&self.client, [node]).await?;
+        let pod = pods.get(&objects::pod_name(node));
+        Some(image::add_entry_point(&self.cluster, pod, trouble).await)
+    }
 }
 
 /// What was done to machines for a fault.
@@ -402,7 +414,7 @@ impl Kubernetes {
                 nodes.filter(|node| !known.contains(*node)).collect()
             };
             for node in nodes {
-                if let Some(trouble) = pods.trouble(&site.client, [node]).await {
+                if let Some(trouble) = site.pod_trouble(&pods, node).await {
                     return (node.clone(), trouble);
                 }
             }
@@ -1007,12 +1019,26 @@ impl Shared {
         }
         let api = Api::new(client.clone()).in_context(&cluster.context);
         let credentials = Box::pin(credentials::read(&api, &settings.pull_secrets)).await?;
+        let pin = Box::pin(self.find_pin(&api)).await?;
         Ok(Site {
             cluster,
             client,
             api,
             credentials,
+            pin,
         })
+    }
+
+    /// The cluster node to which the storage class restricts the pods; an error if the steps need more than that one.
+    async fn find_pin(&self, api: &Api) -> Result<Option<storage::Pin>, Trouble> {
+        if self.beside {
+            return Ok(None);
+        }
+        let class = self.options.settings.storage_class.as_deref();
+        match storage::Pin::find(api, self.options.persistence, class).await? {
+            Some(pin) if !self.options.alone.is_empty() => Err(pin.conflict()),
+            pin => Ok(pin),
+        }
     }
 
     /// Enters the run with the agents of the cluster, and makes them if there are none; for the sake of these pods in this namespace.
@@ -1112,6 +1138,7 @@ impl Shared {
             min_available: *min_available,
             alone: alone.clone(),
             kept: Vec::new(),
+            pinned_to: site.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),
             expires: Some(guard::expires_in(expiry()?)),
         };

@@ -182,6 +182,17 @@ impl ChainAdapter for Cometbft {
         (stall, super::default_lag(network.block_time))
     }
 
+    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        let mut programs = vec![super::named_by_version(node, program(plan, node)?)];
+        programs.extend((plan.network.app.iter()).map(|app| ("application".to_owned(), app_program(app))));
+        Ok(programs)
+    }
+
+    /// `CMTHOME`, which the official image sets, and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides `config.toml`.
+    fn overriding_env(&self, _binary: &str) -> Vec<String> {
+        vec!["CMT".into(), "TMHOME".into()]
+    }
+
     /// Keys in place: the chain's own program makes each validator's key in its home, where there is none yet, and then shows its
     /// public half.
     fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
@@ -398,20 +409,11 @@ fn file(path: &str, content: Vec<u8>, secret: bool, write: Write) -> File {
 /// The application of a node. The socket that a killed one left would keep the next from listening.
 fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Component, ChainError> {
     let socket = socket(node, reserved)?;
-    let from = |text: &String| text.rsplit('/').next().unwrap_or(text).to_owned();
-    let version = app.binary.as_ref().or(app.image.as_ref()).map(from).unwrap_or_default();
+    let source = app.binary.as_deref().or(app.image.as_deref());
+    let version = source.map(last_segment).unwrap_or_default();
     Ok(Component {
         name: App::COMPONENT.into(),
-        program: Program::Chain {
-            binary: app.binary.clone(),
-            image: app.image.clone(),
-            program: app
-                .program
-                .clone()
-                .or_else(|| app.binary.as_ref().map(from))
-                .unwrap_or_default(),
-            hint: "`[network.app]` names it: a program on PATH, or a path".into(),
-        },
+        program: app_program(app),
         version,
         args: app.args.iter().map(|arg| arg.replace("{socket}", &socket)).collect(),
         env: app.env.clone(),
@@ -426,6 +428,22 @@ fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Com
         user: None,
         resources: node.resources.clone(),
     })
+}
+
+fn app_program(app: &App) -> Program {
+    let of_binary = || app.binary.as_deref().map(last_segment);
+    Program::Chain {
+        binary: app.binary.clone(),
+        image: app.image.clone(),
+        program: app.program.clone().or_else(of_binary).unwrap_or_default(),
+        hint: "`[network.app]` names it: a program on PATH, or a path".into(),
+        table: "`[network.app]`".into(),
+        unset_env: Vec::new(),
+    }
+}
+
+fn last_segment(path: &str) -> String {
+    path.rsplit('/').next().unwrap_or(path).to_owned()
 }
 
 /// Where the application listens, as both components see it.

@@ -210,6 +210,15 @@ impl ChainAdapter for CosmosSdk {
         Cometbft.default_invariants(network)
     }
 
+    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        Ok(vec![super::named_by_version(node, program(plan, node)?)])
+    }
+
+    /// The SDK overrides `config.toml` and `app.toml` with variables named after the binary, such as `SIMD_P2P_LADDR`.
+    fn overriding_env(&self, binary: &str) -> Vec<String> {
+        vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))]
+    }
+
     /// The state that each module of the program begins with, which only the program knows.
     fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let Some(node) = plan

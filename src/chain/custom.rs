@@ -92,6 +92,10 @@ impl ChainAdapter for Custom {
         )
     }
 
+    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        Ok(vec![super::named_by_version(node, program(plan, node)?.0)])
+    }
+
     fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         Ok(Vec::new())
     }
@@ -243,6 +247,8 @@ fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainErro
         image,
         program,
         hint: "`[network.custom]` names it: a program on PATH, or a path".into(),
+        table: format!("`[network.custom]` or {}", super::version_table(&node.version)),
+        unset_env: Vec::new(),
     };
     Ok((program, user))
 }

@@ -125,6 +125,10 @@ impl ChainAdapter for Devnode {
         vec![COMPONENT]
     }
 
+    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        Ok(vec![super::named_by_version(node, program(plan, node))])
+    }
+
     fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         Ok(Vec::new())
     }
@@ -172,7 +176,15 @@ fn node_spec(
         ),
     ];
     let version = plan.versions.get(&node.version);
-    let program = match version {
+    let args = vec!["devnode".into(), "--home".into(), home(node, reserved)?];
+    let mut spec = single(node, COMPONENT, program(plan, node), args, files);
+    spec.components[0].user = version.and_then(|version| version.user);
+    Ok(spec)
+}
+
+/// Another build of trialnet if the node's version names one, else the running one.
+fn program(plan: &Plan, node: &Node) -> Program {
+    match plan.versions.get(&node.version) {
         Some(Version {
             binary, image, program, ..
         }) if binary.is_some() || (image.is_some() && plan.backend == BackendKind::Kubernetes) => Program::Chain {
@@ -180,13 +192,11 @@ fn node_spec(
             image: image.clone(),
             program: program.clone().unwrap_or_else(|| "trialnet".into()),
             hint: "it has to be a build of trialnet; without `binary` the running one is taken".into(),
+            table: super::version_table(&node.version),
+            unset_env: Vec::new(),
         },
         _ => Program::Trialnet,
-    };
-    let args = vec!["devnode".into(), "--home".into(), home(node, reserved)?];
-    let mut spec = single(node, COMPONENT, program, args, files);
-    spec.components[0].user = version.and_then(|version| version.user);
-    Ok(spec)
+    }
 }
 
 /// The node's `config.json`.

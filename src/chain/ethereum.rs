@@ -199,6 +199,15 @@ impl ChainAdapter for Ethereum {
         (Ms(stall), 3 + (LOOK_AROUND + 2_000).div_ceil(block.max(1)))
     }
 
+    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        Ok(vec![super::named_by_version(node, program(plan, node)?)])
+    }
+
+    /// Since 1.13 each flag has a variable, such as `GETH_DATADIR`, and flags override the configuration file.
+    fn overriding_env(&self, _binary: &str) -> Vec<String> {
+        vec!["GETH_".into()]
+    }
+
     fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         Ok(Vec::new())
     }

@@ -6,19 +6,23 @@ use super::ClusterArgs;
 use super::doctor::Check;
 use crate::backend::Trouble;
 use crate::backend::kubernetes::access::{self, Missing, NEEDS, Need, Scope};
+use crate::backend::kubernetes::api::Api;
 use crate::backend::kubernetes::image;
+use crate::backend::kubernetes::machines::can_fail;
 use crate::backend::kubernetes::objects::{REQUESTS, quantity};
 use crate::backend::kubernetes::provider::{self, ANSWER_LIMIT, Cluster};
+use crate::backend::kubernetes::storage::{Pin, REMEDY};
 use crate::backend::kubernetes::survey::{self, Amount, Machine};
 use crate::chain;
-use crate::model::{Kubernetes, ObserveFrom, Persistence, Plan, Resources};
+use crate::model::{Kubernetes, ObserveFrom, Persistence, Plan, Provider, Resources};
 use crate::report::words::count;
 
 /// The oldest minor version of Kubernetes 1 in which everything is stable that a run uses (Pod Security is the youngest part).
 const OLDEST: u32 = 27;
 
-/// Checks the cluster that a run would use; with a plan, also whether it fits.
-pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> Vec<Check> {
+/// Checks the cluster that a run would use; with a plan, also whether it fits. Also returns its provider, if there is
+/// such a cluster.
+pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> (Vec<Check>, Option<Provider>) {
     let settings = plan.map_or_else(Kubernetes::default, |plan| plan.kubernetes.clone());
     let found = async {
         let cluster = provider::choose(&settings, &args.flags())?;
@@ -27,7 +31,7 @@ pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> Vec<Check
     };
     let (cluster, client) = match found.await {
         Ok(found) => found,
-        Err(trouble) => return vec![failed("cluster", &trouble)],
+        Err(trouble) => return (vec![failed("cluster", &trouble)], None),
     };
     let mut checks = vec![check("cluster", true, format!("{cluster}, {}", cluster.server), "")];
     match provider::answers(&client, ANSWER_LIMIT).await {
@@ -46,7 +50,7 @@ pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> Vec<Check
         }
         Err(trouble) => {
             checks.push(failed("API server", &trouble));
-            return checks;
+            return (checks, Some(cluster.provider));
         }
     }
     let needs = plan.map_or_else(|| vec![(None, NEEDS)], access::needs_of);
@@ -61,11 +65,24 @@ pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> Vec<Check
     })
     .await;
     checks.extend(permissions(rights, &needs));
-    checks.extend(nodes(machines, plan));
+    let persistence = plan.map_or(Persistence::Volume, |plan| plan.network.persistence);
+    let pin = match plan.is_some_and(|plan| plan.network.attach.is_some()) {
+        true => Ok(None),
+        false => Pin::find(&Api::new(client), persistence, settings.storage_class.as_deref()).await,
+    };
+    checks.extend(nodes(machines, plan, pin.as_ref().ok().and_then(Option::as_ref)));
     checks.push(storage(classes, plan));
+    checks.extend(placement(pin, plan));
+    if plan.is_some_and(Plan::fails_machines) {
+        checks.extend(
+            can_fail(&cluster)
+                .err()
+                .map(|trouble| failed("node failures", &trouble)),
+        );
+    }
     checks.push(pod_security(security));
     checks.push(images(&cluster, loading));
-    checks
+    (checks, Some(cluster.provider))
 }
 
 fn check(name: &str, ok: bool, detail: impl Into<String>, help: &str) -> Check {
@@ -131,12 +148,12 @@ fn permissions(rights: Result<Vec<Missing>, Trouble>, needs: &[(Option<&str>, &'
     checks
 }
 
-fn nodes(machines: Result<Vec<Machine>, Trouble>, plan: Option<&Plan>) -> Vec<Check> {
+fn nodes(machines: Result<Vec<Machine>, Trouble>, plan: Option<&Plan>, pin: Option<&Pin>) -> Vec<Check> {
     let machines = match machines {
         Ok(machines) => machines,
         Err(trouble) => return vec![extra(failed("nodes", &trouble))],
     };
-    let open: Vec<&Machine> = machines
+    let mut open: Vec<&Machine> = machines
         .iter()
         .filter(|machine| machine.ready && machine.open)
         .collect();
@@ -176,6 +193,7 @@ fn nodes(machines: Result<Vec<Machine>, Trouble>, plan: Option<&Plan>) -> Vec<Ch
         let help = "images that are made here do not run on them; name an `image` for their processor";
         checks.push(extra(check("processors", false, detail, help)));
     }
+    open.retain(|machine| pin.is_none_or(|pin| pin.hostname == machine.name));
     let free = open
         .iter()
         .fold(Amount::default(), |sum, machine| sum.plus(machine.free));
@@ -265,6 +283,20 @@ fn storage(classes: Result<Vec<(String, bool)>, Trouble>, plan: Option<&Plan>) -
     }
 }
 
+/// Explains a storage class that restricts all pods to one cluster node. Fails only if the plan needs more.
+fn placement(pin: Result<Option<Pin>, Trouble>, plan: Option<&Plan>) -> Option<Check> {
+    let name = "multi-node volumes";
+    let pin = match pin {
+        Ok(pin) => pin?,
+        Err(trouble) => return Some(failed(name, &trouble)),
+    };
+    let help = format!("this rules out `drain` and `cordon`, and only that node's capacity counts; {REMEDY}");
+    Some(Check {
+        optional: plan.is_none_or(|plan| plan.alone().is_empty()),
+        ..check(name, false, pin.to_string(), &help)
+    })
+}
+
 fn pod_security(answer: Result<Option<String>, Trouble>) -> Check {
     let check = match answer {
         Ok(Some(refusal)) if refusal.contains("PodSecurity") => check(
@@ -339,6 +371,7 @@ mod tests {
                     machine("two", true, false, ROOM),
                 ]),
                 Some(&plan),
+                None,
             ))
             .chain([
                 storage(Ok(vec![("standard".into(), true)]), Some(&plan)),
@@ -369,6 +402,7 @@ mod tests {
                 machine("two", true, true, small),
             ]),
             Some(&plan),
+            None,
         ))
         .chain([
             storage(Ok(vec![("slow".into(), false)]), Some(&plan)),
@@ -385,7 +419,7 @@ mod tests {
         plan.network.nodes.truncate(1);
         plan.network.nodes[0].resources.cpu = Some("1500m".into());
         let two = vec![machine("one", true, true, ROOM), machine("two", true, true, ROOM)];
-        let capacity = nodes(Ok(two), Some(&plan)).pop().unwrap();
+        let capacity = nodes(Ok(two), Some(&plan), None).pop().unwrap();
         assert!(!capacity.ok, "{capacity:?}");
     }
 

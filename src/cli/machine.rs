@@ -7,13 +7,13 @@ use nix::sys::resource::rlim_t;
 
 use super::doctor::{self, Check};
 use super::ps::{self, InCluster, Row, State};
-use super::{Backend, DoctorArgs, GcArgs, LookArgs, OnlyArgs, PsArgs, cluster, runs};
+use super::{Backend, DoctorArgs, GcArgs, LookArgs, OnlyArgs, PsArgs, binaries, cluster, runs};
 use crate::agent::registry::{self, Life, RunEntry, Swept};
 use crate::backend::Trouble;
 use crate::backend::kubernetes::api::Failure;
 use crate::backend::kubernetes::{gc, provider, teardown};
 use crate::exit;
-use crate::model::Ms;
+use crate::model::{Ms, Provider};
 use crate::ui::Ui;
 
 /// Programs of chains that `doctor` looks for.
@@ -147,23 +147,27 @@ pub async fn doctor(args: &DoctorArgs, ui: &Ui) -> u8 {
         let files = std::slice::from_ref(file);
         runs::load(files, (*backend).into(), None, &OnlyArgs::default(), ui)
     });
-    let plan = match loaded {
-        None => None,
-        // Where there is room for the largest, there is for the others.
-        Some(Ok(runs)) => {
-            let plans = runs.into_iter().map(|(_, loaded)| loaded.plan);
-            plans.max_by_key(|plan| plan.network.nodes.len())
-        }
+    let plans: Vec<_> = match loaded {
+        None => Vec::new(),
+        Some(Ok(runs)) => runs.into_iter().map(|(_, loaded)| loaded.plan).collect(),
         Some(Err(code)) => return code,
     };
+    // Where there is room for the largest, there is for the others.
+    let plan = plans.iter().max_by_key(|plan| plan.network.nodes.len());
     let mut checks = match backend {
         Backend::Local => vec![loopback(), state(), files(), left_over()],
         Backend::Kubernetes => vec![state(), files(), left_over()],
     };
+    let mut host_binaries = true;
     if *backend == Backend::Kubernetes {
-        checks.extend(cluster::checks(cluster, plan.as_ref()).await);
+        let (of_cluster, provider) = Box::pin(cluster::checks(cluster, plan)).await;
+        checks.extend(of_cluster);
+        host_binaries = provider != Some(Provider::Existing);
     }
-    checks.extend(CHAINS.iter().map(|program| chain(program)));
+    match plan {
+        Some(_) => checks.extend(binaries::checks(&plans, host_binaries)),
+        None => checks.extend(CHAINS.iter().map(|program| chain(program))),
+    }
     ui.out(&doctor::render(&checks));
     doctor::code(&checks)
 }

@@ -90,6 +90,7 @@ fn objects_of(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<O
         min_available,
         alone: plan.alone(),
         kept: Vec::new(),
+        pinned_to: None,
         shapes: Vec::new(),
         expires: None,
     };

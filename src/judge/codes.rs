@@ -303,7 +303,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/program-missing",
         "a program is not there",
-        "The chain's program was not found on PATH or at the given path. The finding says how to get it.",
+        "The chain's program was not found on PATH, at the given path, or in the version's image. The finding says how to get it.",
     ),
     (
         "infra/guard-died",

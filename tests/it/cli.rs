@@ -188,6 +188,37 @@ fn the_scenario_written_by_init_passes() {
 }
 
 #[test]
+fn doctor_fails_if_a_version_of_the_scenario_has_no_binary_or_image() {
+    let place = tempfile::tempdir().unwrap();
+    let scenario = r#"
+format = 1
+name = "missing"
+[network]
+chain = "cometbft"
+version = "old"
+groups.validator = { role = "validator", count = 4 }
+[versions]
+old = { binary = "/bin/sh", image = "example/chain:old", reports = "1" }
+new = { binary = "no-such-binary", reports = "2" }
+unused = { binary = "no-such-binary" }
+[[steps]]
+upgrade = { to = "new" }
+"#;
+    std::fs::write(place.path().join("scenario.toml"), scenario).unwrap();
+    for backend in ["local", "kubernetes"] {
+        let output = call(place.path(), &["doctor", "scenario.toml", "--backend", backend]);
+        let text = seen(&output);
+        let state = |name: &str| text.lines().find(|line| line.contains(name))?.split(' ').next();
+        assert_eq!(output.status.code(), Some(96), "{text}");
+        assert_eq!(
+            ["version old", "version new", "version unused"].map(state),
+            [Some("ok"), Some("FAILED"), None],
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn what_this_machine_has() {
     let place = tempfile::tempdir().unwrap();
     let output = trialnet(place.path())

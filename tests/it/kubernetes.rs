@@ -2,7 +2,8 @@
 //!
 //! Tests that need a cluster are `#[ignore]`d and fail unless `TRIALNET_TEST_CONTEXT` names the current context of the
 //! kubeconfig (see [`opt_in`]). They must run serially: they cordon cluster nodes, kill the agents that all runs share
-//! and run `trialnet gc`. Those in [`machines`] run on a cluster with three workers, all others on any kind cluster.
+//! and run `trialnet gc`. Those in [`machines`] run on a cluster with three workers, those in [`minikube`] on a
+//! minikube with several nodes, all others on any kind cluster.
 
 mod agent;
 mod attached;
@@ -20,6 +21,7 @@ mod leases;
 mod locked;
 mod lost_agent;
 mod machines;
+mod minikube;
 mod observer;
 mod opt_in;
 mod render;
@@ -28,3 +30,4 @@ mod side_by_side;
 mod smoke;
 mod stress;
 mod tunnel;
+mod upstream_images;

@@ -522,6 +522,8 @@ async fn a_missing_program_is_named_before_anything_starts() {
         image: None,
         program: String::new(),
         hint: "fetch it".to_owned(),
+        table: String::new(),
+        unset_env: Vec::new(),
     };
     let spec = |name: &str, component| NodeSpec {
         name: name.to_owned(),
@@ -563,6 +565,8 @@ async fn jobs_run_to_their_end_or_their_limit() {
             image: None,
             program: String::new(),
             hint: String::new(),
+            table: String::new(),
+            unset_env: Vec::new(),
         },
         args: vec!["-c".to_owned(), script.to_owned()],
         env: BTreeMap::from([("WORD".to_owned(), "key".to_owned())]),

@@ -15,7 +15,10 @@ fn assert_passes(scenario: &str) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
     let mut command = support::trialnet(dir.path());
+    // The user's own settings of a chain must not reach the nodes.
+    let elsewhere = ["CMTHOME", "GETH_DATADIR"].map(|name| (name, dir.path().join("elsewhere")));
     let output = command
+        .envs(elsewhere)
         .args(["run", "scenario.toml", "--run-dir", "run"])
         .output()
         .unwrap();

@@ -47,6 +47,8 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         program: None,
         args: ["testnode"].iter().chain(args).map(|arg| (*arg).to_owned()).collect(),
         env: BTreeMap::new(),
+        unset_env: Vec::new(),
+        table: "`[versions.test]`".to_owned(),
         home: dir.join("home"),
         volumes: vec![dir.join("volume")],
         files: Vec::new(),
@@ -462,16 +464,35 @@ async fn an_exit_is_kept_with_its_last_words_and_is_no_loop() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_program_that_is_not_there_is_an_exit_that_says_so() {
+async fn a_missing_binary_ends_the_container_and_names_the_key_to_set() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
     spec.program = Some("no-such-chain".into());
-    let supervisor = Supervisor::start(dir.path(), spec);
+    let mut supervisor = Supervisor::start(dir.path(), spec);
+    let status = until("the supervisor exits", async || supervisor.child.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(127));
+    let errors = fs::read_to_string(dir.path().join("errors")).unwrap();
+    assert!(errors.contains("`no-such-chain`"), "{errors}");
+    assert!(errors.contains("set `program` in `[versions.test]`"), "{errors}");
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn a_node_inherits_the_images_environment_except_for_overriding_variables() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut spec = shell(dir.path(), "echo \"$CMTHOME,$CMT_MONIKER,$JAVA_HOME\"");
+    spec.unset_env = vec!["CMT".into()];
+    spec.env.insert("CMT_MONIKER".into(), "scenario".into());
+    let mut container = support::trialnet(dir.path());
+    container.envs([
+        ("CMTHOME", "/cometbft"),
+        ("CMT_MONIKER", "image"),
+        ("JAVA_HOME", "/jre"),
+    ]);
+    let supervisor = Supervisor::start_by(container, dir.path(), spec);
     let mut client = supervisor.connect(0).await;
     client.started().await;
-    let exit = client.exited().await;
-    assert_eq!((exit.how, exit.asked), ((Some(126), None), false));
-    assert!(exit.tail[0].contains("no-such-chain"), "{:?}", exit.tail);
+    assert_eq!(client.exited().await.tail, [",scenario,/jre"]);
 }
 
 #[tokio::test]

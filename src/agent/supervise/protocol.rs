@@ -40,6 +40,12 @@ pub struct Spec {
     pub args: Vec<String>,
     /// Its environment over that of the container.
     pub env: BTreeMap<String, String>,
+    /// Prefixes of the container's variables that the program does not inherit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unset_env: Vec<String>,
+    /// The table of the scenario that names the program, for error messages.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub table: String,
     /// Where it starts; made if it is not there.
     pub home: PathBuf,
     /// The volumes that a wipe empties, as this container sees them.

@@ -293,6 +293,7 @@ impl Kubernetes {
             api: place.api.clone(),
             // Nothing is applied any more.
             credentials: Credentials::new(),
+            pin: None,
         };
         let me = Self::new(options, records);
         let shared = &me.shared;

@@ -6,6 +6,7 @@
 
 mod archive;
 mod elf;
+mod inspect;
 mod libraries;
 mod load;
 
@@ -21,6 +22,7 @@ use archive::{Content, Files};
 use elf::Elf;
 use libraries::Linked;
 
+pub use inspect::add_entry_point;
 pub use load::{load, reaches};
 
 /// The registry in the names of images that trialnet makes. It does not exist, so they can only be loaded.

@@ -13,13 +13,15 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::api::Manifest;
+use super::image::add_entry_point;
 use super::objects::job::{self as object, CONTAINER, JOB};
 use super::objects::{self, Image};
 use super::provider::patiently;
-use super::watch::{Pods, State, TAIL, Terminated};
+use super::watch::{Container, Pods, State, TAIL, Terminated};
 use super::{Kubernetes, Shared, Site};
 use crate::agent::trouble;
 use crate::backend::{Job, JobOutput, Program, Trouble};
+use crate::model::Ms;
 
 /// How long a new namespace may be without what its controllers put there.
 const NEW: Duration = Duration::from_secs(10);
@@ -61,7 +63,10 @@ impl Kubernetes {
                 .collect();
             site.api.apply_manifests(&claims).await?;
             make(site, manifest::<Pod>(&object::pod(job, &image, &options))).await?;
-            let ended = ended(&pods, job, &name).await?;
+            let ended = match ended(&pods, job, &name, self.shared.options.start).await {
+                Ok(ended) => ended,
+                Err(trouble) => return Err(add_entry_point(&site.cluster, pods.get(&name), trouble).await),
+            };
             self.shared.output(site, job, &name, &ended).await
         };
         let done = done.await;
@@ -156,16 +161,23 @@ async fn make(site: &Site, pod: Manifest) -> Result<(), Trouble> {
 }
 
 /// How the job's container ended; an error as soon as it is known that it cannot run, or when its time is over.
-async fn ended(pods: &Pods, job: &Job, name: &str) -> Result<Terminated, Trouble> {
+/// The job's timeout counts from the start of its container; the pod has `start` for that, which includes the image pull.
+async fn ended(pods: &Pods, job: &Job, name: &str, start: Ms) -> Result<Terminated, Trouble> {
     let mut pods = pods.clone();
-    let deadline = Instant::now() + job.limit.duration();
+    let mut deadline = Instant::now() + start.duration();
+    let mut running = false;
     loop {
         let seen = pods.look(|view| {
             let Some(pod) = view.pods.get(name) else {
                 return Err(format!("there is no pod {name}"));
             };
-            let state = pod.container(CONTAINER).map(|container| &container.state);
+            let container = pod.container(CONTAINER);
+            let state = container.map(|container| &container.state);
+            if !running && matches!(state, Some(State::Running { .. })) {
+                (running, deadline) = (true, Instant::now() + job.limit.duration());
+            }
             if let Some(State::Terminated(ended)) = state
+                && container.and_then(Container::missing_binary).is_none()
                 && !matches!(ended.reason.as_str(), "StartError" | "ContainerCannotRun")
             {
                 return Ok(Ok(ended.clone()));
@@ -181,11 +193,11 @@ async fn ended(pods: &Pods, job: &Job, name: &str) -> Result<Terminated, Trouble
         };
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(trouble(
-                "infra/job-timeout",
-                format!("the job {} done within {}", job.name, job.limit),
-                seen,
-            ));
+            let expected = match running {
+                true => format!("the job {} done within {}", job.name, job.limit),
+                false => format!("the job {} started within {start} (`limits.start`)", job.name),
+            };
+            return Err(trouble("infra/job-timeout", expected, seen));
         }
         // Some of what is looked for depends on how long it lasts.
         drop(tokio::time::timeout(left.min(AGAIN), pods.changed()).await);

@@ -93,6 +93,8 @@ pub struct Options {
     pub alone: BTreeSet<NodeName>,
     /// The machines that are kept for these, by the label `kubernetes.io/hostname`; empty: not known yet.
     pub kept: Vec<String>,
+    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`super::storage`].
+    pub pinned_to: Option<String>,
     /// What links suffer in new pods until their supervisors are told.
     pub shapes: Vec<LinkShape>,
     /// When the namespace may be removed, RFC 3339 in UTC; `None`: never without being asked.

@@ -9,11 +9,12 @@ use kube::ResourceExt;
 use super::api::{Api, Failure};
 use super::machines::{self, CONTROL_PLANE};
 use super::provider::{self, Cluster, Flags};
+use super::storage::Pin;
 use super::{access, gc};
 use crate::agent::trouble;
 use crate::backend::Trouble;
 use crate::env;
-use crate::model::Kubernetes;
+use crate::model::{Kubernetes, Persistence, Provider};
 
 /// What a cluster offers besides a place for nodes: with what, or why not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +65,11 @@ async fn offers(api: &Api, cluster: &Cluster) -> Offers {
         failing(cluster, room.clone().and(workers)).await,
         failing(cluster, names(is_plane)).await,
     );
+    let pin = match cluster.provider {
+        Provider::Minikube => Pin::find(api, Persistence::Volume, None).await,
+        Provider::Kind | Provider::Existing => Ok(None),
+    };
+    let room = pin.and_then(|pin| pin.map_or(room, |pin| Err(pin.conflict())));
     let words = |trouble: Trouble| trouble.to_string();
     Offers {
         context: cluster.context.clone(),
@@ -99,7 +105,6 @@ mod tests {
 
     use super::super::mock::{Answer, server};
     use super::*;
-    use crate::model::Provider;
 
     /// What is said of a cluster of these machines, each a control plane or not, by credentials that may do all but what `denied` names.
     async fn of(machines: &[(&str, bool)], denied: &'static str) -> Offers {

@@ -158,7 +158,7 @@ impl Kubernetes {
                 return Ok(());
             }
             let newer = pods.look(|view| view.pod_of(node).is_none_or(|pod| !old(pod)));
-            if newer && let Some(trouble) = pods.trouble(&site.client, [node]).await {
+            if newer && let Some(trouble) = site.pod_trouble(&pods, node).await {
                 return Err(trouble);
             }
             if Instant::now() > deadline {

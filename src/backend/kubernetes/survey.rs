@@ -171,14 +171,16 @@ fn amount(quantities: Option<&BTreeMap<String, Quantity>>) -> Amount {
 pub async fn storage_classes(client: &Client) -> Result<Vec<(String, bool)>, Trouble> {
     let classes = Api::<StorageClass>::all(client.clone());
     let listed = ask("storage classes can be listed", classes.list(&ListParams::default())).await?;
-    let class = |class: StorageClass| {
-        let default = class
-            .annotations()
-            .get(DEFAULT_CLASS)
-            .is_some_and(|value| value == "true");
-        (class.name_any(), default)
-    };
+    let class = |class: StorageClass| (class.name_any(), is_default_class(&class));
     Ok(listed.items.into_iter().map(class).collect())
+}
+
+/// Whether claims that name no class may get this one.
+pub(super) fn is_default_class(class: &StorageClass) -> bool {
+    class
+        .annotations()
+        .get(DEFAULT_CLASS)
+        .is_some_and(|value| value == "true")
 }
 
 /// Tries whether the cluster enforces Pod Security: it makes a namespace for which `restricted` is asked, and asks, without making it, for a privileged pod

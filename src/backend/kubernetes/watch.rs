@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::attach::Seats;
 use super::objects::NODE;
 use super::{api, logs};
-use crate::agent::{node_trouble, trouble};
+use crate::agent::{launch, node_trouble, trouble};
 use crate::backend::Trouble;
 use crate::model::{Ms, NodeName};
 
@@ -135,6 +135,19 @@ pub struct Container {
     pub last: Option<Terminated>,
     /// How often it had been restarted before anybody looked.
     pub before: u32,
+}
+
+impl Container {
+    /// Why the container could not start its binary, if that is how it ended.
+    #[must_use]
+    pub fn missing_binary(&self) -> Option<&str> {
+        let ended = match &self.state {
+            State::Terminated(ended) => ended,
+            State::Waiting { .. } | State::Running { .. } => self.last.as_ref()?,
+        };
+        let (_, reason) = ended.message.split_once(launch::NOT_FOUND_PREFIX)?;
+        (ended.code == i32::from(launch::NOT_FOUND_CODE)).then(|| reason.trim())
+    }
 }
 
 /// The id of a container without the name of its runtime.
@@ -573,6 +586,10 @@ fn crashed(pod: &Pod, container: &Container) -> Option<Found> {
 /// A container that ends again and again, or for want of memory.
 fn crash_loop(pod: &Pod, container: &Container, reason: &str) -> Option<Found> {
     let Container { name, .. } = container;
+    if let Some(reason) = container.missing_binary() {
+        let expected = format!("a binary to run in the image {}", container.image);
+        return Some(pod.trouble("infra/program-missing", &expected, reason));
+    }
     let (ended, over) = match &container.state {
         State::Terminated(ended) => (Some(ended), true),
         State::Waiting { .. } => (container.last.as_ref(), true),

@@ -273,6 +273,8 @@ mod tests {
             program: String::new(),
             image: None,
             hint: "make it".to_owned(),
+            table: String::new(),
+            unset_env: Vec::new(),
         }
     }
 

@@ -24,7 +24,7 @@ pub(super) fn test_cluster() -> Cluster {
     let Some(allowed) = env::var(CONTEXT) else {
         panic!(
             "this test changes a Kubernetes cluster or uses docker. To allow that, set {CONTEXT} to the current \
-             context of the kubeconfig, which must be a disposable kind cluster; see CONTRIBUTING.md"
+             context of the kubeconfig, which must be a disposable cluster; see CONTRIBUTING.md"
         )
     };
     let cluster = provider::choose(&Kubernetes::default(), &Flags::default())
@@ -75,7 +75,7 @@ pub(super) fn trialnet(dir: &Path) -> Command {
     command
 }
 
-/// A command for a tool that manages clusters: `kubectl`, `kind` or `docker`.
+/// A command for a tool that manages clusters: `kubectl`, `kind`, `minikube` or `docker`.
 pub(super) fn tool(name: &str) -> Command {
     test_cluster();
     Command::new(support::require_binary(name))

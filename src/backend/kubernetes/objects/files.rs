@@ -38,6 +38,7 @@ impl Mounted {
             specs: BTreeMap::new(),
         };
         for (index, component) in spec.components.iter().enumerate() {
+            let (table, unset_env) = component.program.launch_settings();
             let supervised = Spec {
                 protocol: PROTOCOL,
                 run: options.run.clone(),
@@ -47,7 +48,9 @@ impl Mounted {
                 own: options.own.clone(),
                 program: image_of(spec, component, options)?.program.clone().map(PathBuf::from),
                 args: component.args.clone(),
-                env: environment(spec, component),
+                env: pod::environment(&home(spec), &component.env),
+                unset_env: unset_env.to_vec(),
+                table: table.to_owned(),
                 home: home(spec),
                 volumes: spec.volumes.iter().map(|volume| pod::volume_path(volume)).collect(),
                 files: mounted.take_files(spec, component)?,
@@ -151,12 +154,6 @@ fn home(spec: &NodeSpec) -> PathBuf {
         Some(volume) => pod::volume_path(volume),
         None => Path::new("/").join(pod::STATE),
     }
-}
-
-fn environment(spec: &NodeSpec, component: &Component) -> BTreeMap<String, String> {
-    let mut env = BTreeMap::from([("HOME".to_owned(), home(spec).display().to_string())]);
-    env.extend(component.env.clone());
-    env
 }
 
 /// What the links that a component dials suffer from the beginning.

@@ -126,6 +126,8 @@ pub fn images_of(
             image,
             program,
             hint,
+            table,
+            ..
         } = &component.program
         else {
             continue;
@@ -151,16 +153,13 @@ pub fn images_of(
         let Some(image) = made.or_else(pulled) else {
             let wanted = binary.as_deref().unwrap_or(program);
             if !loads {
-                return Err(nameless(&spec.name, &component.version, wanted, program));
+                return Err(nameless(&spec.name, table, wanted, program));
             }
             return Err(node_trouble(
                 "infra/program-missing",
                 &spec.name,
                 format!("the program {wanted} on this machine, or an image that has it"),
-                format!(
-                    "neither: {hint}; or say `[versions.\"{}\"] image = \"…\"`",
-                    component.version
-                ),
+                format!("neither: {hint}; or set `image` in {table}"),
             ));
         };
         images.insert((spec.name.clone(), component.name.clone()), image);
@@ -169,17 +168,15 @@ pub fn images_of(
 }
 
 /// That a version is a program of this machine only.
-fn nameless(node: &str, version: &str, binary: &str, program: &str) -> Trouble {
+fn nameless(node: &str, table: &str, binary: &str, program: &str) -> Trouble {
     let name = format!("REGISTRY/{program}:TAG");
     node_trouble(
         NAMELESS,
         node,
-        format!(
-            "a name by which the cluster can pull the version {version}, since nothing can be loaded into it from here"
-        ),
+        format!("an image in {table} that the cluster can pull, since nothing can be loaded into it from here"),
         format!(
             "it is the program {binary} of this machine; `trialnet image {binary} --as {program} --name {name} --output {program}.tar` writes \
-             its image, push it, and say `[versions.\"{version}\"] image = \"{name}\"`"
+             its image, push it, and set `image = \"{name}\"` there"
         ),
     )
 }
@@ -195,6 +192,8 @@ mod tests {
             image: image.map(str::to_owned),
             program: "chaind".into(),
             hint: "make it".into(),
+            table: "`[versions.\"1\"]`".into(),
+            unset_env: vec!["CHAIN_".into()],
         }
     }
 
@@ -240,6 +239,7 @@ mod tests {
         let trouble = images_of(&specs_of("chaind"), None, true, |_| Ok(None)).unwrap_err();
         assert_eq!(trouble.code, "infra/program-missing");
         assert!(trouble.seen.contains("make it"), "{trouble}");
+        assert!(trouble.seen.contains("[versions.\"1\"]"), "{trouble}");
         let trouble = images_of(&specs_of("chaind-1"), None, false, |_| Ok(None)).unwrap_err();
         assert_eq!(trouble.code, "infra/image-name");
         assert!(
@@ -277,6 +277,8 @@ mod tests {
             image: Some("chain/chaind:1".into()),
             program: "chaind".into(),
             hint: String::new(),
+            table: "`[versions.\"1\"]`".into(),
+            unset_env: vec!["CHAIN_".into()],
         });
         let images = images_of(&specs, None, true, |_| panic!("nobody asks")).unwrap();
         assert_eq!(images[&("a-0".to_owned(), "core".to_owned())].name, "chain/chaind:1");

@@ -1,14 +1,12 @@
 //! The pod of a job, and the claims that it fills before the node's own pod has them.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
+    Container, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{Image, NODE, Options, in_pod, label_value, labels, meta, pod};
-use crate::backend::{Job, NodeSpec, Program};
+use crate::backend::{Job, NodeSpec};
 
 /// The label with a job's name. Its pod has no label of a node: it is none.
 pub const JOB: &str = "trialnet.dev/job";
@@ -60,25 +58,14 @@ pub fn claims(job: &Job, options: &Options) -> Vec<PersistentVolumeClaim> {
     job.volumes.iter().map(claim).collect()
 }
 
-/// A pod that runs the job's program once. Its image's program is started directly: nothing holds it down or swaps it.
+/// A pod that runs the job's program once. In an image other than trialnet's own, it starts through
+/// [`crate::agent::launch`], in the same environment as a node.
 #[must_use]
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Pod {
     let name = pod_name(&job.name);
     let mut labels = labels(options);
     labels.insert(JOB.to_owned(), name.clone());
-    let home = job.volumes.first().map(|volume| pod::volume_path(volume));
-    let home = home.unwrap_or_else(|| in_pod(&["tmp"])).display().to_string();
-    let mut env = BTreeMap::from([("HOME".to_owned(), home.clone())]);
-    env.extend(job.env.clone());
-    let variable = |(name, value)| EnvVar {
-        name,
-        value: Some(value),
-        value_from: None,
-    };
-    let command = match (&image.program, &job.program) {
-        (Some(program), Program::Chain { .. } | Program::Found) => vec![program.clone()],
-        (None, _) | (_, Program::Trialnet) => options.own.clone(),
-    };
+    let foreign = image.name != options.own_image.name;
     let mount = |volume: &String| pod::mount(volume, &pod::volume_path(volume).display().to_string());
     let node = job.node.clone().unwrap_or_default();
     let volume = |volume: &String| Volume {
@@ -89,6 +76,12 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Pod {
         }),
         ..Volume::default()
     };
+    let mut mounts: Vec<_> = job.volumes.iter().map(mount).collect();
+    let mut volumes: Vec<_> = job.volumes.iter().map(volume).collect();
+    if foreign {
+        mounts.extend(pod::foreign_mounts());
+        volumes.extend(pod::foreign_volumes());
+    }
     Pod {
         metadata: ObjectMeta {
             labels: Some(labels),
@@ -97,20 +90,38 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Pod {
         spec: Some(PodSpec {
             containers: vec![Container {
                 name: CONTAINER.into(),
-                command: Some(command),
+                command: Some(launcher(job, image, options)),
                 args: Some(job.args.clone()),
-                env: Some(env.into_iter().map(variable).collect()),
-                working_dir: Some(home),
                 resources: Some(pod::least()),
-                volume_mounts: Some(job.volumes.iter().map(mount).collect()),
+                volume_mounts: Some(mounts),
                 ..pod::base(image, job.user)
             }],
+            init_containers: foreign.then(|| vec![pod::install(options)]),
             restart_policy: Some("Never".into()),
-            volumes: Some(job.volumes.iter().map(volume).collect()),
+            volumes: Some(volumes),
             ..pod::restricted(options)
         }),
         ..Pod::default()
     }
+}
+
+/// The command of a job's container, up to the job's own arguments.
+fn launcher(job: &Job, image: &Image, options: &Options) -> Vec<String> {
+    let home = job.volumes.first().map(|volume| pod::volume_path(volume));
+    let home = home.unwrap_or_else(|| in_pod(&[pod::TMP]));
+    let (table, unset_env) = job.program.launch_settings();
+    let mut command = options.own.clone();
+    command.extend(["launch-job".into(), "--home".into(), home.display().to_string()]);
+    command.push(format!("--table={table}"));
+    command.extend(unset_env.iter().map(|prefix| format!("--unset={prefix}")));
+    let env = pod::environment(&home, &job.env);
+    command.extend(env.iter().map(|(name, value)| format!("--env={name}={value}")));
+    command.push("--".into());
+    match &image.program {
+        Some(program) => command.push(program.clone()),
+        None => command.extend(options.own.iter().cloned()),
+    }
+    command
 }
 
 /// What a StatefulSet calls the claim of its first pod.
@@ -120,8 +131,11 @@ fn claim_name(volume: &str, node: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::super::tests::options;
     use super::*;
+    use crate::backend::Program;
     use crate::model::{Ms, PullPolicy};
 
     #[test]
@@ -133,6 +147,8 @@ mod tests {
                 image: None,
                 program: "chaind".into(),
                 hint: String::new(),
+                table: "`[versions.\"1\"]`".into(),
+                unset_env: vec!["CHAIN_".into()],
             },
             args: vec!["init".into()],
             env: BTreeMap::new(),
@@ -157,8 +173,11 @@ mod tests {
         assert_eq!(spec["restartPolicy"], "Never");
         assert_eq!(spec["securityContext"]["runAsNonRoot"], true);
         let container = &spec["containers"][0];
-        assert_eq!(container["command"], serde_json::json!(["/bin/chaind"]));
-        assert_eq!(container["volumeMounts"][0]["mountPath"], "/data/home");
+        let command = container["command"].as_array().unwrap();
+        assert!(command.contains(&"--unset=CHAIN_".into()), "{command:?}");
+        assert_eq!(command.last().unwrap(), "/bin/chaind");
+        assert_eq!(container["volumeMounts"][2]["mountPath"], "/tmp");
+        assert_eq!(container["volumeMounts"][0]["mountPath"], "/trialnet/data/home");
         assert_eq!(container["securityContext"]["allowPrivilegeEscalation"], false);
         let claims = claims(&job, &options);
         assert_eq!(claims[0].metadata.name.as_deref(), Some("home-validator-0-0"));

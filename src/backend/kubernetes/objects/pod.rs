@@ -1,7 +1,7 @@
 //! The StatefulSet of a node and the pod in it.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{
@@ -37,8 +37,10 @@ pub(super) const FILES: &str = "trialnet/files";
 pub(super) const SECRETS: &str = "trialnet/secrets";
 /// What supervisors keep.
 pub(super) const STATE: &str = "trialnet/state";
-/// Where the node's own volumes are.
-const DATA: &str = "data";
+/// Where the node's own volumes are. Not `/data`, which many images declare as a volume that only their own user may enter.
+const DATA: &str = "trialnet/data";
+/// A writable directory that scratch images lack.
+pub(super) const TMP: &str = "tmp";
 
 /// Who runs everything, and the group to which the volumes belong.
 const USER: i64 = 1000;
@@ -52,6 +54,27 @@ const SECRET_MODE: i32 = 0o440;
 /// Where a volume of the node is, as its containers see it.
 pub(in crate::backend::kubernetes) fn volume_path(volume: &str) -> PathBuf {
     in_pod(&[DATA, volume])
+}
+
+/// The variables that are set over the image's. The pod's user need not have a home, or even a name, in the image.
+pub(super) fn environment(home: &Path, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut env = BTreeMap::from([
+        ("HOME".to_owned(), home.display().to_string()),
+        ("TMPDIR".to_owned(), in_pod(&[TMP]).display().to_string()),
+        ("USER".to_owned(), "trialnet".to_owned()),
+    ]);
+    env.extend(own.clone());
+    env
+}
+
+/// The volumes of a pod with an image other than trialnet's own: trialnet's binary, which [`install`] copies, and `/tmp`.
+pub(super) fn foreign_volumes() -> [Volume; 2] {
+    [empty("trialnet-bin"), empty("trialnet-tmp")]
+}
+
+/// The mounts of [`foreign_volumes`].
+pub(super) fn foreign_mounts() -> [VolumeMount; 2] {
+    [read_only("trialnet-bin", BIN), mount("trialnet-tmp", TMP)]
 }
 
 pub(super) fn stateful_set(
@@ -191,6 +214,7 @@ pub(super) fn restricted(options: &Options) -> PodSpec {
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         image_pull_secrets: Some(secrets).filter(|secrets| !secrets.is_empty()),
+        node_selector: (options.pinned_to.clone()).map(|hostname| BTreeMap::from([(HOSTNAME.to_owned(), hostname)])),
         security_context: Some(PodSecurityContext {
             fs_group: Some(USER),
             fs_group_change_policy: Some("OnRootMismatch".into()),
@@ -220,7 +244,7 @@ pub(super) fn least() -> ResourceRequirements {
 }
 
 /// Copies trialnet to where the other containers find it.
-fn install(options: &Options) -> Container {
+pub(super) fn install(options: &Options) -> Container {
     let folder = in_pod(&[INSTALL_TO]).display().to_string();
     let command = options.own.iter().cloned();
     Container {
@@ -244,7 +268,7 @@ fn container(
     let command = options.own.iter().cloned();
     let mut mounts = vec![read_only("trialnet-spec", SPEC), mount("trialnet-state", STATE)];
     if image.name != options.own_image.name {
-        mounts.push(read_only("trialnet-bin", BIN));
+        mounts.extend(foreign_mounts());
     }
     if !mounted.files.is_empty() {
         mounts.push(read_only("trialnet-files", FILES));
@@ -340,7 +364,7 @@ fn volumes(spec: &NodeSpec, mounted: &Mounted, options: &Options, foreign: bool)
         empty("trialnet-state"),
     ];
     if foreign {
-        volumes.push(empty("trialnet-bin"));
+        volumes.extend(foreign_volumes());
     }
     if !mounted.files.is_empty() {
         volumes.push(config_map("trialnet-files", &mut mounted.files.keys()));

@@ -51,8 +51,10 @@ fn two(name: &str) -> NodeSpec {
             program: "chaind".into(),
             image: Some("chain/chaind:1".into()),
             hint: String::new(),
+            table: "`[versions.\"1\"]`".into(),
+            unset_env: vec!["CHAIN_".into()],
         },
-        args: vec!["start".into(), "--home".into(), "/data/home".into()],
+        args: vec!["start".into(), "--home".into(), "/trialnet/data/home".into()],
         env: BTreeMap::from([("LEVEL".into(), "yes".into())]),
         ports: vec!["p2p".into(), "rpc".into()],
         files: vec![
@@ -135,6 +137,7 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
         min_available: Some(1),
         alone: BTreeSet::new(),
         kept: Vec::new(),
+        pinned_to: None,
         shapes: Vec::new(),
         expires: Some("2026-11-22T10:00:00Z".into()),
     }
@@ -305,7 +308,7 @@ fn a_node_reaches_another_one_inside_its_own_pod() {
     let own = &reserved.nodes["n-7"];
     assert!(own.ip.is_unspecified());
     assert_eq!(own.ports["rpc"], 26657);
-    assert_eq!(own.volumes["home"], PathBuf::from("/data/home"));
+    assert_eq!(own.volumes["home"], PathBuf::from("/trialnet/data/home"));
 }
 
 #[test]
@@ -370,7 +373,7 @@ fn supervisors_are_told_apart() {
         from,
         ["/trialnet/files/f0", "/trialnet/secrets/f1", "/trialnet/files/f2"]
     );
-    assert_eq!(core.files[1].to, PathBuf::from("/data/home/config/key.json"));
+    assert_eq!(core.files[1].to, PathBuf::from("/trialnet/data/home/config/key.json"));
 }
 
 #[test]
@@ -405,6 +408,15 @@ fn trialnet_is_brought_where_an_image_lacks_it() {
         !(objects.iter()).any(|object| object.kind() == "Secret" && !object.name().starts_with("pull.")),
         "no keys, no Secret"
     );
+}
+
+#[test]
+fn pods_are_pinned_to_the_cluster_node_that_has_their_volumes() {
+    let specs = specs();
+    let mut options = options(&specs);
+    options.pinned_to = Some("primary".into());
+    let pod = pod_of(&network_of(&specs, &options).unwrap(), "validator-0");
+    assert_eq!(pod["nodeSelector"], json!({ "kubernetes.io/hostname": "primary" }));
 }
 
 #[test]

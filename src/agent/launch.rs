@@ -1,0 +1,156 @@
+//! Starts a binary inside an image that trialnet did not build. Nodes (through the supervisor) and jobs share this code.
+//!
+//! The image's entry point never runs. Its environment is inherited, except for the variables that would override the
+//! configuration that trialnet renders.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use nix::unistd::{AccessFlags, access, getuid};
+
+/// The exit code of a container whose image has no usable binary, as in a shell.
+pub const NOT_FOUND_CODE: u8 = 127;
+/// Precedes the reason in the last line that such a container writes.
+pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
+
+/// Arguments of the hidden subcommand `launch-job`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct LaunchJobArgs {
+    /// The working directory
+    #[arg(long)]
+    pub home: PathBuf,
+    /// The table of the scenario that names the image, for error messages
+    #[arg(long)]
+    pub table: String,
+    /// A prefix of variables that are not inherited from the image
+    #[arg(long)]
+    pub unset: Vec<String>,
+    /// A variable to set, as NAME=VALUE
+    #[arg(long)]
+    pub env: Vec<String>,
+    /// The binary and its arguments
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+/// Replaces this process with the job's binary. Returns only if that fails.
+#[must_use]
+pub fn run_job(args: &LaunchJobArgs) -> ExitCode {
+    let pairs = args.env.iter().filter_map(|pair| pair.split_once('='));
+    let env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let Some((program, arguments)) = args.command.split_first() else {
+        return report_not_found("the job names none").into();
+    };
+    let binary = match find_binary(Path::new(program), &env, &args.table) {
+        Ok(binary) => binary,
+        Err(reason) => return report_not_found(&reason).into(),
+    };
+    let mut command = Command::new(&binary);
+    unset_inherited(&mut command, &args.unset);
+    let error = command.args(arguments).envs(env).current_dir(&args.home).exec();
+    report_not_found(&format!("{} cannot be executed: {error}", binary.display())).into()
+}
+
+/// Writes the line by which the backend recognises a missing binary, and returns the container's exit code.
+pub(super) fn report_not_found(reason: &str) -> u8 {
+    // If the log cannot be written, the exit code is all that is left.
+    drop(writeln!(io::stderr(), "{NOT_FOUND_PREFIX}{reason}"));
+    NOT_FOUND_CODE
+}
+
+/// Keeps `command` from inheriting variables whose names start with one of `prefixes`. Call it before setting any.
+pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
+    for (name, _) in std::env::vars_os() {
+        if (prefixes.iter()).any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+            command.env_remove(name);
+        }
+    }
+}
+
+/// The absolute path of `program` in this container. The current directory must still be the image's.
+///
+/// # Errors
+/// Where it was searched for, and which key of `table` fixes that.
+pub(super) fn find_binary(program: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, String> {
+    let path = env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
+    let working_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
+    search(program, &path.unwrap_or_default(), &working_dir).map_err(|denied| {
+        let places = match program.components().count() {
+            1 => "on the image's PATH, in its working directory or in /",
+            _ => "in the image",
+        };
+        let mut reason = format!(
+            "there is no executable `{}` {places}; set `program` in {table} to the binary's name or path",
+            program.display()
+        );
+        if let Some((path, owner)) = denied {
+            reason = format!(
+                "{reason}. User {} may not access {}; if the binary is there, {}",
+                getuid(),
+                path.display(),
+                match owner {
+                    0 => "rebuild the image so that others may, since pods never run as root".to_owned(),
+                    _ => format!("set `user = {owner}` for the version"),
+                }
+            );
+        }
+        reason
+    })
+}
+
+/// Searches `path` for a bare name, then the working directory and `/`, where scratch images keep their binary. The
+/// error is the first file or directory that this user may not execute or enter, with its owner.
+fn search(program: &Path, path: &std::ffi::OsStr, working_dir: &Path) -> Result<PathBuf, Option<(PathBuf, u32)>> {
+    let mut directories = vec![working_dir.to_owned()];
+    if program.components().count() == 1 {
+        directories.splice(..0, std::env::split_paths(path).map(|dir| working_dir.join(dir)));
+        directories.push("/".into());
+    }
+    let candidates: Vec<PathBuf> = directories.iter().map(|dir| dir.join(program)).collect();
+    let executable = |path: &Path| access(path, AccessFlags::X_OK).is_ok();
+    if let Some(found) = candidates.iter().find(|path| path.is_file() && executable(path)) {
+        return Ok(found.clone());
+    }
+    let mut steps = candidates.iter().flat_map(|path| path.ancestors());
+    Err(steps.find_map(|path| {
+        let metadata = path.metadata().ok()?;
+        let owner_may = metadata.mode() & 0o100 != 0;
+        (owner_may && !executable(path)).then(|| (path.to_owned(), metadata.uid()))
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_binary_is_searched_on_path_and_then_in_the_working_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let (bin, app) = (root.path().join("bin"), root.path().join("app"));
+        for (dir, name, mode) in [
+            (&bin, "both", 0o755),
+            (&app, "both", 0o755),
+            (&bin, "chaind", 0o644),
+            (&app, "chaind", 0o755),
+        ] {
+            fs::create_dir_all(dir).unwrap();
+            fs::write(dir.join(name), "").unwrap();
+            fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let find = |program: &str| search(Path::new(program), bin.as_os_str(), &app);
+        assert_eq!(find("both"), Ok(bin.join("both")));
+        assert_eq!(find("./both"), Ok(app.join("both")));
+        assert_eq!(find("chaind"), Ok(app.join("chaind")));
+        assert_eq!(find(bin.join("both").to_str().unwrap()), Ok(bin.join("both")));
+        assert_eq!(find("absent-chaind"), Err(None));
+        assert_eq!(find("tmp"), Err(None), "a directory is not a binary");
+    }
+}

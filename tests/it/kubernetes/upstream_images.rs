@@ -1,0 +1,163 @@
+//! Nodes and jobs in images as upstream projects build them. Each test builds a look-alike from a binary on `PATH`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use trialnet::model::Provider;
+use trialnet::model::verdict::Verdict;
+
+use super::opt_in::{cluster, test_cluster, tool};
+use super::runs::{LIMIT, Run};
+use crate::support::{assert_verdict, require_binary, with_hang_guards};
+
+/// An image without a shell, `/tmp` or `/etc`.
+pub(super) struct Image<'a> {
+    /// The binary on `PATH`, and its path in the image.
+    pub(super) binary: (&'a str, &'a str),
+    /// Directories that only their owner, user 100, may enter.
+    pub(super) private: &'a [&'a str],
+    /// The `config` object of the OCI image configuration.
+    pub(super) config: Value,
+}
+
+impl Image<'_> {
+    /// Loads the image into the test cluster and returns its name, which is the same for the same content.
+    pub(super) fn load(&self) -> String {
+        let binary = fs::read(require_binary(self.binary.0)).unwrap();
+        let directories = self.private.iter().map(|path| (*path, None));
+        let layer = archive(directories.chain([(self.binary.1, Some(binary.as_slice()))]));
+        let config = json!({
+            "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
+            "os": "linux",
+            "config": self.config,
+            "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", hex::encode(Sha256::digest(&layer)))] },
+        })
+        .to_string();
+        let name = format!("trialnet-tests/upstream:{}", hex::encode(&Sha256::digest(&config)[..8]));
+        let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]).to_string();
+        let files = [
+            ("manifest.json", Some(manifest.as_bytes())),
+            ("config.json", Some(config.as_bytes())),
+            ("layer.tar", Some(layer.as_slice())),
+        ];
+        let dir = tempfile::tempdir().unwrap();
+        let path: PathBuf = dir.path().join("image.tar");
+        fs::write(&path, archive(files)).unwrap();
+        let cluster = test_cluster();
+        let (program, args) = match cluster.provider {
+            Provider::Minikube => ("minikube", ["image", "load", "--profile"]),
+            _ => ("kind", ["load", "image-archive", "--name"]),
+        };
+        let output = tool(program).args(args).arg(cluster.name).arg(path).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        name
+    }
+}
+
+/// A tar archive of executable files and, where there is no content, private directories.
+fn archive<'a>(entries: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (path, content) in entries {
+        let mut header = tar::Header::new_gnu();
+        let (kind, mode) = content.map_or((tar::EntryType::Directory, 0o700), |_| (tar::EntryType::Regular, 0o755));
+        let content = content.unwrap_or_default();
+        header.set_entry_type(kind);
+        header.set_mode(mode);
+        header.set_uid(100);
+        header.set_gid(100);
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, path, content).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+/// Runs one validator until it has two blocks. `network` and `version` are further keys of those tables.
+pub(super) async fn run(network: &str, image: &str, version: &str, expected: Verdict) -> String {
+    let scenario = format!(
+        r#"
+format = 1
+name = "NAME"
+[network]
+{network}
+version = "v1"
+groups.validator = {{ role = "validator", count = 1 }}
+[versions.v1]
+image = "{image}"
+{version}
+[[steps]]
+expect.height = {{ at_least = 2, within = "2m" }}
+"#
+    );
+    let mut run = Run::start(&cluster().await, &with_hang_guards(&scenario));
+    run.ended(LIMIT).await;
+    assert_verdict(&run.verdict(), expected, run.words());
+    run.records()
+}
+
+/// With keys in place, the jobs that create them must not follow `CMTHOME` either.
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn cometbft_ignores_the_home_and_user_of_its_official_image() {
+    let image = Image {
+        binary: ("cometbft-0.38.17", "usr/bin/cometbft"),
+        private: &["cometbft"],
+        config: json!({
+            "Env": ["PATH=/usr/bin", "CMTHOME=/cometbft", "CMT_RPC_LADDR=tcp://127.0.0.1:1"],
+            "User": "tmuser", "WorkingDir": "/cometbft", "Volumes": { "/cometbft": {} },
+            "Entrypoint": ["docker-entrypoint.sh"], "Cmd": ["node"],
+        }),
+    };
+    let network = "chain = \"cometbft\"\nkeys = \"in-place\"";
+    run(network, &image.load(), "", Verdict::Passed).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn geth_ignores_the_data_directory_of_its_image() {
+    let image = Image {
+        binary: ("geth-1.13.15", "usr/local/bin/geth"),
+        private: &["data"],
+        config: json!({
+            "Env": ["PATH=/usr/local/bin", "GETH_DATADIR=/data"], "Volumes": { "/data": {} }, "Entrypoint": ["geth"],
+        }),
+    };
+    run("chain = \"ethereum\"", &image.load(), "", Verdict::Passed).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn a_cosmos_sdk_chain_runs_in_a_scratch_image() {
+    let image = Image {
+        binary: ("simd-0.46.16", "simd"),
+        private: &[],
+        config: json!({ "Env": ["SIMD_RPC_LADDR=tcp://127.0.0.1:1"], "Entrypoint": ["/simd"] }),
+    };
+    run("chain = \"cosmos-sdk\"", &image.load(), "", Verdict::Passed).await;
+}
+
+/// Cosmos SDK finds out in its genesis job, CometBFT in the node's own pod.
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn a_binary_with_another_name_is_reported_with_the_entry_point_and_the_keys_to_set() {
+    let image = Image {
+        binary: ("cometbft-0.38.17", "app/mychaind"),
+        private: &["app"],
+        config: json!({ "User": "nonroot", "WorkingDir": "/app", "Entrypoint": ["./mychaind", "start"] }),
+    };
+    let image = image.load();
+    for chain in ["cosmos-sdk", "cometbft"] {
+        let records = run(&format!("chain = \"{chain}\""), &image, "", Verdict::Infrastructure).await;
+        for part in [
+            "infra/program-missing",
+            "is `./mychaind start`",
+            r#"set `program` in `[versions.\"v1\"]`"#,
+            "`user = 100`",
+        ] {
+            assert!(records.contains(part), "{part} in\n{records}");
+        }
+    }
+    let version = "program = \"./mychaind\"\nuser = 100";
+    run("chain = \"cometbft\"", &image, version, Verdict::Passed).await;
+}
