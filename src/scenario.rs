@@ -10,6 +10,7 @@ mod chaos;
 mod diag;
 mod explain;
 mod misbehave;
+mod paths;
 mod raw;
 mod schema;
 mod select;
@@ -49,7 +50,7 @@ pub struct Options<'a> {
 pub struct Loaded {
     /// What it means.
     pub plan: Plan,
-    /// The text that the plan was made from; the file may have changed since.
+    /// The text that the plan was made from, with relative paths made absolute; the file may have changed since.
     pub text: String,
 }
 
@@ -62,14 +63,24 @@ pub fn load(path: &Path, options: &Options<'_>) -> Result<Loaded, Diagnostics> {
     only(&path.display().to_string(), runs)
 }
 
-/// Reads and checks a scenario file: its run, or each run that its `[matrix]` gives.
+/// Reads and checks a scenario file: its run, or each run that its `[matrix]` gives. Relative paths in the file
+/// resolve from its directory.
 ///
 /// # Errors
 /// Everything that is wrong with any of them, at once.
 pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<Loaded>, Diagnostics> {
     let name = path.display().to_string();
     match read(path) {
-        Ok(text) => load_all_text(&name, &text, options),
+        Ok(text) => {
+            // Diagnostics quote the file as it was written.
+            let runs = load_all_text(&name, &text, options)?;
+            // A pipe has no directory of its own.
+            let directory = path.parent().filter(|_| path.is_file()).unwrap_or(Path::new("."));
+            match paths::resolve(&text, directory) {
+                Some(resolved) => load_all_text(&name, &resolved, options),
+                None => Ok(runs),
+            }
+        }
         Err(why) => {
             let problem = Problem::new(explain::UNREADABLE, &(0..0), format!("the file cannot be read: {why}"))
                 .label("no text")

@@ -31,7 +31,7 @@ use super::nodes::{self, Node};
 use super::protocol::{Ask, Bound, Call, JobDef, LinkDef, NodeDef, PROTOCOL, ProcessNow, Reply, Said, Setup};
 use super::proxy::{Links, Shape};
 use super::registry::{self, RunEntry, Slot};
-use super::table::{self, Proc};
+use super::table::{self, Member, Proc};
 use super::tamper::{self, Tamper};
 use super::{damage, node_trouble, snapshots, trouble};
 use crate::backend::{LinkId, LinkShape, Trouble};
@@ -52,6 +52,8 @@ const ORPHAN_GRACE: Ms = Ms(1000);
 const KILL_LIMIT: Duration = Duration::from_secs(2);
 /// The same for processes that a killed node left outside its groups; the guard does nothing else meanwhile.
 const STRAY_LIMIT: Duration = Duration::from_millis(200);
+/// The interval at which the process table is read while a node outlives its group leader in the grace period.
+const GRACE_POLL: Duration = Duration::from_millis(10);
 /// How long the last words may take to get out.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
 /// How many files the guard may have open, where the system lets it: two for each connection over a link.
@@ -295,6 +297,8 @@ enum Event {
     },
     /// A node that was asked to end has had its time.
     GraceOver { node: String, generations: Vec<u32> },
+    /// The process table is due to be read; see [`Guard::report_completed_exits`].
+    GracePoll,
 }
 
 struct Guard {
@@ -307,6 +311,8 @@ struct Guard {
     lease: Lease,
     /// When it ends by itself, if it stays when whoever began it has gone.
     stay_ends: Option<Instant>,
+    /// Whether an [`Event::GracePoll`] is scheduled.
+    polling: bool,
     voice: Voice,
     happen: mpsc::UnboundedSender<Event>,
     events: mpsc::UnboundedReceiver<Event>,
@@ -350,6 +356,7 @@ impl Guard {
             links: Links::new(proxies),
             lease: Lease::default(),
             stay_ends: None,
+            polling: false,
             voice,
             happen,
             events,
@@ -551,17 +558,17 @@ impl Guard {
 
     /// Signals a node that is to end, or one component of it, and answers when it has.
     fn end(&mut self, id: u64, name: &str, which: Option<usize>, with: Signal) {
+        let members = (with == Signal::SIGTERM).then(|| self.members());
         match known(&mut self.nodes, name) {
             Err(trouble) => self.answer(id, Err(trouble)),
             Ok(node) if !node.any_runs(which) => self.answer(id, Ok(Reply::Done)),
             Ok(node) => {
                 node.expect_exit(which);
-                node.signal_some(which, with);
-                if which.is_none() {
-                    // A halted process takes no notice of anything but SIGKILL.
-                    node.signal(Signal::SIGCONT);
-                    node.paused = false;
+                match members {
+                    Some(members) => node.terminate(&members),
+                    None => node.kill(which),
                 }
+                node.paused &= which.is_some();
                 node.awaited_by.push((id, which));
                 self.hold_lease();
             }
@@ -739,22 +746,75 @@ impl Guard {
                 index,
                 pid,
                 status,
-            } => self.exited(&node, index, pid, status),
+            } => {
+                let exit = status.map_or((None, None), nodes::exit);
+                match self.nodes.get_mut(&node).map(|node| &mut node.processes[index]) {
+                    // A launcher script may exit on SIGTERM while its child is still shutting down.
+                    Some(process) if process.in_grace => {
+                        process.leader_exit = Some(exit);
+                        self.schedule_grace_poll();
+                    }
+                    _ => self.exited(&node, index, pid, exit),
+                }
+            }
+            Event::GracePoll => {
+                self.polling = false;
+                self.report_completed_exits();
+            }
             Event::GraceOver { node, generations } => {
-                if let Some(node) = self.nodes.get(&node)
+                if let Some(node) = self.nodes.get_mut(&node)
                     && node.processes.iter().map(|process| process.generation).eq(generations)
                 {
-                    node.signal(Signal::SIGKILL);
+                    node.kill(None);
                 }
             }
         }
     }
 
-    fn exited(&mut self, name: &str, index: usize, pid: u32, status: Option<ExitStatus>) {
+    /// The live processes of all nodes.
+    fn members(&self) -> Vec<Member> {
+        let groups: Vec<u32> = self.nodes.values().flat_map(Node::groups).collect();
+        table::members(&self.setup.run, &groups)
+    }
+
+    fn schedule_grace_poll(&mut self) {
+        if !std::mem::replace(&mut self.polling, true) {
+            let happen = self.happen.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(GRACE_POLL).await;
+                drop(happen.send(Event::GracePoll));
+            });
+        }
+    }
+
+    /// Reports the deferred exits of the nodes that have no process left, or whose grace period is over.
+    fn report_completed_exits(&mut self) {
+        let members = self.members();
+        let (mut completed, mut waiting) = (Vec::new(), false);
+        for (name, node) in &self.nodes {
+            for (index, process) in node.processes.iter().enumerate() {
+                let Some((pid, exit)) = process.pid.zip(process.leader_exit) else {
+                    continue;
+                };
+                if process.in_grace && members.iter().any(|member| node.owns(member)) {
+                    waiting = true;
+                } else {
+                    completed.push((name.clone(), index, pid, exit));
+                }
+            }
+        }
+        for (name, index, pid, exit) in completed {
+            self.exited(&name, index, pid, exit);
+        }
+        if waiting {
+            self.schedule_grace_poll();
+        }
+    }
+
+    fn exited(&mut self, name: &str, index: usize, pid: u32, (code, signal): (Option<i32>, Option<i32>)) {
         let Some(node) = self.nodes.get_mut(name) else { return };
         node.ended(index, pid);
         let process = &node.processes[index];
-        let (code, signal) = status.map_or((None, None), nodes::exit);
         let event = NodeEvent::Exited {
             component: node.def.components[index].name.clone(),
             pid,
@@ -826,19 +886,18 @@ impl Guard {
         }: End,
     ) {
         self.revert();
+        let members = self.members();
         for node in self.nodes.values_mut() {
             node.expect_exit(None);
             if grace > Ms(0) {
-                node.signal(Signal::SIGTERM);
-                // Also where the pause was somebody else's: a halted process would not see SIGTERM.
-                node.signal(Signal::SIGCONT);
+                node.terminate(&members);
             }
         }
         if grace > Ms(0) {
             self.wait_for_exits(grace.duration()).await;
         }
-        for node in self.nodes.values() {
-            node.signal(Signal::SIGKILL);
+        for node in self.nodes.values_mut() {
+            node.kill(None);
         }
         self.wait_for_exits(KILL_LIMIT).await;
         let mut left: Vec<String> = Vec::new();

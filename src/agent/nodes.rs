@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use tokio::process::Child;
 
 use super::protocol::{ComponentDef, NodeDef};
-use super::table;
+use super::table::{self, Member};
 
 /// How much of a log is looked through for its last lines.
 pub(super) const TAIL_BYTES: u64 = 16 << 10;
@@ -39,6 +39,11 @@ pub(super) struct Process {
     pub(super) generation: u32,
     /// Whether somebody wants it gone.
     pub(super) asked: bool,
+    /// Whether it has received SIGTERM and its grace period is running.
+    pub(super) in_grace: bool,
+    /// The exit code and signal of the group leader, if it has exited during the grace period. The exit is reported
+    /// when the node's other processes have exited too.
+    pub(super) leader_exit: Option<(Option<i32>, Option<i32>)>,
     /// Where the log of this generation begins.
     log_from: u64,
 }
@@ -88,9 +93,46 @@ impl Node {
     }
 
     /// Signals all processes, or that of one component.
-    pub(super) fn signal_some(&self, which: Option<usize>, signal: Signal) {
+    fn signal_some(&self, which: Option<usize>, signal: Signal) {
         for pid in self.meant(which).filter_map(|process| process.pid) {
             table::signal_group(pid, signal);
+        }
+    }
+
+    /// The process group IDs of the components that run.
+    pub(super) fn groups(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().filter_map(|process| process.pid)
+    }
+
+    /// Whether `member` is a process of this node.
+    pub(super) fn owns(&self, member: &Member) -> bool {
+        member.node.as_ref() == Some(&self.def.name) || self.groups().any(|group| group == member.group)
+    }
+
+    /// Starts the grace period: sends one SIGTERM to every process, including those `members` that have left their group.
+    pub(super) fn terminate(&mut self, members: &[Member]) {
+        let detached = |member: &&Member| self.owns(member) && self.groups().all(|group| group != member.group);
+        // A paused process handles SIGTERM only after SIGCONT.
+        for signal in [Signal::SIGTERM, Signal::SIGCONT] {
+            self.signal(signal);
+            for member in members.iter().filter(detached) {
+                table::signal(member.pid, signal);
+            }
+        }
+        for process in &mut self.processes {
+            process.in_grace = process.pid.is_some();
+        }
+    }
+
+    /// Sends SIGKILL to all components, or to the one with this index, which also ends a grace period.
+    pub(super) fn kill(&mut self, which: Option<usize>) {
+        self.signal_some(which, Signal::SIGKILL);
+        for (index, process) in self.processes.iter_mut().enumerate() {
+            if which.is_none_or(|which| which == index) {
+                process.in_grace = false;
+                // The leader's exit code would hide that the rest of the node was killed.
+                process.leader_exit = process.leader_exit.map(|_| (None, Some(Signal::SIGKILL as i32)));
+            }
         }
     }
 
@@ -147,7 +189,8 @@ impl Node {
     /// lives on would hold its ports and files.
     pub(super) fn ended(&mut self, index: usize, pid: u32) {
         table::signal_group(pid, Signal::SIGKILL);
-        self.processes[index].pid = None;
+        let process = &mut self.processes[index];
+        (process.pid, process.in_grace, process.leader_exit) = (None, false, None);
         if !self.runs() {
             self.paused = false;
         }

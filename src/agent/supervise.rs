@@ -242,6 +242,17 @@ enum End {
     AsProcess,
 }
 
+/// The progress of a graceful termination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Grace {
+    /// No grace period is running.
+    None,
+    /// All processes have received SIGTERM.
+    Running,
+    /// The group leader has exited with this code and signal, and other processes are still shutting down.
+    LeaderExited((Option<i32>, Option<i32>)),
+}
+
 struct Supervisor {
     spec: Spec,
     state: State,
@@ -270,6 +281,7 @@ struct Supervisor {
     /// How many processes the kernel had ended for want of memory when the process was started.
     memory_kills: u64,
     tell_grace: mpsc::UnboundedSender<u32>,
+    grace: Grace,
     end: Option<End>,
     /// The exit code, when it is over.
     over: Option<u8>,
@@ -308,6 +320,7 @@ impl Supervisor {
             last_trouble: 0,
             memory_kills: 0,
             tell_grace,
+            grace: Grace::None,
             end: None,
             over: None,
         })
@@ -559,15 +572,15 @@ impl Supervisor {
 
     fn crash(&mut self, from: Asker) {
         self.end = Some(End::With(KILLED));
-        let Some(process) = self.state.running() else {
+        if self.state.running().is_none() {
             self.answer(from, Ok(Reply::Done));
             self.over = Some(KILLED);
             return;
-        };
+        }
         let saved = self.state.expect_exit();
         self.kept(saved);
         self.awaited_by.push(from);
-        table::signal_group(process.proc.pid, Signal::SIGKILL);
+        self.end_all(Signal::SIGKILL);
     }
 
     fn stop(&mut self, from: Asker, grace: Ms) {
@@ -582,10 +595,29 @@ impl Supervisor {
     }
 
     fn grace_over(&mut self, generation: u32) {
-        if let Some(process) = self.state.running()
-            && generation == self.state.generation()
-        {
-            table::signal_group(process.proc.pid, Signal::SIGKILL);
+        if self.state.running().is_some() && generation == self.state.generation() {
+            self.end_all(Signal::SIGKILL);
+        }
+    }
+
+    /// Sends every process of the program SIGTERM, which starts the grace period, or SIGKILL, which ends it.
+    fn end_all(&mut self, signal: Signal) {
+        self.grace = match (signal, self.grace) {
+            (Signal::SIGTERM, Grace::None) => Grace::Running,
+            (Signal::SIGTERM, grace) => grace,
+            // The leader's exit code would hide that the rest of the program was killed.
+            (_, Grace::LeaderExited(_)) => Grace::LeaderExited((None, Some(signal as i32))),
+            _ => Grace::None,
+        };
+        let group = self.state.running().map(|process| process.proc.pid);
+        // Once each: many nodes treat a second SIGTERM as a request to exit immediately.
+        let mut detached = self.processes();
+        detached.retain(|&pid| table::group_of(pid) != group);
+        if let Some(group) = group {
+            table::signal_group(group, signal);
+        }
+        for pid in detached {
+            table::signal(pid, signal);
         }
     }
 
@@ -595,24 +627,24 @@ impl Supervisor {
         let saved = self.state.hold(true).and_then(|()| self.state.expect_exit());
         self.kept(saved);
         self.hold_lease();
-        let Some(process) = self.state.running() else {
+        if self.state.running().is_none() {
             return self.answer(from, Ok(Reply::Done));
-        };
+        }
         self.awaited_by.push(from);
-        table::signal_group(process.proc.pid, with);
+        self.end_all(with);
         self.let_go_on();
     }
 
     /// The platform ends the container.
     fn terminate(&mut self) {
-        let Some(process) = self.state.running() else {
+        if self.state.running().is_none() {
             self.over = Some(0);
             return;
-        };
+        }
         self.end = Some(End::AsProcess);
         let saved = self.state.expect_exit();
         self.kept(saved);
-        table::signal_group(process.proc.pid, Signal::SIGTERM);
+        self.end_all(Signal::SIGTERM);
         self.let_go_on();
     }
 
@@ -825,9 +857,9 @@ impl Supervisor {
         let saved = self.state.hold(false).and_then(|()| self.state.expect_exit());
         self.kept(saved);
         match self.state.running() {
-            Some(process) => {
+            Some(_) => {
                 self.end = Some(End::With(KILLED));
-                table::signal_group(process.proc.pid, Signal::SIGKILL);
+                self.end_all(Signal::SIGKILL);
             }
             None => self.over = Some(KILLED),
         }
@@ -943,9 +975,19 @@ impl Supervisor {
         {
             ended = Some((None, None));
         }
-        if let Some(how) = ended {
-            self.ended(how).await;
+        if let Grace::LeaderExited(how) = self.grace {
+            ended = Some(how);
         }
+        let Some(how) = ended else { return };
+        // A launcher script may exit on SIGTERM while its child is still shutting down. The supervisor adopts the
+        // child, so its exit leads here again.
+        let killed = how.1 == Some(Signal::SIGKILL as i32);
+        if self.grace != Grace::None && !killed && !self.processes().is_empty() {
+            self.grace = Grace::LeaderExited(how);
+            return;
+        }
+        self.grace = Grace::None;
+        self.ended(how).await;
     }
 
     /// The process has ended. What it left is ended with it: a component is one thing, and a child that lives on would hold its

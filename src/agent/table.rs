@@ -141,6 +141,47 @@ pub fn of_run(run: &str) -> Vec<u32> {
     carrying(&[format!("{RUN_VARIABLE}={run}")])
 }
 
+/// A live process of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// The process ID.
+    pub pid: u32,
+    /// Its process group ID.
+    pub group: u32,
+    /// The node that its environment names; `None` if the process has cleared its environment.
+    pub node: Option<String>,
+}
+
+/// Lists the live processes that are in one of the process `groups`, or whose environment names a node of the run.
+/// Empty on a system without `/proc`.
+#[must_use]
+pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
+    let (of_run, of_node) = (format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}="));
+    let member = |pid: u32| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // The state is followed by the parent's ID and the group's.
+        let mut fields = fields(&stat)?;
+        let alive = run_state(fields.next()?) != RunState::Gone;
+        let group = fields.nth(1)?.parse().ok()?;
+        let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let environ = String::from_utf8_lossy(&environ);
+        let node = (environ.split('\0').any(|variable| variable == of_run))
+            .then(|| environ.split('\0').find_map(|variable| variable.strip_prefix(&of_node)));
+        let node = node.flatten().map(str::to_owned);
+        (alive && (node.is_some() || groups.contains(&group))).then_some(Member { pid, group, node })
+    };
+    let entries = std::fs::read_dir("/proc").into_iter().flatten();
+    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    pids.filter_map(member).collect()
+}
+
+/// The process group ID of a process; `None` if the process does not exist.
+#[must_use]
+pub fn group_of(pid: u32) -> Option<u32> {
+    let group = nix::unistd::getpgid(Some(checked(pid)?)).ok()?;
+    Some(group.as_raw().cast_unsigned())
+}
+
 /// Ends all processes of a run with SIGKILL and waits at most `limit` until none is left. Returns those that are.
 ///
 /// Blocks; for the end of a run, when nothing else is to be done.

@@ -20,7 +20,7 @@ use trialnet::backend::{
 use trialnet::model::Ms;
 use trialnet::record::{NodeEvent, Record};
 
-use crate::support::exe;
+use crate::support::{LAUNCHER, exe};
 
 /// Far more than anything here takes; a test that waits this long has failed.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -472,6 +472,44 @@ async fn a_node_that_does_not_stop_is_killed_after_the_grace() {
     // Also the child that left the process group and the session.
     until("no process", async || table::of_run(&net.run).is_empty()).await;
     net.down().await;
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn every_process_under_a_launcher_gets_the_grace_period() {
+    let dir = tempfile::tempdir().unwrap();
+    let net = Net::up(dir.path(), Wish::default()).await;
+    let launcher = Component {
+        program: Program::Chain {
+            binary: Some("sh".to_owned()),
+            image: None,
+            program: "sh".to_owned(),
+            hint: String::new(),
+        },
+        ..component(vec!["-c".to_owned(), LAUNCHER.to_owned()])
+    };
+    let spec = NodeSpec {
+        name: name(0),
+        place: Place::default(),
+        components: vec![launcher],
+        volumes: Vec::new(),
+        started: true,
+    };
+    net.local.apply(&[spec]).await.unwrap();
+    let count = |text: &str| net.log(0).matches(text).count();
+    until("the children", async || count("listening") == 2).await;
+    net.local.stop("n-0", Ms::secs(30)).await.unwrap();
+    assert_eq!(count("closed"), 2, "stop");
+
+    net.local.start("n-0").await.unwrap();
+    until("the children", async || count("listening") == 4).await;
+    let graceful = Teardown {
+        grace: Ms::secs(30),
+        keep_homes: false,
+    };
+    assert_eq!(net.local.destroy(graceful).await, [""; 0]);
+    assert_eq!(count("closed"), 4, "teardown");
+    assert_gone(&net.run, &net.dir).await;
 }
 
 #[tokio::test]

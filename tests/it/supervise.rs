@@ -410,6 +410,24 @@ async fn nothing_of_a_program_escapes() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
+async fn every_process_under_a_launcher_gets_the_grace_period() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut supervisor = Supervisor::start(dir.path(), shell(dir.path(), support::LAUNCHER));
+    let mut client = supervisor.connect(0).await;
+    let count = |supervisor: &Supervisor, text: &str| supervisor.log().matches(text).count();
+    until_true("the children", async || count(&supervisor, "listening") == 2).await;
+    client.done(Ask::Stop(Ms::secs(30))).await;
+    until_true("a clean stop", async || count(&supervisor, "closed") == 2).await;
+
+    client.done(Ask::Start).await;
+    until_true("the children", async || count(&supervisor, "listening") == 4).await;
+    supervisor.signal(Signal::SIGTERM);
+    supervisor.end().await;
+    assert_eq!(count(&supervisor, "closed"), 4);
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
 async fn orphans_are_reaped() {
     let dir = tempfile::tempdir().unwrap();
     let script = "for n in 1 2 3 4 5; do sh -c 'sleep 0.05 & exit' & done; wait; sleep 1000";

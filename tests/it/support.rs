@@ -14,6 +14,12 @@ use trialnet::model::verdict::Verdict;
 /// The seed of every random choice unless `TRIALNET_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
 
+/// A shell script that exits on SIGTERM without waiting for its two children, one of which has its own session. Each
+/// child prints `listening`, and `closed` a moment after SIGTERM.
+pub(crate) const LAUNCHER: &str = r#"
+    node='trap "sleep 0.3; echo closed; exit" TERM; echo listening; while :; do sleep 0.05; done'
+    sh -c "$node" & setsid sh -c "$node" & wait"#;
+
 /// The `trialnet` binary of this build.
 pub(crate) fn exe() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_trialnet"))

@@ -207,6 +207,11 @@ fn word(key: &str, value: &str) -> String {
         .find_map(|after| short.strip_suffix(after))
         .unwrap_or(short);
     let short = if short == "version" { "" } else { short };
+    // The name of a run must not depend on the directory from which a path was resolved.
+    let value = match value.rsplit_once('/') {
+        Some((_, file)) if key.rsplit('.').next() == Some("binary") => file,
+        _ => value,
+    };
     let mut word = String::new();
     for letter in format!("{short}-{value}").chars() {
         if letter.is_ascii_alphanumeric() {

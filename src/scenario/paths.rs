@@ -1,0 +1,95 @@
+//! Resolves the relative paths of a scenario from the directory of its file.
+//!
+//! The paths are replaced in the text, so every copy of it (the run directory, a session, a shrunk scenario) refers to
+//! the same files from any directory.
+
+use std::ops::Range;
+use std::path::Path;
+
+use toml::Spanned;
+use toml::de::DeValue;
+
+use super::raw;
+
+/// Returns `text` with each relative path on the local host made absolute from `directory`; line numbers are preserved.
+/// `None` if there is no such path, or if the text is not TOML.
+pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
+    let root = raw::document(text, &mut Vec::new())?;
+    let mut paths = Vec::new();
+    for (key, value) in &root {
+        collect(key.get_ref(), value, &mut paths);
+    }
+    if paths.is_empty() {
+        return None;
+    }
+    paths.sort_by_key(|(span, _)| span.start);
+    let mut resolved = text.to_owned();
+    for (span, path) in paths.into_iter().rev() {
+        let absolute = std::path::absolute(directory.join(path)).ok()?;
+        resolved.replace_range(span, &toml::Value::from(absolute.to_str()?).to_string());
+    }
+    Some(resolved)
+}
+
+/// Whether the value of a dotted key is a file on the local host.
+fn is_path_key(key: &str) -> bool {
+    match key.split_once('.') {
+        Some(("versions", key)) => key.ends_with(".binary"),
+        Some(("network" | "matrix", key)) => matches!(key, "custom.binary" | "app.binary"),
+        _ => false,
+    }
+}
+
+/// Collects the relative paths below the dotted `key`, each with the span of its string literal.
+fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Range<usize>, &'a str)>) {
+    match value.get_ref() {
+        DeValue::Table(table) => {
+            for (name, value) in table {
+                collect(&format!("{key}.{}", name.get_ref()), value, paths);
+            }
+        }
+        DeValue::Array(values) => values.iter().for_each(|value| collect(key, value, paths)),
+        // A name without a slash is looked up on PATH.
+        DeValue::String(path) if is_path_key(key) && path.contains('/') && !path.starts_with('/') => {
+            paths.push((value.span(), path));
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::BackendKind;
+
+    #[test]
+    fn only_relative_paths_on_the_host_are_replaced() {
+        let text = |base: &str| {
+            format!(
+                "[network]\napp = {{ binary = \"{base}bin/app\", program = \"./app\" }} # comment\n\
+                 custom.env.binary = \"./x\"\n[versions.\"1.0\"]\nbinary = \"{base}../old\"\n\
+                 [versions.b]\nbinary = \"on-path\"\n[versions.c]\nbinary = \"/opt/c\"\n\
+                 [matrix]\n\"custom.binary\" = [\"{base}a/d\", \"{base}b/d\"]\n"
+            )
+        };
+        assert_eq!(resolve(&text(""), Path::new("/work")), Some(text("/work/")));
+        assert_eq!(resolve(&text("/work/"), Path::new("/other")), None);
+    }
+
+    #[test]
+    fn a_copy_of_the_loaded_text_names_the_same_binary() {
+        let (original, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut text = "format = 1\nname = \"x\"\n[network]\nchain = \"cometbft\"\nversion = \"mine\"\n\
+                        groups.validator = { role = \"validator\" }\n[versions.mine]\nbinary = './noded'\n\
+                        [[steps]]\nwait = \"1s\"\n"
+            .to_owned();
+        for directory in [&original, &other] {
+            let file = directory.path().join("scenario.toml");
+            std::fs::write(&file, &text).unwrap();
+            let loaded = crate::run::load(&file, BackendKind::Local, Some(1)).unwrap();
+            let binary = loaded.plan.versions["mine"].binary.as_deref();
+            assert_eq!(binary, original.path().join("noded").to_str());
+            text = loaded.text;
+        }
+    }
+}
