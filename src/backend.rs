@@ -3,6 +3,7 @@
 //! Making nodes and acting on nodes are apart, because nodes may also be found (made by somebody else). A backend never
 //! knows what chain it runs. What a backend can do is data ([`Capabilities`]), so that a plan is refused before anything starts.
 
+pub mod host;
 pub mod kubernetes;
 pub mod local;
 pub mod memory;
@@ -69,6 +70,12 @@ pub trait Deployer: Send + Sync {
     /// What the nodes that are being made still wait for, in words; empty where that is not known.
     fn waits_for(&self) -> String {
         String::new()
+    }
+
+    /// Measures the resources that the run depends on, and returns one that is exhausted (see
+    /// [`crate::model::exhaustion`]). Called every second from the start of the run until its teardown.
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
+        Box::pin(async { None })
     }
 
     /// Acts on the nodes that were applied.
@@ -239,6 +246,12 @@ pub trait NodeOps: Send + Sync {
 
     /// The file into which the output of a component is written, all generations, in the run folder.
     fn log(&self, node: &str, component: &str) -> PathBuf;
+
+    /// Resolves when the node's [log files](Self::log) hold everything that it has written so far. The error is the
+    /// reason why lines may be missing.
+    fn sync_logs<'a>(&'a self, _node: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// Keeps the leases of all faults alive; called every two seconds. When calls stop for the lease's time (ten seconds), whoever
     /// carries the faults out reverts them by itself.

@@ -10,6 +10,7 @@ mod corrupt;
 mod faults;
 mod governance;
 mod load;
+mod logs;
 mod membership;
 mod probe;
 mod rehearsal;

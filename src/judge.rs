@@ -11,9 +11,11 @@
 mod agreement;
 pub mod codes;
 mod effects;
+mod exhaustion;
 mod expect;
 mod faults;
 mod liveness;
+mod logs;
 mod membership;
 mod nodes;
 mod notes;
@@ -30,6 +32,7 @@ use std::sync::Arc;
 
 use self::agreement::Agreement;
 use self::effects::net_of;
+use self::exhaustion::Exhaustion;
 use self::expect::{LoadCounts, StepTrack, TxTrack};
 use self::faults::{Certain, Life, View};
 use self::membership::Changed;
@@ -89,6 +92,9 @@ pub struct Judge {
     /// What may still be replaced.
     tips: Tips,
     logs: BTreeMap<(String, usize), (Ms, String)>,
+    /// `None` if the run does not record how far its logs were read.
+    log_reads: Option<logs::Reads>,
+    exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
     /// (when, by how much) polls came late.
     late: VecDeque<(Ms, Ms)>,
@@ -169,6 +175,8 @@ impl Judge {
             links: Vec::new(),
             tips: Tips::of(plan),
             logs: BTreeMap::new(),
+            log_reads: None,
+            exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),
             late: VecDeque::new(),
             faults: Life::all(plan),
@@ -203,6 +211,7 @@ impl Judge {
         self.now = self.now.max(record.at);
         self.refresh();
         if self.closed.is_none() {
+            self.note_exhaustion(&record.record);
             self.observe(&record.record);
         }
         self.happen(&record.record);
@@ -213,6 +222,7 @@ impl Judge {
             self.settle();
             self.overdue();
         }
+        self.confirm_exhaustion();
         self.announce()
     }
 
@@ -389,15 +399,22 @@ impl Judge {
                 }
             }
             Record::Log {
-                node, pattern, line, ..
+                node,
+                pattern,
+                line,
+                written,
+                ..
             } => {
                 if let Some(i) = self.index(node) {
+                    let at = written.unwrap_or(self.now);
                     if self.complaints.len() < COMPLAINTS && self.is_complaint(pattern) {
-                        self.complaints.push((self.now, i, line.clone()));
+                        self.complaints.push((at, i, line.clone()));
                     }
-                    self.logs.insert((pattern.clone(), i), (self.now, line.clone()));
+                    self.logs.insert((pattern.clone(), i), (at, line.clone()));
                 }
             }
+            Record::LogsFollowed => self.log_reads = Some(logs::Reads::new()),
+            Record::LogsRead { step, gaps } => drop(self.log_reads.get_or_insert_default().insert(*step, gaps.clone())),
             Record::Node { node, event } => self.process(node, event),
             Record::Tx { id, event } => self.tx(id, event),
             Record::Balances {
@@ -606,7 +623,8 @@ impl Judge {
 
     fn find(&mut self, draft: Draft) {
         let faults = self.faults_on();
-        self.notes.add(draft, faults);
+        let found = self.now;
+        self.notes.add(Draft { found, ..draft }, faults);
     }
 
     /// Each node's last height, for messages.

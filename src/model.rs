@@ -5,6 +5,7 @@
 
 pub mod custom;
 pub mod effects;
+pub mod exhaustion;
 pub mod membership;
 pub mod upgrade;
 pub mod verdict;

@@ -10,12 +10,11 @@
 mod details;
 mod given;
 pub mod line;
-mod logs;
+pub mod logs;
 pub mod pod;
 mod spool;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,8 +42,6 @@ pub struct Config {
     pub interval: Ms,
     /// How long an answer may take before the node counts as silent.
     pub timeout: Ms,
-    /// What to look for in logs.
-    pub patterns: Vec<Pattern>,
     /// Whose the validators are: node names by address (upper-case hex).
     pub validators: BTreeMap<String, NodeName>,
     /// So many blocks below a node's tip may still be replaced: nothing is read of them but that there is a tip.
@@ -67,17 +64,6 @@ pub struct Target {
     pub endpoint: Endpoint,
     /// How it is talked to.
     pub dialect: Dialect,
-    /// Its logs, by component; they need not exist yet.
-    pub logs: Vec<(String, PathBuf)>,
-}
-
-/// What to look for in logs.
-#[derive(Clone, Debug)]
-pub struct Pattern {
-    /// Lines that contain this text.
-    pub text: String,
-    /// In the logs of these nodes.
-    pub nodes: Vec<NodeName>,
 }
 
 /// Observes until `cancel`, or until nobody listens to `out`; the task then ends by itself. A full channel slows the observer down rather
@@ -98,19 +84,6 @@ pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: 
                 let _end = output.write(trouble).await;
             }
         }
-    })
-}
-
-/// Looks for the patterns in the logs, which are on this machine, and at nothing else; `cancel` and `out` as with [`observe`].
-pub fn follow_logs(
-    config: &Config,
-    clock: Clock,
-    out: mpsc::Sender<Record>,
-    cancel: CancellationToken,
-) -> JoinHandle<()> {
-    let following = logs::follow(&config.targets, &config.patterns, Output { out, clock }, cancel);
-    tokio::spawn(async {
-        let _end = following.await;
     })
 }
 
@@ -155,7 +128,6 @@ async fn all(config: Config, client: &Client, output: Output, cancel: Cancellati
         targets,
         interval,
         timeout,
-        patterns,
         validators,
         depth,
     } = config;
@@ -165,11 +137,6 @@ async fn all(config: Config, client: &Client, output: Output, cancel: Cancellati
     let count = u64::try_from(targets.len()).unwrap_or(u64::MAX).max(1);
     // With many nodes headers are fetched less often, in larger batches.
     let pause = Duration::from_millis((5 * count).clamp(100, 1_000));
-    let logs = logs::follow(&targets, &patterns, output.clone(), cancel.clone());
-    // This one ends by itself when cancelled, after a last look.
-    tasks.spawn(async {
-        let _end = logs.await;
-    });
     tasks.spawn(until(cancel.clone(), lateness(late.clone(), interval, output.clone())));
     for (target, place) in targets.into_iter().zip(0_u64..) {
         let (sender, receiver) = watch::channel(Seen::default());

@@ -143,7 +143,7 @@ pub enum Record {
         /// How well its clock is known, or why the line is down.
         detail: String,
     },
-    /// A line of a node's log that some expectation of the plan looks for.
+    /// A line of a node's log that matches an expectation, a fatal log pattern or an error about an exhausted resource.
     Log {
         /// Which node.
         node: NodeName,
@@ -153,6 +153,18 @@ pub enum Record {
         pattern: String,
         /// The line, cut at 400 characters.
         line: String,
+        /// When the line was first seen to be in the file, which may be long before it was read.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        written: Option<Ms>,
+    },
+    /// The logs are being searched for the plan's expectations, and [`Record::LogsRead`] will report how far.
+    LogsFollowed,
+    /// The logs have been read to their end, and every matching line has been recorded.
+    LogsRead {
+        /// The index of the `expect.log` step whose deadline has passed; `None` at the end of the run.
+        step: Option<usize>,
+        /// The nodes whose logs could not be read completely, each with the reason.
+        gaps: BTreeMap<NodeName, String>,
     },
     /// A step begins or ends.
     Step {
@@ -289,6 +301,8 @@ impl Record {
             | Self::Late { .. }
             | Self::Observer { .. }
             | Self::Log { .. }
+            | Self::LogsFollowed
+            | Self::LogsRead { .. }
             | Self::Step { .. }
             | Self::Fault { .. }
             | Self::Upgrade { .. }

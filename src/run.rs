@@ -12,15 +12,16 @@ use crate::backend::kubernetes::attach::Found;
 use crate::backend::kubernetes::provider::Flags;
 use crate::backend::kubernetes::{Kubernetes, KubernetesOptions};
 use crate::backend::local::{Local, LocalOptions};
-use crate::backend::{Capabilities, Deployer, kubernetes, local};
+use crate::backend::{Capabilities, Deployer, Trouble, host, kubernetes, local};
 use crate::chain::adapter;
 use crate::engine::{self, Cancel, Keep, Setup};
 use crate::env;
 use crate::model::effects::nets_of;
+use crate::model::exhaustion::is_exhaustion;
 use crate::model::verdict::{Class, Finding, Report};
 use crate::model::{BackendKind, Ms, NodeName, Plan, Start};
 use crate::quorum::{self, Engine};
-use crate::record::Event;
+use crate::record::{Event, Record};
 use crate::report::folder::{Folder, FolderError, default_path};
 use crate::scenario::{self, Diagnostics, Loaded};
 
@@ -138,13 +139,10 @@ pub async fn run(
         Some(path) => path,
         None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run)?,
     };
-    let mut evidence = Evidence {
-        folder: Folder::create(&path, &plan, &text)?,
-        unwritten: None,
-    };
+    let (records, events) = mpsc::unbounded_channel();
+    let mut evidence = Evidence::new(Folder::create(&path, &plan, &text)?, records.clone());
     // Nodes start in their homes, so every path that reaches them has to be absolute.
     let path = std::path::absolute(&path).unwrap_or(path);
-    let (records, events) = mpsc::unbounded_channel();
     let deployer: Arc<dyn Deployer> = match plan.backend {
         BackendKind::Kubernetes => {
             let (voting, min_available) = min_available(&plan).unzip();
@@ -207,9 +205,22 @@ struct Evidence {
     folder: Folder,
     /// Why something is not.
     unwritten: Option<FolderError>,
+    /// The full file system that caused the error, if that is the cause.
+    disk_full: Option<Trouble>,
+    /// The engine's input.
+    records: mpsc::UnboundedSender<Record>,
 }
 
 impl Evidence {
+    const fn new(folder: Folder, records: mpsc::UnboundedSender<Record>) -> Self {
+        Self {
+            folder,
+            unwritten: None,
+            disk_full: None,
+            records,
+        }
+    }
+
     /// Keeps an event; what everybody else is told of it.
     fn keep(&mut self, event: Event) -> Event {
         // The report that is written says it too, if it still can be.
@@ -221,6 +232,13 @@ impl Evidence {
             return event;
         };
         let first = self.unwritten.is_none();
+        if let (true, FolderError::Io(error)) = (first, &error) {
+            // The disk may have space again by the time the backend measures it.
+            self.disk_full = host::check_write_error(self.folder.path(), error);
+            if let Some(trouble) = self.disk_full.clone() {
+                drop(self.records.send(trouble.into()));
+            }
+        }
         self.unwritten.get_or_insert(error);
         match event {
             Event::Done(report) if first => Event::Done(self.judged(report)),
@@ -232,7 +250,7 @@ impl Evidence {
     fn judged(&self, mut report: Report) -> Report {
         let Some(error) = &self.unwritten else { return report };
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-        let finding = Finding {
+        let mut finding = Finding {
             code: "infra/run-folder".to_owned(),
             class: Class::Infrastructure,
             node: None,
@@ -243,6 +261,11 @@ impl Evidence {
             faults: Vec::new(),
             step: None,
         };
+        // The judge has not heard of a disk that filled up only during teardown.
+        let known = report.findings.iter().any(|finding| is_exhaustion(&finding.code));
+        if let Some(trouble) = self.disk_full.clone().filter(|_| !known) {
+            (finding.code, finding.seen) = (trouble.code, trouble.seen);
+        }
         let worse = report
             .findings
             .iter()
@@ -276,10 +299,10 @@ mod tests {
         ] {
             let temp = tempfile::tempdir().unwrap();
             let path = temp.path().join("run");
-            let mut evidence = Evidence {
-                folder: Folder::create(&path, &sample::plan(), "").unwrap(),
-                unwritten: None,
-            };
+            let mut evidence = Evidence::new(
+                Folder::create(&path, &sample::plan(), "").unwrap(),
+                mpsc::unbounded_channel().0,
+            );
             for record in sample::records() {
                 evidence.keep(Event::Record(record));
             }

@@ -17,6 +17,7 @@ use crate::command::{self, cargo};
 
 mod faults;
 mod kubernetes;
+mod logs;
 mod records;
 
 /// CometBFT version of the benches.
@@ -65,6 +66,9 @@ pub(crate) fn run(words: &[&str]) -> Result<(), String> {
     }
     if wanted("devnode") {
         devnode(if quick { 10 } else { 60 }, &mut missed)?;
+    }
+    if wanted("logs") {
+        logs::throughput(&mut missed)?;
     }
     if wanted("judge") || wanted("report") {
         records::hour(wanted("judge"), wanted("report"))?;

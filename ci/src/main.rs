@@ -31,7 +31,7 @@ Other tasks:
   record [FILTER…]       run the real-chain scenarios and replace their recordings
   liars                  print the finding for each misbehavior of a devnode
   bench [--quick] [--write] [NAME…]
-                         local-start, cometbft-start, observe, devnode, judge, report, kubernetes-start, faults
+                         local-start, cometbft-start, observe, devnode, logs, judge, report, kubernetes-start, faults
   mutants [--only TEXT] [--sample COUNT [--seed NUMBER]]
                          mutation testing of the judge and the quorum calculation
 ";

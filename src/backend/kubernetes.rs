@@ -1423,6 +1423,12 @@ impl Deployer for Kubernetes {
         }
     }
 
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
+        let evicted = (self.shared.network.get()).and_then(|network| network.pods.look(watch::View::eviction));
+        let directories = vec![self.shared.options.run_dir.clone()];
+        async { crate::backend::host::check(directories, None).await.or(evicted) }.boxed()
+    }
+
     fn ops(&self) -> Arc<dyn NodeOps> {
         Arc::new(self.clone())
     }
@@ -1581,6 +1587,15 @@ impl NodeOps for Kubernetes {
 
     fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, Trouble> {
         self.shared.tunnel(node, port)
+    }
+
+    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        async move {
+            let network = self.shared.network().map_err(|trouble| trouble.to_string())?;
+            let syncing = network.logs.lock().await.as_ref().map(|logs| logs.sync(node));
+            syncing.ok_or("the logs are not being streamed")?.await
+        }
+        .boxed()
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {

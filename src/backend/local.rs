@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, mpsc};
 
 use self::client::Client;
+use super::host::{self, OomKills};
 use super::{
     Addresses, Capabilities, ComponentState, Copying, Damage, Deployer, Digest, Endpoint, Job, JobOutput, LinkEvidence,
     LinkId, LinkLook, LinkShape, NodeOps, NodeSpec, NodeState, PacketEvidence, PacketShape, RunState, Teardown,
@@ -163,6 +164,7 @@ struct Shared {
     nodes: Mutex<BTreeMap<String, View>>,
     /// Whether node homes may be written; locked while they are, so that nothing is written after their removal.
     homes_open: Mutex<bool>,
+    oom_kills: Mutex<OomKills>,
 }
 
 /// What trialnet itself knows of a node.
@@ -198,6 +200,7 @@ impl Local {
                 addresses: OnceLock::new(),
                 nodes: Mutex::default(),
                 homes_open: Mutex::new(true),
+                oom_kills: Mutex::default(),
             }),
         }
     }
@@ -535,6 +538,10 @@ impl Shared {
 
     /// The guard saw something happen to a node.
     fn happened(&self, node: String, event: NodeEvent) {
+        // Any exit status counts: a launcher script hides that its child was killed.
+        if matches!(event, NodeEvent::Exited { asked: false, .. }) && lock(&self.oom_kills).poll() {
+            self.record(host::oom_killed(Some(&node)).into());
+        }
         // Told before anybody can see it and tell what follows from it.
         self.record(Record::Node {
             node: node.clone(),
@@ -567,6 +574,9 @@ impl Shared {
         *lock(&self.homes_open) = false;
         // Before anything that takes time: that the nodes are silent now is not the chain's doing.
         let died = trouble("infra/guard-died", "a guard that lives as long as the run", seen);
+        if lock(&self.oom_kills).poll() {
+            self.record(host::oom_killed(None).into());
+        }
         self.record(Record::from(died));
         for left in self.sweep(false) {
             // The teardown tries again, and says it.
@@ -629,6 +639,17 @@ impl Deployer for Local {
 
     fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
         self.do_apply(specs).boxed()
+    }
+
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
+        let Shared { options, guard, .. } = &*self.shared;
+        lock(&self.shared.oom_kills).poll();
+        // Each of these may be a mount point or a symbolic link.
+        let homes = options.homes();
+        let mut directories = vec![options.run_dir.clone(), options.logs(), homes.clone()];
+        directories.extend(lock(&self.shared.nodes).keys().map(|node| homes.join(node)));
+        let guard = guard.get().map(|guard| (guard.pid(), options.run_id.clone()));
+        host::check(directories, guard).boxed()
     }
 
     fn ops(&self) -> Arc<dyn NodeOps> {

@@ -24,6 +24,7 @@ use super::{
 use crate::agent::lock;
 use crate::chain::rpc::{Committed, Inside, Leader, MAX_HEADERS, Peers, RpcError, Status, Validator, ValidatorSet};
 use crate::model::effects::net_of;
+use crate::model::exhaustion::Resource;
 use crate::model::{BackendKind, Ms, NodeName, Plan, Removal, Stress};
 use crate::quorum::{self, Effect, Engine, Forecast};
 use crate::record::{Header, NodeEvent, Record, Silence};
@@ -149,6 +150,8 @@ struct World {
     height: u64,
     /// The chain goes on whatever is down or cut: it has no consensus worth the name.
     reckless: bool,
+    /// The host resource that is exhausted.
+    exhausted: Option<Resource>,
     destroyed: bool,
 }
 
@@ -214,6 +217,7 @@ impl Memory {
             machines: BTreeMap::new(),
             height: 0,
             reckless: false,
+            exhausted: None,
             destroyed: false,
         };
         let capabilities = Arc::new(Capabilities {
@@ -236,6 +240,11 @@ impl Memory {
         if let Some(node) = world.nodes.iter_mut().find(|known| known.name == node) {
             node.end(&self.events, Some(code), false);
         }
+    }
+
+    /// From now on, measurements show that the host has none of this resource left.
+    pub fn exhaust(&self, resource: Resource) {
+        self.lock().exhausted = Some(resource);
     }
 
     /// Somebody else makes all links clear, whatever they were told to be.
@@ -661,6 +670,16 @@ impl Deployer for Memory {
             Ok(())
         }
         .boxed()
+    }
+
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
+        let exhausted = self.lock().exhausted.map(|resource| Trouble {
+            code: resource.code().to_owned(),
+            node: None,
+            expected: format!("enough {}", resource.name()),
+            seen: format!("the host is out of {}", resource.name()),
+        });
+        std::future::ready(exhausted).boxed()
     }
 
     fn ops(&self) -> Arc<dyn NodeOps> {

@@ -113,6 +113,7 @@ impl Hand {
         let faults = Keeper::resume(Arc::clone(&plan), prober, desk.clone(), held);
         let revisions = super::steps::revisions(&plan);
         let network = Network {
+            logs: None,
             plan,
             adapter,
             desk,

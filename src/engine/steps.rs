@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use futures::StreamExt as _;
-use futures::future::try_join_all;
+use futures::future::{OptionFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
@@ -14,9 +14,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::faults::{Faults, Keeper, RELEASE, Request, all_links};
 use super::load::{Following, Untaken};
+use super::logs::{Logs, READ_TIMEOUT};
 use super::probe::{Prober, until};
 use super::repeat::Series;
-use super::upgrade::{Later, Revision, alarms, later};
+use super::upgrade::{Later, Revision, later};
 use super::{Asked, Cancel, Desk, Keep, Made, Message, internal, lock};
 use crate::backend::{
     Component, Deployer, Dial, Endpoint, Job, JobOutput, MachineStrike, NodeOps, NodeSpec, Observer, Place, Port,
@@ -28,8 +29,8 @@ use crate::chain::{ForeignKeys, RPC, Rendered, validator_key};
 use crate::judge::Answer;
 use crate::model::verdict::{Class, Verdict};
 use crate::model::{
-    Action, Attach, Expect, FIND_LEADER, Fault, FaultKind, Ms, NodeName, ObserveFrom, Plan, REFUSED, Removal, Step,
-    SyncBy, Targets, What, When, Window, effects,
+    Action, Attach, FIND_LEADER, Fault, FaultKind, Ms, NodeName, ObserveFrom, Plan, REFUSED, Removal, Step, SyncBy,
+    Targets, What, When, Window, effects,
 };
 use crate::observe;
 use crate::observe::line::{self, Told};
@@ -42,6 +43,10 @@ const TEARDOWN_GRACE: Ms = Ms::secs(2);
 const HURRY: Ms = Ms::secs(1);
 /// How long it may take to look at all faults before a network is removed in which something was found.
 const LOOK_LIMIT: Ms = Ms::secs(8);
+/// The interval at which the host's resources are measured.
+const RESOURCE_POLL: Ms = Ms::secs(1);
+/// The timeout for reading the logs of a run that was aborted: its verdict no longer depends on them.
+const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
 /// How long a node may take to say who proposes: the next one does a moment later.
 const LEADER: Ms = Ms(500);
 /// How often leases are renewed; they run out after ten seconds.
@@ -91,6 +96,8 @@ pub(super) struct Network {
     pub(super) keys: Mutex<ForeignKeys>,
     pub(super) ops: Arc<dyn NodeOps>,
     pub(super) faults: Faults,
+    /// The search of the nodes' logs; `None` in a session, which judges nothing.
+    pub(super) logs: Option<Logs>,
     /// Cancelled when the network is about to be removed.
     pub(super) over: CancellationToken,
     /// Cancelled when the steps and the rehearsal are over, but for the load of the whole run.
@@ -146,6 +153,7 @@ impl Lead {
         let network = Arc::new(OnceLock::new());
         // A task of its own, so that a panic in it is an error here and the network is torn down like after any other.
         let mut body = tokio::spawn(Box::pin(Arc::clone(&lead).body(Arc::clone(&network))));
+        let resources = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&lead).watch_resources()));
         let ended = tokio::select! {
             biased;
             () = lead.cancel.stop.cancelled() => None,
@@ -168,11 +176,40 @@ impl Lead {
             }
             Some(Ok(_)) => {}
         }
+        let collecting = lead.collect_evidence(network.get(), resources);
+        lead.cancel.stop.run_until_cancelled(Box::pin(collecting)).await;
         if let Some(network) = network.get() {
             lead.look_at_faults(network).await;
         }
         Box::pin(lead.tear_down(network.get())).await;
         None
+    }
+
+    /// Measures the host's resources until one is exhausted, and records it.
+    async fn watch_resources(self: Arc<Self>) {
+        while !self.record_exhaustion().await {
+            tokio::time::sleep(RESOURCE_POLL.duration()).await;
+        }
+    }
+
+    /// Measures the host's resources once. Returns whether one is exhausted.
+    async fn record_exhaustion(&self) -> bool {
+        let exhausted = self.deployer.exhausted_resource().await;
+        exhausted.map(|trouble| self.desk.record(trouble.into())).is_some()
+    }
+
+    /// Reads the logs to their end and measures the resources a last time, before teardown frees them.
+    async fn collect_evidence(&self, network: Option<&Arc<Network>>, watching: AbortOnDropHandle<()>) {
+        if let Some(logs) = network.and_then(|network| network.logs.as_ref()) {
+            let aborted = self.abort.is_cancelled();
+            logs.read_to_end(None, if aborted { ABORTED_READ_TIMEOUT } else { READ_TIMEOUT })
+                .await;
+        }
+        watching.abort();
+        // A task that has finished has recorded the exhaustion.
+        if watching.await.is_err() {
+            self.record_exhaustion().await;
+        }
     }
 
     /// Where something was found, the faults that are on are looked at once more: what follows from one that is not what it was is not to be held against
@@ -398,23 +435,19 @@ impl Lead {
                 spec.name.clone(),
                 client.node(endpoint.clone(), dialect.clone(), RPC_LIMIT),
             );
-            let log = |component: &Component| (component.name.clone(), ops.log(&spec.name, &component.name));
-            let logs = spec.components.iter().map(log).collect();
             targets.push(observe::Target {
                 node: spec.name.clone(),
                 endpoint,
                 dialect,
-                logs,
             });
         }
-        let alarms = alarms(&self.plan, self.adapter);
-        let config = observing(&self.plan, &keys, targets, alarms);
-        let samples = self.samples.clone();
+        let recording = (self.desk.clone(), self.clock);
+        let logs = Logs::start((&self.plan, self.adapter), specs, Arc::clone(&ops), recording, &over);
         if let Some(dial) = dial {
             drop(line::follow(dial, self.clock, self.line.clone(), over.clone()));
-            drop(observe::follow_logs(&config, self.clock, samples, over.clone()));
         } else {
-            drop(observe::observe(config, self.clock, samples, over.clone()));
+            let config = observing(&self.plan, &keys, targets);
+            drop(observe::observe(config, self.clock, self.samples.clone(), over.clone()));
         }
         tokio::spawn(renew(Arc::clone(&ops), self.desk.clone(), over.clone()));
         let prober = Prober {
@@ -431,6 +464,7 @@ impl Lead {
             keys: Mutex::new(keys),
             ops,
             faults,
+            logs: Some(logs),
             over,
             played: CancellationToken::new(),
             loads: Mutex::default(),
@@ -765,8 +799,10 @@ impl Network {
                     return Ok(());
                 }
                 let answer = self.desk.ask(|reply| Message::Answer(step.index, reply));
+                let reading = self.logs.as_ref().map(|logs| logs.read_at_deadline(step.index, expect));
                 let answer = tokio::select! {
                     answer = answer => answer,
+                    Some(never) = OptionFuture::from(reading) => match never {},
                     never = self.told(step.index, expect) => match never {},
                 };
                 match answer {
@@ -931,8 +967,7 @@ pub(crate) fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rende
         validators,
         depth,
         targets: _,
-        patterns: _,
-    } = observing(plan, &rendered.keys, Vec::new(), &[]);
+    } = observing(plan, &rendered.keys, Vec::new());
     let settings = Settings {
         protocol: observe::pod::PROTOCOL,
         dialect: adapter.dialect(&plan.network),
@@ -955,32 +990,12 @@ pub(crate) fn polling(plan: &Plan) -> Ms {
 }
 
 /// What the observer looks at, and how often.
-fn observing(plan: &Plan, keys: &ForeignKeys, targets: Vec<observe::Target>, alarms: &[&str]) -> observe::Config {
+fn observing(plan: &Plan, keys: &ForeignKeys, targets: Vec<observe::Target>) -> observe::Config {
     let interval = polling(plan);
-    let patterns = plan.steps.iter().filter_map(|step| match &step.action {
-        Action::Expect(Expect {
-            what: What::Log { contains },
-            nodes,
-            ..
-        }) => {
-            let all = || plan.network.nodes.iter().map(|node| node.name.clone()).collect();
-            Some(observe::Pattern {
-                text: contains.clone(),
-                nodes: nodes.clone().unwrap_or_else(all),
-            })
-        }
-        _ => None,
-    });
-    let alarms = alarms.iter().map(|text| observe::Pattern {
-        text: (*text).to_owned(),
-        nodes: plan.network.nodes.iter().map(|node| node.name.clone()).collect(),
-    });
-    let patterns = patterns.chain(alarms).collect();
     observe::Config {
         targets,
         interval,
         timeout: Ms::secs(2),
-        patterns,
         validators: validators(plan, keys),
         depth: effects::depth(plan),
     }

@@ -501,9 +501,19 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "The scheduler's words stand in the finding. Ask for fewer nodes or resources, or use a bigger cluster; `trialnet doctor` says what there is.",
     ),
     (
+        "infra/disk-full",
+        "a file system ran out of space or inodes",
+        "The file system of the run directory or of a node's data is full, and no `fill` step filled it. Liveness and expectation failures from then on are not attributed to the chain. Free some space, or choose another --run-dir; on Kubernetes, raise `storage`.",
+    ),
+    (
+        "infra/out-of-file-descriptors",
+        "trialnet or a node reached its limit of open files",
+        "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit -n`. If a node reaches any limit, it leaks descriptors.",
+    ),
+    (
         "infra/out-of-memory",
-        "the kernel ended a container for want of memory",
-        "The component used more than its limit, or the machine has no more. Give it more in the scenario's resources.",
+        "a node ran out of memory",
+        "The OOM killer killed a process, or an allocation failed: the container reached its limit, or the host has no more memory. Liveness and expectation failures from then on are not attributed to the chain, unless a `stress` step used the memory. Raise `memory_limit` in the group's `resources`, or run fewer nodes.",
     ),
     (
         "infra/evicted",

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::faults::Life;
+use super::logs::Reading;
 use super::nodes::Track;
 use super::notes::Draft;
 use super::{Answer, GAP, Judge, list, short};
@@ -192,6 +193,13 @@ impl Judge {
         let deadline = began + within;
         let nodes = self.concerned(expect);
         let check = self.check_all(expect, step, &nodes);
+        // A line that was written in time may be read after the deadline.
+        match self.log_reading(expect, Some(step), &nodes) {
+            Reading::Pending if check == Check::Holds => return self.meet(step, expect),
+            Reading::Pending => return,
+            Reading::Incomplete(why) => return self.unseen(step, expect, why),
+            Reading::Complete | Reading::Untracked => {}
+        }
         if check == Check::Holds && moment <= deadline {
             return self.meet(step, expect);
         }
@@ -485,7 +493,12 @@ impl Judge {
                 continue;
             }
             let began = self.steps[step].began.unwrap_or_default();
-            if self.nodes.iter().any(|node| node.fresh(began).is_some()) {
+            let reading = self.log_reading(&expect, None, &self.concerned(&expect));
+            if let Reading::Incomplete(why) = reading {
+                self.unseen(step, &expect, why);
+            } else if reading == Reading::Pending {
+                self.unseen(step, &expect, "the logs were not read to their end".to_owned());
+            } else if self.nodes.iter().any(|node| node.fresh(began).is_some()) {
                 self.meet(step, &expect);
             } else {
                 self.unseen(step, &expect, "no sample since".to_owned());
@@ -547,6 +560,10 @@ impl Judge {
                     _ => true,
                 };
                 let started = || (0..self.nodes.len()).filter(|i| self.nodes[*i].started).filter(knows);
+                // A forbidden line may be read only after its node has been taken down for good.
+                if matches!(expect.what, What::Log { .. }) && expect.window == Window::Never {
+                    return started().collect();
+                }
                 let free: Vec<usize> = started().filter(|i| !self.under_fault(*i)).collect();
                 // Whoever is only slower than usual is asked as well; but not how far behind it is, as long as there are others.
                 if matches!(expect.what, What::Lag(_)) && !free.is_empty() {

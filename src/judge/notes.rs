@@ -16,6 +16,8 @@ pub(super) struct Draft {
     pub(super) expected: String,
     pub(super) seen: String,
     pub(super) since: Ms,
+    /// When the judge found it.
+    pub(super) found: Ms,
     pub(super) step: Option<usize>,
     /// Faults whose effect this finding takes for granted; if one of them turns out to have had none, nothing is proved.
     pub(super) rests_on: Vec<usize>,
@@ -32,6 +34,7 @@ impl Draft {
             expected: String::new(),
             seen: String::new(),
             since,
+            found: since,
             step: None,
             rests_on: Vec::new(),
         }

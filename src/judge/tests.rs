@@ -3,11 +3,13 @@
 mod cuts;
 mod decisions;
 mod evidence;
+mod exhaustion;
 mod expectations;
 mod found;
 mod invariants;
 mod laws;
 mod lives;
+mod logs;
 mod moments;
 mod rehearsal;
 mod tips;
@@ -582,6 +584,7 @@ fn log_line(sim: &mut Sim, i: usize, pattern: &str, line: &str) {
         component: "node".to_owned(),
         pattern: pattern.to_owned(),
         line: line.to_owned(),
+        written: None,
     });
 }
 

@@ -8,6 +8,7 @@ use super::faults::{Life, STEADY};
 use super::nodes::BrokenLink;
 use super::notes::{Draft, Note};
 use super::{Answer, GAP, Judge, TIE, WITNESSES, list, short};
+use crate::model::exhaustion::is_exhaustion;
 use crate::model::upgrade::{KeyMove, Upgrade};
 use crate::model::verdict::{Class, Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
 use crate::model::{Action, FORMAT, FaultKind, Invariant, Lasts, Ms, Snapshot, Step};
@@ -42,6 +43,11 @@ impl Judge {
         notes.extend(self.conflict_notes());
         let mut findings: Vec<Finding> = notes.iter().map(|note| self.finding(note)).collect();
         findings.sort_by(|a, b| (a.class, a.since_ms, &a.code, &a.node).cmp(&(b.class, b.since_ms, &b.code, &b.node)));
+        // An exhausted resource is the cause of the other findings of its class; one of the whole host names it best.
+        findings.sort_by_key(|finding| {
+            let cause = is_exhaustion(&finding.code);
+            (finding.class, !cause, cause && finding.node.is_some())
+        });
         let verdict = findings.first().map_or(Verdict::Passed, |worst| worst.class);
         Report {
             format: FORMAT,
@@ -142,6 +148,9 @@ impl Judge {
         {
             class = Class::Infrastructure;
             seen = format!("{seen}; but {why}");
+        } else if let Some(cause) = self.exhaustion_behind(draft) {
+            class = Class::Infrastructure;
+            seen = format!("{seen}; probable cause: {cause}");
         }
         Finding {
             code: draft.code.clone().into_owned(),

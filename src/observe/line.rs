@@ -363,11 +363,9 @@ mod tests {
                     // Nobody listens at this port: each look is refused at once.
                     endpoint: std::net::SocketAddr::from(([127, 0, 0, 1], 1)).into(),
                     dialect: crate::chain::Dialect::Comet,
-                    logs: Vec::new(),
                 }],
                 interval: Ms(20),
                 timeout: HANG_GUARD,
-                patterns: Vec::new(),
                 validators: BTreeMap::new(),
                 depth: 0,
             };

@@ -322,14 +322,12 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
             endpoint: resolve(&node, &place).await?.into(),
             node,
             dialect: settings.dialect.clone(),
-            logs: Vec::new(),
         });
     }
     let config = Config {
         targets: found,
         interval: settings.interval,
         timeout: settings.timeout,
-        patterns: Vec::new(),
         validators: settings.validators,
         depth: settings.depth,
     };

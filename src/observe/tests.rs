@@ -168,10 +168,10 @@ struct Net {
 
 impl Net {
     async fn of(fakes: Vec<Fake>) -> Self {
-        Self::with(fakes, Ms(20), Vec::new(), Vec::new()).await
+        Self::with(fakes, Ms(20)).await
     }
 
-    async fn with(fakes: Vec<Fake>, interval: Ms, logs: Vec<(String, PathBuf)>, patterns: Vec<Pattern>) -> Self {
+    async fn with(fakes: Vec<Fake>, interval: Ms) -> Self {
         let mut nodes = Vec::new();
         let mut addresses = Vec::new();
         let mut targets = Vec::new();
@@ -186,30 +186,17 @@ impl Net {
                 node: format!("n{index}"),
                 endpoint: address.into(),
                 dialect: Dialect::Comet,
-                logs: logs.clone(),
             });
         }
-        Self::observing(nodes, addresses, targets, interval, patterns)
+        Self::observing(nodes, addresses, targets, interval)
     }
 
-    fn observing(
-        nodes: Vec<Node>,
-        addresses: Vec<SocketAddr>,
-        targets: Vec<Target>,
-        interval: Ms,
-        patterns: Vec<Pattern>,
-    ) -> Self {
-        Self::below(0, nodes, addresses, targets, (interval, patterns))
+    fn observing(nodes: Vec<Node>, addresses: Vec<SocketAddr>, targets: Vec<Target>, interval: Ms) -> Self {
+        Self::below(0, nodes, addresses, targets, interval)
     }
 
     /// Observing what has so many blocks above it.
-    fn below(
-        depth: u64,
-        nodes: Vec<Node>,
-        addresses: Vec<SocketAddr>,
-        targets: Vec<Target>,
-        (interval, patterns): (Ms, Vec<Pattern>),
-    ) -> Self {
+    fn below(depth: u64, nodes: Vec<Node>, addresses: Vec<SocketAddr>, targets: Vec<Target>, interval: Ms) -> Self {
         let (out, records) = mpsc::channel(64);
         let cancel = CancellationToken::new();
         // Only a node that hangs from the start is meant to run into the RPC timeout.
@@ -218,7 +205,6 @@ impl Net {
             targets,
             interval,
             timeout: if hangs { Ms(500) } else { HANG_GUARD },
-            patterns,
             validators: BTreeMap::from([("AA".to_owned(), "n0".to_owned())]),
             depth,
         };
@@ -412,9 +398,8 @@ async fn what_may_still_be_replaced_is_not_read() {
         node: "n0".into(),
         endpoint: address.into(),
         dialect: Dialect::Comet,
-        logs: Vec::new(),
     };
-    let mut net = Net::below(2, vec![node.clone()], vec![address], vec![target], (Ms(20), Vec::new()));
+    let mut net = Net::below(2, vec![node.clone()], vec![address], vec![target], Ms(20));
     let highest = |records: &[Record]| {
         let headers = records.iter().filter_map(|record| match record {
             Record::Headers { headers, .. } => headers.last().map(|header| header.height),
@@ -438,9 +423,8 @@ async fn a_node_may_start_later_and_again() {
         node: "n0".into(),
         endpoint: address.into(),
         dialect: Dialect::Comet,
-        logs: Vec::new(),
     };
-    let mut net = Net::observing(vec![node.clone()], vec![address], vec![target], Ms(20), Vec::new());
+    let mut net = Net::observing(vec![node.clone()], vec![address], vec![target], Ms(20));
     net.until("refusals", |records| silences(records, "n0").len() >= 2)
         .await;
     assert!(
@@ -610,49 +594,9 @@ async fn peers_and_validators_when_they_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn logs_are_searched_to_the_last_line() {
-    step_clock();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("n0.node.log");
-    let pattern = |text: &str, node: &str| Pattern {
-        text: text.into(),
-        nodes: vec![node.into()],
-    };
-    let patterns = vec![pattern("panic", "n0"), pattern("ordinary", "n1")];
-    let logs = vec![("node".to_owned(), path.clone())];
-    let mut net = Net::with(vec![Fake::at(1)], Ms(20), logs, patterns).await;
-    let found = |records: &[Record]| -> Vec<String> {
-        let of = |record: &Record| match record {
-            Record::Log {
-                node,
-                component,
-                pattern,
-                line,
-            } => {
-                assert_eq!(
-                    (node.as_str(), component.as_str(), pattern.as_str()),
-                    ("n0", "node", "panic")
-                );
-                Some(line.clone())
-            }
-            _ => None,
-        };
-        records.iter().filter_map(of).collect()
-    };
-    std::fs::write(&path, "ordinary\npanic: one\n").unwrap();
-    net.until("the line", |records| found(records).len() == 1).await;
-    std::fs::write(&path, "ordinary\npanic: one\npanic: two\n").unwrap();
-    net.cancel.cancel();
-    while let Some(record) = net.records.recv().await {
-        net.seen.push(record);
-    }
-    assert_eq!(found(&net.seen), ["panic: one", "panic: two"]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn lateness_is_recorded() {
     step_clock();
-    let mut net = Net::with(vec![Fake::at(1)], Ms(100), Vec::new(), Vec::new()).await;
+    let mut net = Net::with(vec![Fake::at(1)], Ms(100)).await;
     net.until("a sample", |records| !samples(records, "n0").is_empty())
         .await;
     // To the observer, a jump of the clock looks like CPU starvation.
@@ -720,7 +664,6 @@ fn a_hundred_nodes_at_five_hertz() {
                 node: format!("n{index}"),
                 endpoint: address.into(),
                 dialect: Dialect::Comet,
-                logs: Vec::new(),
             }
         })
         .collect();
@@ -729,7 +672,7 @@ fn a_hundred_nodes_at_five_hertz() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let mut net = Net::observing(Vec::new(), Vec::new(), targets, Ms(200), Vec::new());
+        let mut net = Net::observing(Vec::new(), Vec::new(), targets, Ms(200));
         let mut count = 0;
         let mut begin = None;
         let end = Instant::now() + Duration::from_secs(23);

@@ -1,11 +1,12 @@
 //! The end of a run on one screen: at most [`LINES`] lines of [`WIDTH`] columns, except that paths and commands are never broken.
 //!
 //! On *passed*: what was shown. On everything else: the worst finding with its evidence, where to look, and how to run it again.
-//! A fault that could not be put back is the first line of all.
+//! A fault that could not be put back is the first line of all, followed by an exhausted host resource.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::model::exhaustion::is_exhaustion;
 use crate::model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, StepReport, UpgradeReport, Verdict};
 use crate::model::{Action, BackendKind, FaultKind, Plan};
 use crate::ui::paint;
@@ -233,9 +234,18 @@ fn failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
         _ => paint::bad(&word),
     };
     let first = report.findings.first();
-    let what = first
+    let mut what = first
         .map(|finding| cut(&format!(": {}", place(finding)), WIDTH - 40))
         .unwrap_or_default();
+    if let Some(at) = report.findings.iter().position(|finding| is_exhaustion(&finding.code)) {
+        // Not cut, because it holds a path.
+        let cause = clean(report.findings[at].seen.split([';', '\n']).next().unwrap_or_default());
+        if at == 0 {
+            what = format!("{what}: {cause}");
+        } else {
+            lines.push(format!("{}  {cause}", paint::warn("HOST EXHAUSTED")));
+        }
+    }
     lines.push(format!("{word}  {}{what}", paint::bold(&report.scenario)));
     lines.push(String::new());
     if let Some(first) = first {
@@ -556,6 +566,29 @@ mod tests {
         let text = shown(&sample::not_put_back(), &[]);
         one_screen(&text);
         insta::assert_snapshot!(text);
+    }
+
+    #[test]
+    fn an_exhausted_resource_is_in_the_first_line() {
+        let full = Finding {
+            code: "infra/disk-full".to_owned(),
+            class: Verdict::Infrastructure,
+            node: None,
+            height: None,
+            seen: "the file system /data is full; free some space".to_owned(),
+            ..sample::fork()
+        };
+        let mut report = sample::violated();
+        report.findings.push(full.clone());
+        let expected = "HOST EXHAUSTED  the file system /data is full\nSAFETY VIOLATED";
+        assert!(shown(&report, &[]).starts_with(expected));
+        (report.verdict, report.findings) = (full.class, vec![full]);
+        let text = shown(&report, &[]);
+        let first = text.lines().next().unwrap();
+        assert!(
+            first.ends_with(": infra/disk-full: the file system /data is full"),
+            "{text}"
+        );
     }
 
     #[test]

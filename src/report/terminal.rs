@@ -179,6 +179,8 @@ fn of_record(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
         | Record::Validators { .. }
         | Record::Late { .. }
         | Record::Log { .. }
+| Record::LogsFollowed
+| Record::LogsRead { .. }
         | Record::Balances { .. }
         | Record::Load { .. }
         | Record::Followed { .. }

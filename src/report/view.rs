@@ -182,6 +182,8 @@ impl View {
             | Record::Late { .. }
             | Record::Observer { .. }
             | Record::Log { .. }
+            | Record::LogsFollowed
+            | Record::LogsRead { .. }
             | Record::Membership { .. }
             | Record::Proposal { .. }
             | Record::Tx { .. }

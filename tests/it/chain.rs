@@ -389,7 +389,6 @@ async fn devnodes_under_observation() {
         node: node.clone(),
         endpoint: (*address).into(),
         dialect: chain::Dialect::Comet,
-        logs: Vec::new(),
     };
     let key = |name: &String| {
         (
@@ -403,7 +402,6 @@ async fn devnodes_under_observation() {
         targets: names.iter().zip(&net.addresses).map(target).collect(),
         interval: Ms(50),
         timeout: Ms::secs(2),
-        patterns: Vec::new(),
         validators: names.iter().map(key).collect(),
         depth: 0,
     };

@@ -485,6 +485,8 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
             image: None,
             program: "sh".to_owned(),
             hint: String::new(),
+            table: String::new(),
+            unset_env: Vec::new(),
         },
         ..component(vec!["-c".to_owned(), LAUNCHER.to_owned()])
     };

@@ -13,6 +13,7 @@ mod desk;
 mod devnode;
 mod engine;
 mod facade;
+mod host;
 mod hostile;
 mod killed;
 mod kubernetes;

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use trialnet::backend::memory::{Flaw, Memory, Tamper, Wrong};
 use trialnet::chain::{ForeignKeys, validator_key};
 use trialnet::engine::{self, Cancel, Keep, Setup};
+use trialnet::model::exhaustion::Resource;
 use trialnet::model::verdict::{Class, Finding, Report, Verdict};
 use trialnet::model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, Start, Targets, What};
 use trialnet::record::{Event, Phase, Record, Stamped};
@@ -61,6 +62,10 @@ enum Defect {
     Tampered(Tamper),
     /// Something is wrong with the version to which the first upgrade moves.
     Flawed(Flaw),
+    /// The host runs out of a resource: the chain stalls, and this node exits.
+    Exhausted(Resource, Option<usize>),
+    /// Only this node runs out of a resource: it logs the error and exits.
+    NodeExhausted(Resource, usize),
     /// What the script says goes wrong, and nothing else.
     Planted(Planted),
 }
@@ -122,6 +127,10 @@ fn defect(plan: &Plan, dice: &mut Dice) -> Defect {
         ways.extend([Flaw::Dies, Flaw::Stands, Flaw::Silent].map(Defect::Flawed));
     }
     ways.push(Defect::Stall);
+    let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory];
+    let (resource, victim) = (dice.one_of(&resources).unwrap(), dice.one_of(&free));
+    ways.extend([None, victim].map(|victim| Defect::Exhausted(resource, victim)));
+    ways.extend(victim.map(|node| Defect::NodeExhausted(resource, node)));
     if halts {
         ways.push(Defect::Grows);
     }
@@ -173,6 +182,9 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
         Defect::Stall => any(&|finding| finding.class == Class::LivenessFailed || finding.code.starts_with("upgrade/")),
         Defect::Grows => any(&|finding| finding.class == Class::SafetyViolated),
         Defect::Tampered(_) => report.verdict == Verdict::Infrastructure,
+        Defect::Exhausted(resource, _) | Defect::NodeExhausted(resource, _) => {
+            report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code()
+        }
         Defect::Flawed(_) => any(&|finding| finding.code.starts_with("upgrade/")),
         Defect::Planted(Planted { codes, class, node }) => {
             let is_it = |finding: &Finding| {
@@ -215,6 +227,22 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
     ))
 }
 
+/// The log line of a node that has run out of a resource.
+fn error_line(node: &str, resource: Resource) -> Record {
+    let line = match resource {
+        Resource::Disk => "panic: write data/wal: no space left on device",
+        Resource::FileDescriptors => "OSError: [Errno 24] Too many open files",
+        Resource::Memory => "fatal error: runtime: out of memory",
+    };
+    Record::Log {
+        node: node.to_owned(),
+        component: "node".to_owned(),
+        pattern: line.to_owned(),
+        line: line.to_owned(),
+        written: None,
+    }
+}
+
 /// Plays a plan on the double, with the defect from a moment after the begin of the steps on.
 async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
     let plan = Arc::new(plan);
@@ -232,6 +260,7 @@ async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
         memory.flaw(None, &upgrade.to, flaw);
     }
     let written = Mutex::new(Vec::new());
+    let log = records.clone();
     let mut running = None;
     let mut done = false;
     let names: Vec<String> = plan.network.nodes.iter().map(|node| node.name.clone()).collect();
@@ -246,6 +275,15 @@ async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
                 Defect::Node(node, wrong) => memory.go_wrong(&names[node], wrong),
                 Defect::Dies(node) => memory.die(&names[node], 1),
                 Defect::Stall => memory.let_grow(false),
+                Defect::Exhausted(resource, victim) => {
+                    memory.exhaust(resource);
+                    memory.let_grow(false);
+                    victim.into_iter().for_each(|node| memory.die(&names[node], 1));
+                }
+                Defect::NodeExhausted(resource, node) => {
+                    memory.die(&names[node], 1);
+                    log.send(error_line(&names[node], resource)).unwrap();
+                }
                 Defect::Grows => memory.let_grow(true),
                 Defect::Nothing | Defect::Tampered(_) | Defect::Flawed(_) | Defect::Planted(_) => {}
             }

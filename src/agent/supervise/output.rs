@@ -7,13 +7,18 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use nix::poll::{PollFd, PollFlags, poll};
 use tokio::sync::oneshot;
 
+use super::protocol::CONTINUED;
 use crate::agent::lock;
 use crate::agent::nodes::{TAIL_BYTES, last_lines};
 
 /// How long the last words of a program that ended may take to come.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
+
+/// An unfinished line is flushed to the container's log after this many milliseconds without output.
+const FLUSH_AFTER_MS: u16 = 250;
 
 /// The container's log.
 #[derive(Clone, Debug)]
@@ -24,6 +29,8 @@ struct Out {
     to: File,
     /// Whether the next byte begins a line.
     fresh: bool,
+    /// After how many milliseconds an unfinished line is flushed; `None`: never.
+    flush_after: Option<u16>,
 }
 
 impl Log {
@@ -32,11 +39,16 @@ impl Log {
     /// # Errors
     /// When it is closed.
     pub(super) fn stdout() -> io::Result<Self> {
-        Ok(Self::to(File::from(io::stdout().as_fd().try_clone_to_owned()?)))
+        let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        Ok(Self::to(file, Some(FLUSH_AFTER_MS)))
     }
 
-    fn to(file: File) -> Self {
-        Self(Arc::new(Mutex::new(Out { to: file, fresh: true })))
+    fn to(file: File, flush_after: Option<u16>) -> Self {
+        Self(Arc::new(Mutex::new(Out {
+            to: file,
+            fresh: true,
+            flush_after,
+        })))
     }
 
     /// Writes bytes as they are. That nobody takes them is no reason to stop: the program must not notice.
@@ -45,6 +57,17 @@ impl Log {
         if let Some(last) = bytes.last() {
             drop(out.to.write_all(bytes));
             out.fresh = *last == b'\n';
+        }
+    }
+
+    /// Flushes an unfinished line through the container runtime, unless `pipe` has more output soon.
+    fn flush_if_idle(&self, pipe: &PipeReader) {
+        let wait = {
+            let out = lock(&self.0);
+            out.flush_after.filter(|_| !out.fresh)
+        };
+        if wait.is_some() && poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], wait) == Ok(0) {
+            drop(lock(&self.0).to.write_all(CONTINUED));
         }
     }
 
@@ -109,6 +132,7 @@ fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<VecDeque<u8>>) {
             kept.drain(..over);
         }
         log.pass(bytes);
+        log.flush_if_idle(&from);
     }
 }
 
@@ -121,7 +145,7 @@ mod tests {
     async fn bytes_pass_as_they_are_and_markers_have_lines_of_their_own() {
         let _frozen = freeze_clock();
         let file = tempfile::NamedTempFile::new().unwrap();
-        let log = Log::to(file.reopen().unwrap());
+        let log = Log::to(file.reopen().unwrap(), None);
         let (mut writer, output) = Output::open(&log, "=== one ===".to_owned()).unwrap();
         writer.write_all(b"\xff\r\nunfinished").unwrap();
         drop(writer);
@@ -138,9 +162,24 @@ mod tests {
         assert!(whole.starts_with(begins), "{:?}", &whole[..begins.len()]);
     }
 
+    #[test]
+    fn an_unfinished_line_is_flushed_when_the_output_pauses() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = Log::to(file.reopen().unwrap(), Some(0));
+        let (idle, _writer) = io::pipe().unwrap();
+        for output in ["line\n", "unfinished"] {
+            log.pass(output.as_bytes());
+            log.flush_if_idle(&idle);
+        }
+        assert_eq!(
+            std::fs::read(file.path()).unwrap(),
+            [b"line\nunfinished", CONTINUED].concat()
+        );
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_pipe_that_somebody_holds_does_not_hold_up_the_tail() {
-        let log = Log::to(tempfile::tempfile().unwrap());
+        let log = Log::to(tempfile::tempfile().unwrap(), None);
         let (mut writer, output) = Output::open(&log, "=== one ===".to_owned()).unwrap();
         writer.write_all(b"words\n").unwrap();
         let held = writer.try_clone().unwrap();

@@ -19,6 +19,10 @@ use crate::record::NodeEvent;
 /// The version of the spec and of what is said.
 pub const PROTOCOL: u32 = 4;
 
+/// The supervisor appends these bytes to an unfinished line when the program's output pauses, because the container
+/// runtime logs only complete lines. The reader of the container's log removes them.
+pub const CONTINUED: &[u8] = b"\x1f\n";
+
 /// What a supervisor runs: the file that `trialnet supervise --spec FILE` is given.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spec {

@@ -1103,6 +1103,12 @@ impl Deployer for Found {
         self.do_apply(specs).boxed()
     }
 
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
+        let evicted = (self.shared.network.get()).and_then(|network| network.pods.look(View::eviction));
+        let directories = vec![self.shared.options.run_dir.clone()];
+        async { crate::backend::host::check(directories, None).await.or(evicted) }.boxed()
+    }
+
     fn ops(&self) -> Arc<dyn NodeOps> {
         Arc::new(self.clone())
     }
@@ -1193,6 +1199,15 @@ impl NodeOps for Found {
 
     fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, Trouble> {
         self.shared.endpoint(node, port)
+    }
+
+    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        async move {
+            let network = self.shared.network().map_err(|trouble| trouble.to_string())?;
+            let syncing = network.logs.lock().await.as_ref().map(|logs| logs.sync(node));
+            syncing.ok_or("the logs are not being streamed")?.await
+        }
+        .boxed()
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {

@@ -5,10 +5,13 @@
 //! known already is left out: lines carry the runtime's timestamps of nanoseconds. What cannot be read any more: the last lines of a
 //! container whose pod is gone, those that the kubelet rotated away, and a container that was there and gone between two looks.
 
+mod sync;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fs_err::{File, OpenOptions};
@@ -25,7 +28,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::sync::{Followers, Progress};
 use super::watch::{Container, Crashed, Event, Pods, State};
+use crate::agent::lock;
+use crate::agent::supervise::protocol::CONTINUED;
 
 /// The folder of the objects, below the run's.
 const OBJECTS: &str = "objects";
@@ -45,6 +51,8 @@ const BACK_SECS: i64 = 2;
 const KEPT_SECS: i64 = 10;
 /// A line that is longer is written in pieces.
 const LONGEST: usize = 1024 * 1024;
+/// A line is recognised by this many bytes, which include its timestamp.
+const IDENTIFYING: usize = 128;
 /// Attempts to read the rest of a container that has ended.
 const ATTEMPTS: usize = 4;
 /// How long a list of objects may take.
@@ -57,6 +65,7 @@ pub struct Logs {
     stop: CancellationToken,
     going: CancellationToken,
     task: AbortOnDropHandle<Vec<String>>,
+    followers: Followers,
 }
 
 impl Logs {
@@ -74,7 +83,9 @@ impl Logs {
         let events = append(&folder.join("events.jsonl"))?;
         let (stop, going) = (CancellationToken::new(), CancellationToken::new());
         let found = pods.look(|view| view.seats.is_some());
+        let followers = Followers::default();
         let files = Files {
+            followers: followers.clone(),
             api: Api::namespaced(client, namespace),
             pods,
             logs,
@@ -84,7 +95,20 @@ impl Logs {
             from: found.then(Timestamp::now),
         };
         let task = AbortOnDropHandle::new(tokio::spawn(Box::pin(files.run(events))));
-        Ok(Self { stop, going, task })
+        Ok(Self {
+            stop,
+            going,
+            task,
+            followers,
+        })
+    }
+
+    /// Resolves when the files of a node hold everything that its containers have written so far.
+    ///
+    /// # Errors
+    /// The reason why lines may be missing.
+    pub fn sync(&self, node: &str) -> impl Future<Output = Result<(), String>> + Send + use<> {
+        self.followers.clone().sync(node.to_owned())
     }
 
     /// The network is being removed: pods that go from now on say nothing of the run.
@@ -95,7 +119,7 @@ impl Logs {
     /// Reads what was written last and ends; call it before the pods are removed if everything is wanted. The result names in words
     /// what is incomplete.
     pub async fn finish(self, limit: Duration) -> Vec<String> {
-        let Self { stop, going: _, task } = self;
+        let Self { stop, task, .. } = self;
         stop.cancel();
         match timeout(limit, task).await {
             Ok(Ok(missing)) => missing,
@@ -223,6 +247,7 @@ fn append(path: &Path) -> io::Result<File> {
 
 /// The task that starts the others.
 struct Files {
+    followers: Followers,
     api: Api<Pod>,
     pods: Pods,
     logs: PathBuf,
@@ -275,7 +300,11 @@ impl Files {
                         tasks.spawn(follower.once());
                     }
                 } else if followed.insert((pod, container.name)) {
-                    tasks.spawn(follower.run());
+                    self.followers.add(follower.clone());
+                    tasks.spawn(async move {
+                        let followed = Box::pin(follower.run()).await;
+                        followed.inspect_err(|error| lock(&follower.progress).lose(error))
+                    });
                 }
             }
             if stopped {
@@ -314,6 +343,7 @@ impl Files {
             path: self.logs.join(format!("{node}.{container}.log")),
             stop: self.stop.clone(),
             from: self.from,
+            progress: Arc::default(),
         }
     }
 }
@@ -351,6 +381,7 @@ fn event_line(event: &Event) -> serde_json::Value {
 }
 
 /// Reads the containers of one component, one after the other, into one file.
+#[derive(Clone, Debug)]
 struct Follower {
     api: Api<Pod>,
     pods: Pods,
@@ -360,6 +391,7 @@ struct Follower {
     path: PathBuf,
     stop: CancellationToken,
     from: Option<Timestamp>,
+    progress: Arc<Mutex<Progress>>,
 }
 
 /// Where a container is now.
@@ -386,8 +418,9 @@ enum End {
 }
 
 impl Follower {
-    async fn run(self) -> Result<(), String> {
+    async fn run(&self) -> Result<(), String> {
         let mut log = Log::open(&self.path).map_err(|error| error.to_string())?;
+        log.progress = Arc::clone(&self.progress);
         let mut done = String::new();
         let mut missing = None;
         while let Some(container) = self.next(&done).await {
@@ -398,6 +431,9 @@ impl Follower {
             }
             done = container.id;
             missing = missing.or(self.read(&done, &mut log).await?);
+            if let Some(reason) = &missing {
+                lock(&self.progress).lose(reason);
+            }
         }
         let lacks = |why| Err(format!("{} may lack lines: {why}", self.path.display()));
         missing.map_or(Ok(()), lacks)
@@ -459,6 +495,9 @@ impl Follower {
         loop {
             let place = self.place(id);
             if place == Where::Lost {
+                if !ended {
+                    lock(&self.progress).cut_off();
+                }
                 return Ok(None);
             }
             let stopped = self.stop.is_cancelled();
@@ -585,6 +624,11 @@ struct Log<W = File> {
     own: bool,
     /// What the kubelet said in place of lines.
     complaint: Option<String>,
+    /// Whether a resumed stream has yet to deliver its first line, which must be one that is known.
+    resuming: bool,
+    /// The latest timestamp of a line.
+    newest: Option<Timestamp>,
+    progress: Arc<Mutex<Progress>>,
 }
 
 impl Log {
@@ -603,6 +647,9 @@ impl<W: Write> Log<W> {
             long: false,
             own: false,
             complaint: None,
+            resuming: false,
+            newest: None,
+            progress: Arc::default(),
         }
     }
 
@@ -621,11 +668,14 @@ impl<W: Write> Log<W> {
         self.partial.clear();
         self.long = false;
         self.complaint = None;
+        self.resuming = self.own;
+        lock(&self.progress).begin();
     }
 
-    fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    fn feed(&mut self, received: &[u8]) -> io::Result<()> {
+        let mut bytes = received;
         let mut out = Vec::with_capacity(bytes.len());
-        while let Some(end) = bytes.iter().position(|byte| *byte == b'\n') {
+        while let Some(end) = memchr::memchr(b'\n', bytes) {
             let (line, rest) = bytes.split_at(end + 1);
             bytes = rest;
             if self.partial.is_empty() {
@@ -642,7 +692,9 @@ impl<W: Write> Log<W> {
             self.line(&piece, &mut out);
             self.long = true;
         }
-        self.file.write_all(&out)
+        self.file.write_all(&out)?;
+        lock(&self.progress).advance(received, self.newest, Timestamp::now());
+        Ok(())
     }
 
     /// The stream is complete.
@@ -657,14 +709,15 @@ impl<W: Write> Log<W> {
     fn line(&mut self, line: &[u8], out: &mut Vec<u8>) {
         if self.long {
             self.long = line.last() != Some(&b'\n');
-            out.extend_from_slice(line);
+            out.extend_from_slice(line.strip_suffix(CONTINUED).unwrap_or(line));
             return;
         }
         let mut hasher = DefaultHasher::new();
-        line.hash(&mut hasher);
+        line[..line.len().min(IDENTIFYING)].hash(&mut hasher);
         let hash = hasher.finish();
         if let Some(left) = self.skip.get_mut(&hash).filter(|left| **left > 0) {
             *left -= 1;
+            self.resuming = false;
             return;
         }
         let Some((time, text)) = stamped(line) else {
@@ -673,6 +726,10 @@ impl<W: Write> Log<W> {
                 .get_or_insert(String::from_utf8_lossy(line).trim().to_owned());
             return;
         };
+        if std::mem::take(&mut self.resuming) {
+            lock(&self.progress).lose("the kubelet rotated the log while its stream was interrupted");
+        }
+        self.newest = self.newest.max(Some(time));
         let newest = self.seen.last_key_value().map_or(i64::MIN, |(second, _)| *second);
         let second = time.as_second();
         *self.seen.entry(second).or_default().entry(hash).or_default() += 1;
@@ -681,7 +738,7 @@ impl<W: Write> Log<W> {
             self.seen.pop_first();
         }
         self.own = true;
-        out.extend_from_slice(text);
+        out.extend_from_slice(text.strip_suffix(CONTINUED).unwrap_or(text));
     }
 }
 
@@ -730,6 +787,29 @@ mod tests {
         assert_eq!(log.since().unwrap().to_string(), "2026-01-01T00:00:28Z");
         log.own = false;
         assert_eq!(log.since(), None);
+    }
+
+    #[test]
+    fn a_line_that_the_supervisor_flushed_is_joined_again() {
+        let mut log = Log::new(Vec::new());
+        log.feed(line(1, "loading \x1f").as_bytes()).unwrap();
+        assert_eq!(text(&log), "loading ");
+        log.feed(line(2, "done").as_bytes()).unwrap();
+        assert_eq!(text(&log), "loading done\n");
+    }
+
+    #[test]
+    fn a_resumed_stream_without_a_known_line_has_a_gap() {
+        let mut log = Log::new(Vec::new());
+        for (stream, gap) in [
+            (line(1, "a"), false),
+            (line(1, "a") + &line(2, "b"), false),
+            (line(9, "z"), true),
+        ] {
+            log.begin();
+            log.feed(stream.as_bytes()).unwrap();
+            assert_eq!(lock(&log.progress).gap.is_some(), gap, "{stream}");
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use super::objects::NODE;
 use super::{api, logs};
 use crate::agent::{launch, node_trouble, trouble};
 use crate::backend::Trouble;
+use crate::model::exhaustion::EVICTED;
 use crate::model::{Ms, NodeName};
 
 /// How long a pod may find no room before that is trouble: those that are on their way out make some.
@@ -374,6 +375,24 @@ impl View {
         found
     }
 
+    /// The first eviction of a pod of the run by its kubelet, which evicts under disk or memory pressure. The event
+    /// outlives the pod, and evictions through the API (`kill`, `drain`) do not cause it.
+    #[must_use]
+    pub fn eviction(&self) -> Option<Trouble> {
+        let mut evictions = self.events.iter().filter(|event| event.reason == "Evicted");
+        evictions.find_map(|event| {
+            let pod = self.ours().find(|pod| pod.uid == event.uid);
+            (!event.past && event.kind == "Pod" && (pod.is_some() || self.seats.is_none())).then(|| Trouble {
+                node: pod.and_then(|pod| pod.node.clone()),
+                ..trouble(
+                    EVICTED,
+                    "enough disk space and memory for the pod",
+                    format!("the kubelet evicted pod {}: {}", event.name, event.message.trim()),
+                )
+            })
+        })
+    }
+
     /// The pods of the run: in a namespace of somebody else there may be others.
     pub fn ours(&self) -> impl Iterator<Item = &Pod> {
         let ours = |pod: &&Pod| self.seats.is_none() || pod.node.is_some();
@@ -475,7 +494,7 @@ pub fn verdict<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: 
     }
     if let Some((reason, message)) = &pod.reason {
         let seen = format!("{reason}: {message}");
-        return Some(pod.trouble("infra/evicted", "a pod that the cluster lets run", &seen));
+        return Some(pod.trouble(EVICTED, "a pod that the cluster lets run", &seen));
     }
     if let Some(found) = pod.containers.iter().find_map(|container| crashed(pod, container)) {
         return Some(found);
@@ -1244,6 +1263,24 @@ mod tests {
         assert_eq!(found.trouble.code, "infra/crash-loop");
         assert_eq!(found.crashed.unwrap().container, "install");
         assert_eq!(verdict(&init(ended(0, "Completed"), 0), &[], Instant::now()), None);
+    }
+
+    #[test]
+    fn an_eviction_by_the_kubelet_is_found_after_its_pod_is_gone() {
+        let mut view = View::default();
+        for (reason, found) in [("Killing", false), ("Evicted", true)] {
+            let object = json!({ "metadata": {}, "involvedObject": { "kind": "Pod", "name": "v-0", "uid": "u" },
+                "reason": reason, "message": "The node was low on resource: memory. " });
+            (view.events).push_back(super::event(
+                serde_json::from_value(object).unwrap(),
+                Timestamp::UNIX_EPOCH,
+            ));
+            let expected = "the kubelet evicted pod v-0: The node was low on resource: memory.";
+            assert_eq!(
+                view.eviction().map(|trouble| trouble.seen).as_deref(),
+                found.then_some(expected)
+            );
+        }
     }
 
     #[test]

@@ -110,6 +110,11 @@ impl Client {
         }
     }
 
+    /// The guard's process ID.
+    pub(super) const fn pid(&self) -> u32 {
+        self.pid
+    }
+
     /// Asks, and waits for the answer at most `limit`.
     pub(super) async fn ask(&self, ask: Ask, limit: Duration) -> Answer {
         client::ask(

@@ -52,13 +52,11 @@ impl Beside {
                 node: node.clone(),
                 endpoint: ops.endpoint(node, "devnode", port).unwrap(),
                 dialect: settings.dialect.clone(),
-                logs: Vec::new(),
             };
             let config = Config {
                 targets: observer.targets.iter().map(target).collect(),
                 interval: settings.interval,
                 timeout: settings.timeout,
-                patterns: Vec::new(),
                 validators: settings.validators.clone(),
                 depth: settings.depth,
             };

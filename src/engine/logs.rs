@@ -1,0 +1,109 @@
+//! Searches the nodes' logs during a run, and records when they have been read to their end.
+//!
+//! The absence of a line is evidence only if the log was read completely. The judge therefore waits for a
+//! [`Record::LogsRead`] before it fails an `expect.log` with `within`, or passes one with `never`.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use tokio_util::sync::CancellationToken;
+
+use super::Desk;
+use super::upgrade::alarms;
+use crate::backend::{NodeOps, NodeSpec};
+use crate::chain::ChainAdapter;
+use crate::model::{Action, Expect, Ms, NodeName, Plan, What, Window, exhaustion};
+use crate::observe::logs::{Gaps, Reader, Source};
+use crate::record::{Clock, Record};
+
+/// The timeout for reading the logs to their end.
+pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
+
+/// The search of all logs of a run.
+pub(super) struct Logs {
+    reader: Reader,
+    ops: Arc<dyn NodeOps>,
+    desk: Desk,
+    /// The nodes whose logs an expectation or a fatal log pattern applies to.
+    nodes: BTreeSet<NodeName>,
+    /// Whether the plan has an `expect.log`.
+    expected: bool,
+}
+
+/// The texts that the plan's expectations search for in the log of a node.
+fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a str> {
+    plan.steps.iter().filter_map(move |step| match &step.action {
+        Action::Expect(Expect {
+            what: What::Log { contains },
+            nodes,
+            ..
+        }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(contains.as_str()),
+        _ => None,
+    })
+}
+
+impl Logs {
+    /// Starts the search, which runs until `over`.
+    pub(super) fn start(
+        (plan, adapter): (&Plan, &dyn ChainAdapter),
+        specs: &[NodeSpec],
+        ops: Arc<dyn NodeOps>,
+        (desk, clock): (Desk, Clock),
+        over: &CancellationToken,
+    ) -> Self {
+        let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
+        for spec in specs {
+            let mut patterns: BTreeSet<&str> = expected_texts(plan, &spec.name).collect();
+            patterns.extend(alarms(plan, adapter));
+            if !patterns.is_empty() {
+                nodes.insert(spec.name.clone());
+            }
+            patterns.extend(exhaustion::ERRORS.iter().map(|(text, _)| *text));
+            sources.extend(spec.components.iter().map(|component| Source {
+                node: spec.name.clone(),
+                component: component.name.clone(),
+                path: ops.log(&spec.name, &component.name),
+                patterns: patterns.iter().map(|text| (*text).to_owned()).collect(),
+            }));
+        }
+        let expected = nodes.iter().any(|node| expected_texts(plan, node).next().is_some());
+        if expected {
+            desk.record(Record::LogsFollowed);
+        }
+        Self {
+            reader: Reader::spawn(sources, clock, desk.records.clone(), over),
+            ops,
+            desk,
+            nodes,
+            expected,
+        }
+    }
+
+    /// Reads the logs to their end at the deadline of an `expect.log`. Never resolves.
+    pub(super) async fn read_at_deadline(&self, step: usize, expect: &Expect) -> Infallible {
+        if let (What::Log { .. }, Window::Within(within)) = (&expect.what, expect.window) {
+            tokio::time::sleep(within.duration()).await;
+            self.read_to_end(Some(step), READ_TIMEOUT).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Searches everything that the nodes have written so far, and records the result for `step`, or for the whole run.
+    pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
+        let reading = async {
+            let synced = join_all(self.nodes.iter().map(|node| self.ops.sync_logs(node))).await;
+            let mut gaps = self.reader.read_to_end().await?;
+            let failed = self.nodes.iter().zip(synced);
+            gaps.extend(failed.filter_map(|(node, synced)| Some((node.clone(), synced.err()?))));
+            Some(gaps)
+        };
+        let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();
+        let late = |node: &NodeName| (node.clone(), format!("reading did not finish within {timeout}"));
+        let gaps: Gaps = gaps.unwrap_or_else(|| self.nodes.iter().map(late).collect());
+        if self.expected {
+            self.desk.record(Record::LogsRead { step, gaps });
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Attributes failures to exhausted host resources.
+//!
+//! There are two kinds of evidence. A backend's *measurement* (a full file system, an OOM kill) is a finding by itself.
+//! An *error message* such as "too many open files" becomes one only if the run also fails, because a node may recover
+//! from it. From then on, liveness and expectation failures are infrastructure. Safety violations keep their class.
+
+use super::Judge;
+use super::notes::Draft;
+use crate::model::exhaustion::{Resource, is_exhaustion};
+use crate::model::verdict::Class;
+use crate::model::{FaultKind, Ms};
+use crate::record::{NodeEvent, Record};
+
+/// A failure found at most this long before an exhaustion is attributed to it: resources and logs are only polled.
+const DETECTION_DELAY: Ms = Ms::secs(5);
+
+/// The evidence of exhausted resources so far.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Exhaustion {
+    /// When the first resource that no step injected was exhausted, and the cause.
+    first: Option<(Ms, String)>,
+    /// The first error message of each node and resource, until a failure makes it a finding.
+    reported: Vec<Draft>,
+}
+
+impl Judge {
+    /// Collects the evidence of exhaustion in a record.
+    pub(super) fn note_exhaustion(&mut self, record: &Record) {
+        let now = self.now;
+        match record {
+            Record::Trouble { code, node, seen, .. } if is_exhaustion(code) => {
+                let node = node.as_deref().and_then(|node| self.index(node));
+                if code != Resource::Memory.code() || !self.is_injected(Resource::Memory, node) {
+                    self.exhausted(now, seen);
+                }
+            }
+            Record::Trouble { node, seen, .. } => self.note_error(node.as_deref(), seen, now),
+            Record::Silent { node, detail, .. } => self.note_error(Some(node), detail, now),
+            Record::Log {
+                node, line, written, ..
+            } => self.note_error(Some(node), line, written.unwrap_or(now)),
+            Record::Node {
+                node,
+                event: NodeEvent::Exited { tail, .. },
+            } => self.note_error(Some(node), &tail.join("\n"), now),
+            _ => {}
+        }
+    }
+
+    fn note_error(&mut self, name: Option<&str>, text: &str, at: Ms) {
+        let Some((resource, line)) = Resource::reported_in(text) else {
+            return;
+        };
+        let node = name.and_then(|name| self.index(name));
+        let same = |draft: &Draft| draft.code == resource.code() && draft.node == node;
+        let mut drafts = (self.exhaustion.reported.iter()).chain(self.notes.list.iter().map(|note| &note.draft));
+        if drafts.any(same) || self.is_injected(resource, node) {
+            return;
+        }
+        let on = name.map(|name| format!(" on {name}")).unwrap_or_default();
+        self.exhaustion.reported.push(Draft {
+            node,
+            expected: format!("enough {}", resource.name()),
+            seen: format!("out of {}{on}; the error: {}", resource.name(), line.trim()),
+            ..Draft::new(resource.code(), Class::Infrastructure, at)
+        });
+    }
+
+    /// Whether a fault has consumed this resource on the node, or on any node if it is `None`.
+    fn is_injected(&self, resource: Resource, node: Option<usize>) -> bool {
+        self.faults.iter().any(|life| {
+            let consumes = match life.fault.kind {
+                FaultKind::Fill(_) => resource == Resource::Disk,
+                FaultKind::Stress(stress) => resource == Resource::Memory && stress.memory > 0,
+                _ => false,
+            };
+            consumes && life.planned.is_some() && node.is_none_or(|node| life.targets.contains(&node))
+        })
+    }
+
+    fn exhausted(&mut self, at: Ms, seen: &str) {
+        if self.exhaustion.first.as_ref().is_none_or(|(first, _)| at < *first) {
+            let cause = seen.split(';').next().unwrap_or(seen);
+            self.exhaustion.first = Some((at, cause.to_owned()));
+        }
+    }
+
+    /// Turns the error messages that a failure has followed into findings.
+    pub(super) fn confirm_exhaustion(&mut self) {
+        for draft in std::mem::take(&mut self.exhaustion.reported) {
+            let follows = |other: &Draft| {
+                (Class::LivenessFailed..=Class::Infrastructure).contains(&other.class)
+                    && other.found + DETECTION_DELAY >= draft.since
+            };
+            if self.notes.list.iter().any(|note| follows(&note.draft)) {
+                self.exhausted(draft.since, &draft.seen);
+                self.find(draft);
+            } else {
+                self.exhaustion.reported.push(draft);
+            }
+        }
+    }
+
+    /// The exhaustion that a liveness or expectation failure is attributed to, if any.
+    pub(super) fn exhaustion_behind(&self, draft: &Draft) -> Option<&str> {
+        let (at, cause) = self.exhaustion.first.as_ref()?;
+        let of_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
+        (of_chain && draft.found + DETECTION_DELAY >= *at).then_some(cause)
+    }
+}

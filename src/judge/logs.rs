@@ -1,0 +1,38 @@
+//! Tracks how far the logs have been read: a line counts as absent only from a log that was read to its end.
+
+use std::collections::BTreeMap;
+
+use super::Judge;
+use crate::model::{Expect, NodeName, What};
+
+/// The [`crate::record::Record::LogsRead`] records so far: the gaps by step, or by `None` for the whole run.
+pub(super) type Reads = BTreeMap<Option<usize>, BTreeMap<NodeName, String>>;
+
+/// How far the logs of an expectation have been read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// The expectation is not about logs, or the run does not record how far they were read.
+    Untracked,
+    /// Lines may still be found.
+    Pending,
+    /// Every line has been searched.
+    Complete,
+    /// Lines may have been missed, for this reason.
+    Incomplete(String),
+}
+
+impl Judge {
+    /// How far the logs of `nodes` have been read for the deadline of `step`, or for the end of the run if it is `None`.
+    pub(super) fn log_reading(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> Reading {
+        let (What::Log { .. }, Some(reads)) = (&expect.what, &self.log_reads) else {
+            return Reading::Untracked;
+        };
+        let Some(gaps) = reads.get(&step) else {
+            return Reading::Pending;
+        };
+        match nodes.iter().find_map(|i| gaps.get_key_value(&self.nodes[*i].name)) {
+            Some((node, reason)) => Reading::Incomplete(format!("the log of {node} is incomplete: {reason}")),
+            None => Reading::Complete,
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! A line counts as absent only from a log that was read to its end.
+
+use super::*;
+
+fn started(window: Window) -> Sim {
+    let mut plan = plan(4);
+    let contains = "broken".to_owned();
+    plan.with_expect(What::Log { contains }, None, window);
+    let mut sim = Sim::up(&plan);
+    sim.push(Record::LogsFollowed);
+    sim.began(0);
+    sim.run(3000);
+    sim
+}
+
+fn read(sim: &mut Sim, step: Option<usize>, gap: bool) {
+    let gaps = gap.then(|| ("validator-1".to_owned(), "it was truncated".to_owned()));
+    let gaps = gaps.into_iter().collect();
+    sim.push(Record::LogsRead { step, gaps });
+}
+
+#[test]
+fn never_passes_only_if_the_logs_were_read_to_their_end() {
+    for (gap, verdict) in [
+        (Some(false), Verdict::Passed),
+        (Some(true), Verdict::Inconclusive),
+        (None, Verdict::Inconclusive),
+    ] {
+        let mut sim = started(Window::Never);
+        sim.ended(0);
+        if let Some(gap) = gap {
+            read(&mut sim, None, gap);
+        }
+        assert_eq!(sim.finish().verdict, verdict, "{gap:?}");
+    }
+}
+
+#[test]
+fn within_waits_for_the_logs_after_its_deadline() {
+    for (line, gap, verdict) in [
+        (true, false, Verdict::Passed),
+        (true, true, Verdict::Passed),
+        (false, false, Verdict::ExpectationFailed),
+        (false, true, Verdict::Inconclusive),
+    ] {
+        let mut sim = started(Window::Within(Ms(1000)));
+        assert!(matches!(sim.judge.answer(0), Answer::Pending(_)));
+        if line {
+            log_line(&mut sim, 1, "broken", "the state is broken");
+        }
+        read(&mut sim, Some(0), gap);
+        sim.ended(0);
+        assert_eq!(sim.finish().verdict, verdict, "line: {line}, gap: {gap}");
+    }
+}
+
+#[test]
+fn a_line_that_is_read_late_is_dated_by_when_it_was_written() {
+    let mut plan = plan(4);
+    let wait = plan.step(None, Action::Wait(Ms(200)));
+    let contains = "ready".to_owned();
+    let log = plan.with_expect(What::Log { contains }, None, Window::Within(Ms(1000)));
+    let mut sim = Sim::up(&plan);
+    let written = Some(Ms(sim.at));
+    sim.run(200);
+    sim.began(wait);
+    sim.ended(wait);
+    sim.push(Record::Log {
+        node: "validator-0".to_owned(),
+        component: "node".to_owned(),
+        pattern: "ready".to_owned(),
+        line: "ready".to_owned(),
+        written,
+    });
+    assert!(matches!(sim.expect(log, 2000), Answer::Failed(_)));
+}

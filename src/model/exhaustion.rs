@@ -1,0 +1,66 @@
+//! The host resources that a run can exhaust, and the error messages that show it.
+
+/// A resource of the local host or of a cluster node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Resource {
+    /// Space, quota or inodes of a file system.
+    Disk,
+    /// File descriptors of a process or of the system.
+    FileDescriptors,
+    /// Memory.
+    Memory,
+}
+
+/// The code of a pod that the kubelet evicted, usually because of disk or memory pressure.
+pub const EVICTED: &str = "infra/evicted";
+
+/// Parts of the error messages that the C library and language runtimes print when a resource is exhausted. The first
+/// letter of a `strerror` message is omitted, because Go prints it in lower case.
+pub const ERRORS: [(&str, Resource); 8] = [
+    ("o space left on device", Resource::Disk),
+    ("isk quota exceeded", Resource::Disk),
+    ("oo many open files", Resource::FileDescriptors),
+    ("No file descriptors available", Resource::FileDescriptors),
+    ("annot allocate memory", Resource::Memory),
+    ("runtime: out of memory", Resource::Memory),
+    ("memory allocation of", Resource::Memory),
+    ("MemoryError", Resource::Memory),
+];
+
+impl Resource {
+    /// The first line of `text` that reports an exhausted resource, with that resource.
+    #[must_use]
+    pub fn reported_in(text: &str) -> Option<(Self, &str)> {
+        text.lines().find_map(|line| {
+            let (_, resource) = ERRORS.iter().find(|(error, _)| line.contains(error))?;
+            Some((*resource, line))
+        })
+    }
+
+    /// The code of the finding that reports its exhaustion.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Disk => "infra/disk-full",
+            Self::FileDescriptors => "infra/out-of-file-descriptors",
+            Self::Memory => "infra/out-of-memory",
+        }
+    }
+
+    /// Its name in messages.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Disk => "disk space or inodes",
+            Self::FileDescriptors => "file descriptors",
+            Self::Memory => "memory",
+        }
+    }
+}
+
+/// Whether a finding with this code reports an exhausted resource. Its `seen` text states the cause before the first `;`.
+#[must_use]
+pub fn is_exhaustion(code: &str) -> bool {
+    let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory];
+    code == EVICTED || resources.iter().any(|resource| resource.code() == code)
+}

@@ -1,0 +1,97 @@
+//! Whole runs in which a node floods its log or the host runs out of a resource.
+
+use std::path::Path;
+use std::process::Command;
+
+use trialnet::model::verdict::Verdict;
+
+use crate::support::{self, assert_verdict};
+
+/// A scenario of devnodes whose launcher first runs the shell commands `before`.
+fn write_scenario(dir: &Path, before: &str, steps: &str) {
+    use std::os::unix::fs::PermissionsExt as _;
+    let launcher = dir.join("scenario/launcher");
+    std::fs::create_dir(dir.join("scenario")).unwrap();
+    let script = format!("#!/bin/sh\n{before}\n'{}' \"$@\"\n", support::exe().display());
+    std::fs::write(&launcher, script).unwrap();
+    std::fs::set_permissions(&launcher, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let text = format!(
+        "format = 1\nname = \"host\"\n[network]\nchain = \"devnode\"\nversion = \"mine\"\n\
+         groups.validator = {{ role = \"validator\" }}\n[versions.mine]\nbinary = \"./launcher\"\n{steps}"
+    );
+    std::fs::write(dir.join("scenario/host.toml"), support::with_hang_guards(&text)).unwrap();
+}
+
+/// Runs the scenario in `dir` with `command`, and returns `verdict.json` and the summary.
+fn run(mut command: Command, dir: &Path) -> (serde_json::Value, String) {
+    let output = command
+        .args(["run", "scenario/host.toml", "--run-dir", "disk/run"])
+        .output()
+        .unwrap();
+    let summary = String::from_utf8_lossy(&output.stdout).into_owned();
+    let report = std::fs::read(dir.join("disk/run/verdict.json")).unwrap_or_else(|_| panic!("{output:?}"));
+    (serde_json::from_slice(&report).unwrap(), summary)
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_line_behind_a_flood_is_found() {
+    let flood = "head -c 50000000 /dev/zero | tr '\\0' x; printf 'state is broken'";
+    for (window, verdict) in [
+        ("never = true", Verdict::ExpectationFailed),
+        ("within='1s'", Verdict::Passed),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let steps = format!("[[steps]]\nexpect.log = {{ contains = \"state is broken\", {window} }}\n");
+        write_scenario(dir.path(), flood, &steps);
+        let (report, summary) = run(support::trialnet(dir.path()), dir.path());
+        assert_verdict(&report, verdict, summary);
+    }
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_node_at_its_limit_of_open_files_is_infrastructure() {
+    let dir = tempfile::tempdir().unwrap();
+    write_scenario(dir.path(), "ulimit -n 12", "[[steps]]\nwait = \"1m\"\n");
+    let (report, summary) = run(support::trialnet(dir.path()), dir.path());
+    assert_verdict(&report, Verdict::Infrastructure, &summary);
+    assert_eq!(
+        report["findings"][0]["code"], "infra/out-of-file-descriptors",
+        "{summary}"
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_full_file_system_is_named_in_the_first_line() {
+    for (options, fill, state) in [
+        ("size=4m", "cat /dev/zero >full", "no disk space left"),
+        ("nr_inodes=100", "touch $(seq 100)", "no inodes left"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        write_scenario(
+            dir.path(),
+            &format!("(sleep 2; {fill}) &"),
+            "[[steps]]\nwait = \"1m\"\n",
+        );
+        // The mount disappears with its namespace.
+        let script = format!(
+            "mkdir disk && mount -t tmpfs -o {options} tmpfs disk && \"$0\" run scenario/host.toml --run-dir disk/run"
+        );
+        let mut command = Command::new("unshare");
+        support::isolate(&mut command, dir.path()).current_dir(dir.path());
+        let output = command
+            .args(["-m", "sh", "-c", &script])
+            .arg(support::exe())
+            .output()
+            .unwrap();
+        let summary = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(96), "{output:?}");
+        let cause = format!("the file system {}/disk is full ({state})", dir.path().display());
+        assert!(
+            summary.trim_start().lines().next().unwrap().contains(&cause),
+            "{output:?}"
+        );
+    }
+}
