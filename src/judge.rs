@@ -13,6 +13,7 @@ pub mod codes;
 mod effects;
 mod exhaustion;
 mod expect;
+mod fault_scope;
 mod faults;
 mod liveness;
 mod logs;

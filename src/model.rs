@@ -1049,7 +1049,7 @@ pub struct Bounds {
 pub enum What {
     /// Each node's height; without `nodes`, the quorum's height Q.
     Height(Bounds),
-    /// Q grows by this many blocks from the step's start.
+    /// Q grows by this many blocks from the step's start, while the faults that were active then are still active.
     Progress {
         /// How many.
         blocks: u64,
@@ -1333,6 +1333,13 @@ impl Plan {
     pub fn comes_back(&self, fault: &Fault) -> bool {
         let pods = matches!(fault.kind, FaultKind::Remove(_)) || self.backend == BackendKind::Kubernetes;
         fault.lasts == Lasts::Platform && pods
+    }
+
+    /// How often the observer polls each node for its height.
+    #[must_use]
+    pub fn poll_interval(&self) -> Ms {
+        let least = if self.network.nodes.len() > 20 { Ms(200) } else { Ms(50) };
+        Ms((self.network.block_time.0 / 3).clamp(least.0, 500))
     }
 
     /// Whether a fault has other pods or containers take the places of those that its targets have.

@@ -104,7 +104,8 @@ fn summarize(report: &Report) -> Result<String, Failed> {
     }
     for fault in &report.faults {
         let recovery = millis(fault.recovery_ms.map(i64::try_from).transpose()?);
-        writeln!(text, "fault {} on {:?}: recovery {recovery}", fault.id, fault.targets)?;
+        let (id, targets, blocks) = (&fault.id, &fault.targets, fault.blocks.unwrap_or(0));
+        writeln!(text, "fault {id} on {targets:?}: {blocks} blocks, recovery {recovery}")?;
     }
     for finding in &report.findings {
         let node = finding.node.as_deref().unwrap_or("the network");

@@ -152,6 +152,8 @@ struct World {
     reckless: bool,
     /// The host resource that is exhausted.
     exhausted: Option<Resource>,
+    /// The chain needs every validator, although it is declared as BFT.
+    fragile: bool,
     destroyed: bool,
 }
 
@@ -218,6 +220,7 @@ impl Memory {
             height: 0,
             reckless: false,
             exhausted: None,
+            fragile: false,
             destroyed: false,
         };
         let capabilities = Arc::new(Capabilities {
@@ -255,6 +258,11 @@ impl Memory {
     /// From now on the chain grows on every node that runs, whatever is down or cut.
     pub fn make_reckless(&self) {
         self.lock().reckless = true;
+    }
+
+    /// From now on the chain commits no block while any validator is down or cut off.
+    pub fn make_fragile(&self) {
+        self.lock().fragile = true;
     }
 
     /// From now on there is something wrong with a version, on one node or on all: with what is started then, and with what stands.
@@ -407,8 +415,12 @@ impl World {
         if !self.grows.unwrap_or_else(must) {
             return;
         }
-        self.height += 1;
         let majority = self.majority();
+        let is_missing = |index: usize| net.powers[index] > 0 && !majority.contains(&index);
+        if self.fragile && (0..self.nodes.len()).any(is_missing) {
+            return;
+        }
+        self.height += 1;
         for index in 0..self.nodes.len() {
             // A node is with the quorum when the network would halt if all nodes it reaches were lost; in this world that is:
             // it is up and some uncut path leads to another node that is up, or it is alone.

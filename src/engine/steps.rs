@@ -983,15 +983,9 @@ pub(crate) fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rende
     })
 }
 
-/// How often each node is asked: a few times in a block, but never more than the machine bears.
-pub(crate) fn polling(plan: &Plan) -> Ms {
-    let least = if plan.network.nodes.len() > 20 { Ms(200) } else { Ms(50) };
-    Ms((plan.network.block_time.0 / 3).clamp(least.0, 500))
-}
-
 /// What the observer looks at, and how often.
 fn observing(plan: &Plan, keys: &ForeignKeys, targets: Vec<observe::Target>) -> observe::Config {
-    let interval = polling(plan);
+    let interval = plan.poll_interval();
     observe::Config {
         targets,
         interval,

@@ -139,7 +139,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "expect/progress",
         "the chain did not go on as expected",
-        "The quorum's height did not grow by as many blocks as the step asks for. This counts as failed liveness.",
+        "The quorum's height did not grow by as many blocks as the step asks for. This counts as failed liveness. A step that starts under a fault counts only the blocks committed while that fault is active.",
     ),
     (
         "expect/halt",
@@ -201,6 +201,11 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "evidence/not-evaluated",
         "an expectation or a step was not evaluated to its end",
         "There is no observation that decides it, and no known cause for that; an expectation with `for` needs answers all the time. A run without this evidence cannot pass.",
+    ),
+    (
+        "evidence/fault-ended",
+        "a fault ended before the expectation that started under it was met",
+        "Any chain grows again once a fault is reverted, so a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` that starts under a fault has to be met while that fault is active. To test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the expectation. To test the chain after the fault, put `expect.recovery` before the expectation.",
     ),
     (
         "evidence/coverage",
@@ -607,6 +612,7 @@ mod tests {
     fn every_code_in_the_judge_is_documented() {
         let sources = [
             include_str!("expect.rs"),
+            include_str!("fault_scope.rs"),
             include_str!("faults.rs"),
             include_str!("liveness.rs"),
             include_str!("nodes.rs"),

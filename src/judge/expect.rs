@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::fault_scope::FaultScope;
 use super::faults::Life;
 use super::logs::Reading;
 use super::nodes::Track;
@@ -28,7 +29,9 @@ pub(super) struct StepTrack {
     /// When its expectation was decided, and how.
     pub(super) decided: Option<(Ms, Answer)>,
     /// Q when it began.
-    q: u64,
+    pub(super) q: u64,
+    /// The faults that its expectation started under, if that has to be met before they end.
+    pub(super) scope: Option<FaultScope>,
     /// Lines of logs count from here: the begin of the last step before it that did something; of what must never come, that of the run.
     origin: Ms,
     /// Of a load: what became of its transactions so far.
@@ -128,8 +131,10 @@ impl Judge {
             (0..step).rev().find(did).and_then(|at| self.steps[at].began)
         };
         let (now, q) = (self.now, self.heights.q);
+        let scope = self.expect(step).and_then(|expect| self.fault_scope(expect));
         let track = &mut self.steps[step];
         track.began = Some(now);
+        track.scope = scope;
         track.q = q;
         track.origin = origin.unwrap_or_default();
         if self.is_expect(step) {
@@ -200,10 +205,10 @@ impl Judge {
             Reading::Incomplete(why) => return self.unseen(step, expect, why),
             Reading::Complete | Reading::Untracked => {}
         }
-        if check == Check::Holds && moment <= deadline {
+        if check == Check::Holds && moment <= deadline && self.is_in_scope(step) {
             return self.meet(step, expect);
         }
-        if check != Check::Hopeless && self.now <= deadline {
+        if check != Check::Hopeless && (self.decide_if_fault_ended(step, expect) || self.now <= deadline) {
             return;
         }
         if check != Check::Hopeless
@@ -228,6 +233,14 @@ impl Judge {
             && let Some(late) = self.starved(began, within)
         {
             return self.starve(step, expect, late, began);
+        }
+        let unattributed = match expect.what {
+            What::Progress { blocks } => self.has_unattributed_progress(step, blocks),
+            _ => check == Check::Holds && !self.is_in_scope(step),
+        };
+        if unattributed {
+            let why = format!("met within {within}, but not verifiably while the faults were active");
+            return self.unseen(step, expect, why);
         }
         let node = self.culprit(expect, step, &nodes);
         self.fail(step, expect, node, &format!("within {within}"));
@@ -394,7 +407,7 @@ impl Judge {
         self.decide(step, Answer::Met(seen));
     }
 
-    fn fail(&mut self, step: usize, expect: &Expect, node: Option<usize>, when: &str) {
+    pub(super) fn fail(&mut self, step: usize, expect: &Expect, node: Option<usize>, when: &str) {
         let seen = self.describe(expect, step);
         let (code, class) = code_of(&expect.what);
         let height = match node {
@@ -478,7 +491,7 @@ impl Judge {
         self.decide(step, Answer::Inconclusive(seen));
     }
 
-    fn decide(&mut self, step: usize, answer: Answer) {
+    pub(super) fn decide(&mut self, step: usize, answer: Answer) {
         let now = self.now;
         self.steps[step].decided.get_or_insert((now, answer));
     }
@@ -630,7 +643,10 @@ impl Judge {
         let began = track.began.unwrap_or_default();
         let holds = match &expect.what {
             What::Height(bounds) => within(*bounds, self.heights.q),
-            What::Progress { blocks } => self.heights.q >= track.q.saturating_add(*blocks),
+            What::Progress { blocks } => match &track.scope {
+                Some(scope) => scope.blocks >= *blocks,
+                None => self.heights.q >= track.q.saturating_add(*blocks),
+            },
             _ => return Check::Unseen,
         };
         if !self.nodes.iter().any(|node| node.fresh(began).is_some()) {
@@ -922,8 +938,11 @@ impl Judge {
             What::Height(_) if expect.nodes.is_none() => format!("Q is {}; {}", self.heights.q, self.heights_words()),
             What::Height(_) => each(&|node, _| node.words()),
             What::Progress { .. } => {
-                let from = self.steps[step].q;
-                format!("Q went from {from} to {}; {}", self.heights.q, self.heights_words())
+                let growth = match &self.steps[step].scope {
+                    Some(scope) => self.describe_scoped_progress(scope),
+                    None => format!("Q went from {} to {}", self.steps[step].q, self.heights.q),
+                };
+                format!("{growth}; {}", self.heights_words())
             }
             What::Halt { of } => self.describe_halt(of),
             What::Recovery { of } => self.describe_recovery(of),

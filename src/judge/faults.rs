@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Judge;
 use super::effects::{effect_of, forecast, sides, slack};
+use super::fault_scope::Commits;
 use super::notes::Draft;
 use crate::model::verdict::Class;
 use crate::model::{
@@ -20,7 +21,7 @@ pub(super) const STEADY: u32 = 3;
 pub(super) struct Life {
     pub(super) fault: Fault,
     /// Whether the platform brings its targets back by itself.
-    comes_back: bool,
+    pub(super) comes_back: bool,
     /// The step that injects it; `None`: a fault of the rehearsal.
     pub(super) step: Option<usize>,
     /// The fault of which it is one more time, by its id.
@@ -67,6 +68,10 @@ pub(super) struct Life {
     pub(super) overdue_judged: bool,
     /// M when the effect was verified, and what grew beyond it.
     pub(super) cut: Option<Cut>,
+    /// The blocks committed while it was active; `None` until it is verified.
+    pub(super) commits: Option<Commits>,
+    /// When Kubernetes first restarted a target, for a fault that ends in this way.
+    pub(super) restarted: Option<Ms>,
 }
 
 /// Growth after a cut.
@@ -186,6 +191,8 @@ impl Life {
             skipped: None,
             overdue_judged: false,
             cut: None,
+            commits: None,
+            restarted: None,
         }
     }
 
@@ -398,6 +405,8 @@ impl Judge {
             FaultState::Injected => life.injected = life.injected.or(Some(now)),
             FaultState::Verified => {
                 life.verified = life.verified.or(Some(now));
+                life.commits
+                    .get_or_insert(Commits::new(m, now, self.plan.poll_interval()));
                 life.cut = Some(Cut {
                     from: now + grace,
                     base: m,
@@ -507,6 +516,15 @@ impl Judge {
             "infra/revert-failed" => healed(life) && life.stuck.is_some(),
             _ => false,
         })
+    }
+
+    /// Notes that a node's process has started, which ends the faults that leave its restart to Kubernetes.
+    pub(super) fn note_restart(&mut self, node: usize) {
+        for life in &mut self.faults {
+            if life.comes_back && life.declared() && life.targets.contains(&node) {
+                life.restarted.get_or_insert(self.now);
+            }
+        }
     }
 
     /// Remembers that these faults are being ended.

@@ -29,7 +29,7 @@ const GROUND: [&str; 2] = ["infra/guard-died", "infra/lease-lost"];
 
 impl Judge {
     /// The longest stall that is allowed now.
-    fn stall_limit(&self) -> Ms {
+    pub(super) fn stall_limit(&self) -> Ms {
         self.plan.invariants.max_stall + self.view.slow
     }
 
@@ -345,6 +345,7 @@ impl Judge {
 
     fn process_started(&mut self, i: usize, generation: u32) {
         self.doubt_txs(i);
+        self.note_restart(i);
         let by_step = self.start_step_runs(i);
         let excused = by_step || self.restart_excused(i) || !self.has_begun();
         let settle = self.plan.limits.settle;

@@ -262,6 +262,7 @@ impl Judge {
         self.grow(i, sample.height, sample.sent);
         self.stopped_by_plans();
         self.cut_growth(i, sample.height, sample.sent);
+        self.count_blocks_under_faults(sample);
         self.recovering(i, sample.height, sample.sent);
         self.lag(i, sample.height, sample.sent);
         self.powerless(i, sample.sent);

@@ -5,6 +5,7 @@ mod decisions;
 mod evidence;
 mod exhaustion;
 mod expectations;
+mod fault_scope;
 mod found;
 mod invariants;
 mod laws;

@@ -664,6 +664,7 @@ impl Judge {
             planned_ms: ms(life.planned),
             injected_ms: ms(life.injected),
             verified_ms: ms(life.verified),
+            blocks: life.commits.map(|commits| commits.blocks()),
             by_hand_ms: ms(life.by_hand),
             reverted_ms: ms(life.reverted),
             revert_verified_ms: ms(life.revert_verified),

@@ -149,6 +149,10 @@ pub struct FaultReport {
     pub injected_ms: Option<i64>,
     /// A probe from outside the injector saw the effect.
     pub verified_ms: Option<i64>,
+    /// Blocks that a quorum committed from one poll interval after the fault was verified until its revert began; `None` if
+    /// it was never verified.
+    #[serde(default)]
+    pub blocks: Option<u64>,
     /// Somebody ended it by hand, before its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_hand_ms: Option<i64>,

@@ -372,6 +372,7 @@ pub(crate) fn passed() -> Report {
         planned_ms: Some(from),
         injected_ms: Some(from + 5),
         verified_ms: Some(from + 210),
+        blocks: Some(9),
         by_hand_ms: None,
         reverted_ms: Some(from + 5_210),
         revert_verified_ms: Some(from + 5_400),

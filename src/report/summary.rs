@@ -414,8 +414,8 @@ fn upgrade_life(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
     format!("{id}: {}", parts.join("; "))
 }
 
-/// `victim (kill on validator-2): verified after 0.2s, on for 5.1s, over after 0.1s, recovered in 1.9s`. Every moment is the one at
-/// which a probe saw it, but the end of *on*, which is when the injector said undone.
+/// `victim (kill on validator-2): verified after 0.2s, on for 5.1s, 9 blocks committed, over after 0.1s, recovered in 1.9s`.
+/// Every moment is the one at which a probe saw it, but the end of *on*, which is when the injector said undone.
 fn fault_life(fault: &FaultReport) -> String {
     let FaultReport {
         id,
@@ -424,6 +424,7 @@ fn fault_life(fault: &FaultReport) -> String {
         planned_ms,
         injected_ms: _,
         verified_ms,
+        blocks,
         by_hand_ms,
         reverted_ms,
         revert_verified_ms,
@@ -437,6 +438,7 @@ fn fault_life(fault: &FaultReport) -> String {
     let parts = [
         between(*planned_ms, *verified_ms).map(|time| format!("verified after {time}")),
         between(*verified_ms, *reverted_ms).map(|time| format!("on for {time}")),
+        blocks.map(|blocks| format!("{blocks} block{} committed", if blocks == 1 { "" } else { "s" })),
         by_hand_ms.map(|_| "ended by hand".to_owned()),
         between(*reverted_ms, *revert_verified_ms).map(|time| format!("over after {time}")),
         recovery_ms.map(|time| format!("recovered in {}", tenths(time))),

@@ -1244,7 +1244,8 @@ table! {
 }
 
 table! {
-    /// The quorum's height grows by so many blocks from the step's start.
+    /// The quorum's height grows by so many blocks from the step's start. If the step starts under a fault, only blocks committed
+    /// while that fault is active count.
     Progress "`progress`" {
         needs {
             /// How many, at least 1.

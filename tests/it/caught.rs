@@ -55,9 +55,11 @@ expect.recovery = { of = "narrow", within = "60s" }
 const KILL: &str = r#"
 [[steps]]
 id = "victim"
-kill = { nodes = ["validator-2"], down = "1s" }
+kill = { nodes = ["validator-2"] }
 [[steps]]
 expect.progress = { blocks = 2, within = "60s" }
+[[steps]]
+heal = ["victim"]
 [[steps]]
 expect.recovery = { of = "victim", within = "60s" }
 "#;

@@ -14,13 +14,13 @@ use trialnet::backend::memory::{Flaw, Memory, Tamper, Wrong};
 use trialnet::chain::{ForeignKeys, validator_key};
 use trialnet::engine::{self, Cancel, Keep, Setup};
 use trialnet::model::exhaustion::Resource;
-use trialnet::model::verdict::{Class, Finding, Report, Verdict};
-use trialnet::model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, Start, Targets, What};
+use trialnet::model::verdict::{Class, Finding, Report, StepEnd, Verdict};
+use trialnet::model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, Start, Step, Targets, What};
 use trialnet::record::{Event, Phase, Record, Stamped};
 use trialnet::scenario;
 
 use crate::support;
-use script::{Planted, script};
+use script::{Planted, RACES_A_FAULT, UNDER_FAULT, script};
 
 pub(crate) use script::Dice;
 
@@ -56,6 +56,8 @@ enum Defect {
     Dies(usize),
     /// There are no more blocks.
     Stall,
+    /// There are no blocks while any validator is missing.
+    Fragile,
     /// Blocks go on although there is no quorum.
     Grows,
     /// Faults do something else than they say.
@@ -131,6 +133,9 @@ fn defect(plan: &Plan, dice: &mut Dice) -> Defect {
     let (resource, victim) = (dice.one_of(&resources).unwrap(), dice.one_of(&free));
     ways.extend([None, victim].map(|victim| Defect::Exhausted(resource, victim)));
     ways.extend(victim.map(|node| Defect::NodeExhausted(resource, node)));
+    if plan.steps.iter().any(|step| step.name.as_deref() == Some(UNDER_FAULT)) {
+        ways.extend([Defect::Fragile; 6]);
+    }
     if halts {
         ways.push(Defect::Grows);
     }
@@ -162,8 +167,17 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
             codes.contains(&finding.code.as_str()) && finding.node.as_ref().is_none_or(|node| *node == name)
         }
     };
+    let is_named = |step: usize, name: &str| plan.steps[step].name.as_deref() == Some(name);
+    let lost_a_race = |finding: &Finding| {
+        finding.code == "evidence/fault-ended" && finding.step.is_some_and(|step| is_named(step, RACES_A_FAULT))
+    };
     let right = match defect {
-        Defect::Nothing => report.verdict == Verdict::Passed,
+        Defect::Nothing => report.findings.iter().all(lost_a_race),
+        Defect::Fragile => {
+            let met = |step: &Step| is_named(step.index, UNDER_FAULT) && report.steps[step.index].state == StepEnd::Ok;
+            let blames_other = matches!(report.verdict, Verdict::SafetyViolated | Verdict::Infrastructure);
+            report.verdict != Verdict::Passed && !blames_other && !plan.steps.iter().any(met)
+        }
         // The first contradiction ends the run: with the others, with what it gave before, or with what stands in its own next block.
         Defect::Node(node, Wrong::Hashes(_)) => {
             any(&on(node, &["safety/fork", "safety/hash-change", "safety/parent-link"]))
@@ -284,6 +298,7 @@ async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
                     memory.die(&names[node], 1);
                     log.send(error_line(&names[node], resource)).unwrap();
                 }
+                Defect::Fragile => memory.make_fragile(),
                 Defect::Grows => memory.let_grow(true),
                 Defect::Nothing | Defect::Tampered(_) | Defect::Flawed(_) | Defect::Planted(_) => {}
             }

@@ -494,7 +494,7 @@ impl Gather {
             end: self.now - zero,
             settling: self.settling.map(|at| at - zero),
             removal: self.removal.map(|at| at - zero),
-            poll: crate::engine::polling(&self.plan).0,
+            poll: self.plan.poll_interval().0,
             told,
             titles: titles.collect(),
             excerpts,

@@ -734,9 +734,9 @@
     if (!listed.length) return null;
     const after = (from, to) => from === null || to === null ? "–" : span(to - from);
     const rows = listed.map((fault) => [fault.id, fault.kind, recovery(fault),
-      `${after(fault.verified_ms, fault.reverted_ms)}${(fault.by_hand_ms ?? null) === null ? "" : ", ended by hand"}`, names(fault.targets) || "–",
+      `${after(fault.verified_ms, fault.reverted_ms)}${(fault.by_hand_ms ?? null) === null ? "" : ", ended by hand"}`, fault.blocks ?? "–", names(fault.targets) || "–",
       moment(fault.planned_ms), after(fault.planned_ms, fault.injected_ms), after(fault.injected_ms, fault.verified_ms), after(fault.reverted_ms, fault.revert_verified_ms)]);
-    return section("faults", "Faults", table(["fault", "kind", "time to recovery", "was on for", "on", "asked at", "→ injected", "→ verified", "revert → verified"], rows, [2, 3, 5, 6, 7, 8]));
+    return section("faults", "Faults", table(["fault", "kind", "time to recovery", "was on for", "blocks committed", "on", "asked at", "→ injected", "→ verified", "revert → verified"], rows, [2, 3, 4, 6, 7, 8, 9]));
   }
 
   function upgradeTable() {

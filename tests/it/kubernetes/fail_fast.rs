@@ -559,7 +559,7 @@ async fn the_role_that_rbac_prints_suffices_and_without_one_verb_does_not() {
     let api = cluster().await;
     let whole = Account::make(&api, None).await;
     let config = whole.kubeconfig().await;
-    let steps = "[[steps]]\nkill = { nodes = [\"validator-0\"], down = \"1s\" }\n\
+    let steps = "[[steps]]\nkill = { nodes = [\"validator-0\"] }\n\
                  [[steps]]\nexpect.progress = { blocks = 2, within = \"60s\" }\n";
     let mut run = start_by(&api, &four(steps, ""), |place| write(place, &config));
     assert_eq!(run.ended(LIMIT).await, Some(0), "{}", run.words());

@@ -7,10 +7,12 @@
 //! - other topologies, and a `matrix`: no episode is written for them.
 
 mod changes;
+mod fault_scope;
 mod plants;
 
 use std::collections::BTreeMap;
 
+pub(super) use fault_scope::{RACES_A_FAULT, UNDER_FAULT};
 pub(super) use plants::Planted;
 
 /// Numbers that a seed gives, the same for ever.
@@ -181,6 +183,10 @@ fn pod_fault(at: u64, victim: &str, time: &str) -> String {
 impl Pen<'_> {
     fn step(&mut self, words: &str) {
         self.text += "[[steps]]\n";
+        let outlives_held = words.contains("background = true") && !self.held.is_empty();
+        if words.contains("expect.") && (self.loose || outlives_held) {
+            self.text += &["name = \"", RACES_A_FAULT, "\"\n"].concat();
+        }
         self.text += words;
         self.text += "\n";
     }
@@ -221,7 +227,7 @@ impl Pen<'_> {
     }
 
     fn episode(&mut self) {
-        match self.dice.from(0, 23) {
+        match self.dice.from(0, 25) {
             0..=3 => self.strike(),
             4 => self.hold(),
             5 => self.release(),
@@ -238,6 +244,7 @@ impl Pen<'_> {
             18 => self.delay(),
             19 => self.strike_leader(),
             20..=22 if self.pods => self.strike_platform(),
+            24 | 25 => self.expect_progress_under_fault(),
             _ => {}
         }
         self.ask();
