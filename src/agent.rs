@@ -23,6 +23,7 @@ pub(crate) mod damage;
 mod datagrams;
 pub(crate) mod lease;
 mod nodes;
+pub(crate) mod ownership;
 pub(crate) mod reach;
 pub(crate) mod snapshots;
 #[cfg(target_os = "linux")]

@@ -7,6 +7,7 @@ pub mod host;
 pub mod kubernetes;
 pub mod local;
 pub mod memory;
+pub mod traffic;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use self::traffic::Traffic;
 use crate::agent::lock;
 use crate::chain::rpc::Inside;
 use crate::model::{Ms, NodeName, Outage, Removal, Resources, Stress};
@@ -241,6 +243,13 @@ pub trait NodeOps: Send + Sync {
         look: LinkLook,
     ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, Trouble>>;
 
+    /// Reads from the operating system which routes the processes of these nodes use to reach each other. `None` if it does
+    /// not list sockets, or if the backend has no link proxies.
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+        let _: &[NodeName] = nodes;
+        Box::pin(async { Ok(None) })
+    }
+
     /// A TCP address on this machine at which a port of a node answers; a tunnel where the node is elsewhere.
     fn endpoint(&self, node: &str, component: &str, port: &str) -> Result<Endpoint, Trouble>;
 
@@ -257,6 +266,10 @@ pub trait NodeOps: Send + Sync {
     /// carries the faults out reverts them by itself.
     fn renew(&self) -> BoxFuture<'_, Result<(), Trouble>>;
 }
+
+/// The codes with which [`NodeOps::struck_machines`] reports that a cluster node is not in the state that the fault requires.
+/// Any other error means that its state could not be read.
+pub const MACHINE_MISMATCH: [&str; 2] = ["infra/machine-held", "infra/machine-none"];
 
 /// What is done to machines of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

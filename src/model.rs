@@ -105,6 +105,26 @@ pub struct Kubernetes {
     pub quota: BTreeMap<String, String>,
     /// Where the observer runs.
     pub observe: ObserveFrom,
+    /// How cuts and delays are injected.
+    #[serde(skip_serializing_if = "LinkFaults::is_default")]
+    pub link_faults: LinkFaults,
+}
+
+/// How `partition`, `isolate` and `delay` are injected between pods that trialnet creates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LinkFaults {
+    /// By TCP proxies inside the pods, without privileges.
+    #[default]
+    Proxies,
+    /// By the privileged node agent, in all packets between two pods.
+    Packets,
+}
+
+impl LinkFaults {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// A Secret with registry credentials.
@@ -1355,14 +1375,31 @@ impl Plan {
         let found = self.network.attach.is_some();
         let any = |is: fn(&FaultKind) -> bool| self.every_fault().any(|fault| is(&fault.kind));
         Duties {
-            packets: any(FaultKind::loses_packets) || found && any(FaultKind::is_of_links),
-            delays: found && any(|kind| matches!(kind, FaultKind::Delay { .. })),
+            packets: any(FaultKind::loses_packets) || self.has_packet_links() && any(FaultKind::is_of_links),
+            delays: self.has_packet_links() && any(|kind| matches!(kind, FaultKind::Delay { .. })),
             rates: any(|kind| matches!(kind, FaultKind::Bandwidth { .. })),
             locks: any(|kind| *kind == FaultKind::ReadOnly),
             halts: found && any(|kind| *kind == FaultKind::Pause),
             kills: found && any(|kind| *kind == FaultKind::Kill),
             stresses: found && any(|kind| matches!(kind, FaultKind::Stress(_))),
         }
+    }
+
+    /// Whether the node agent injects all link faults into packets, instead of proxies into connections.
+    #[must_use]
+    pub fn has_packet_links(&self) -> bool {
+        self.network.attach.is_some() || self.kubernetes.link_faults == LinkFaults::Packets
+    }
+
+    /// The pairs of node indices on which link faults can act. Packet rules also cover the pairs that are not planned as
+    /// peers, because those may find each other by discovery.
+    #[must_use]
+    pub fn fault_links(&self) -> Vec<(usize, usize)> {
+        if !self.has_packet_links() {
+            return self.network.links.clone();
+        }
+        let count = self.network.nodes.len();
+        (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect()
     }
 
     /// The nodes whose machines are struck by a step: each has one on which no other node of the network is, so that it is known before the run

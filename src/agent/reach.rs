@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::proxy::connect;
 use super::trouble;
+use crate::backend::traffic::Socket;
 use crate::backend::{LinkEvidence, LinkId, Trouble};
 use crate::model::Ms;
 
@@ -34,15 +35,6 @@ pub(crate) struct Way {
     pub(crate) knock: Vec<u8>,
     /// Where the dialled node's end can be seen too: the address at which it listens, and that from which the dialling one comes there.
     pub(crate) accepts: Option<(SocketAddr, IpAddr)>,
-}
-
-/// A connection that is open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Connection {
-    pub(super) local: SocketAddr,
-    pub(super) remote: SocketAddr,
-    /// Bytes that this end has received so far.
-    pub(super) received: u64,
 }
 
 /// Looks at links. What the operating system has counted is read first, so that the two looks of a comparison are at least `limit`
@@ -88,13 +80,13 @@ pub(crate) async fn links(ways: Vec<Way>, source: Source, limit: Ms) -> Result<V
 }
 
 /// What the connections that were dialled to an address have received, by local port.
-fn dialled(all: &[Connection], address: SocketAddr) -> BTreeMap<u16, u64> {
+fn dialled(all: &[Socket], address: SocketAddr) -> BTreeMap<u16, u64> {
     let here = all.iter().filter(|one| one.remote == address);
     here.map(|one| (one.local.port(), one.received)).collect()
 }
 
 /// What the connections have received that a listener accepted from somebody, by remote port.
-fn accepted(all: &[Connection], (listener, from): (SocketAddr, IpAddr)) -> BTreeMap<u16, u64> {
+fn accepted(all: &[Socket], (listener, from): (SocketAddr, IpAddr)) -> BTreeMap<u16, u64> {
     let here = all
         .iter()
         .filter(|one| one.local == listener && one.remote.ip() == from);
@@ -115,7 +107,7 @@ async fn first_byte(address: SocketAddr, source: Option<IpAddr>, knock: &[u8], l
 }
 
 /// All connections here, those of looks excepted; `None` where they cannot be known.
-fn connections(source: Source) -> Option<Vec<Connection>> {
+fn connections(source: Source) -> Option<Vec<Socket>> {
     #[cfg(target_os = "linux")]
     {
         let mut all = super::sockets::established().ok()?;

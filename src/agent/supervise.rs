@@ -434,6 +434,11 @@ impl Supervisor {
             Ask::Digests(pattern) => return self.look_at_files(from, pattern),
             Ask::State => return self.look_at_process(from),
             Ask::Probe { links, look } => return self.look_at_links(from, &links, &look),
+            Ask::Sockets => {
+                let program = self.state.running().map(|process| process.proc.pid);
+                let links = self.spec.links.clone();
+                return self.pass_on(from, Question::Sockets { program, links });
+            }
             Ask::Listen => return self.pass_on(from, Question::Listen),
             Ask::Send { to, sender, volley } => return self.pass_on(from, Question::Send { to, sender, volley }),
             Ask::Heard { port } => return self.pass_on(from, Question::Heard { port }),
@@ -891,10 +896,11 @@ impl Supervisor {
         });
     }
 
-    /// Has the prober count or send datagrams.
+    /// Has the prober count or send datagrams, or list sockets.
     fn pass_on(&self, from: Asker, question: Question) {
         self.look(from, question, |answer| match answer {
             Answer::Listens { port } => Some(Reply::Listens { port }),
+            Answer::Sockets(report) => Some(Reply::Sockets(report)),
             Answer::Sent { took } => Some(Reply::Sent { took }),
             Answer::Heard { counts, overrun } => Some(Reply::Heard { counts, overrun }),
             Answer::State(_) | Answer::Links(_) | Answer::Files(_) | Answer::Volume(_) | Answer::Stressed(_) => None,

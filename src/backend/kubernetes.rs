@@ -23,6 +23,7 @@ pub mod machines;
 pub mod objects;
 pub mod offers;
 pub mod outage;
+mod packet_links;
 pub mod packets;
 pub mod provider;
 pub mod replace;
@@ -59,11 +60,13 @@ use self::logs::Logs;
 use self::machines::lease::Holder;
 use self::objects::Image;
 use self::objects::images;
+use self::packet_links::{AgentProbe, PacketRules};
 use self::packets::Packets;
 use self::provider::{Cluster, Flags};
 use self::replace::Later;
 use self::tunnel::Forward;
 use self::watch::{Pods, State};
+use super::traffic::{Socket, Traffic, direct_routes};
 use super::{
     Addresses, Bytes, Capabilities, Component, ComponentState, Copying, Damage, Deployer, Dial, Digest, Endpoint,
     Incarnation, Job, JobOutput, LinkEvidence, LinkId, LinkLook, LinkShape, MachineStrike, NodeOps, NodeSpec,
@@ -75,7 +78,7 @@ use crate::agent::supervise::protocol::{Ask, Reply};
 use crate::agent::tamper::{self, Tamper};
 use crate::agent::{lock, node_trouble, trouble};
 use crate::env;
-use crate::model::{self, Duties, Ms, NodeName, Outage, Persistence, Provider, REFUSED, Removal, Stress};
+use crate::model::{self, Duties, LinkFaults, Ms, NodeName, Outage, Persistence, Provider, REFUSED, Removal, Stress};
 use crate::record::{Record, Silence};
 
 /// The file in the folder of the logs to which the guard's own standard error goes.
@@ -173,6 +176,8 @@ struct Shared {
     replaced: Mutex<BTreeMap<NodeName, u32>>,
     /// The agents, where packets are to be lost.
     packets: OnceLock<Packets>,
+    /// The rules that the agents enforce.
+    rules: PacketRules,
     /// By node and port.
     tunnels: Mutex<BTreeMap<(NodeName, String), Forward>>,
     /// Nodes whose containers a step has ended, with what they were then, until the platform has them back.
@@ -256,6 +261,7 @@ impl Kubernetes {
                 later: OnceLock::new(),
                 replaced: Mutex::default(),
                 packets: OnceLock::new(),
+                rules: PacketRules::default(),
                 tunnels: Mutex::default(),
                 disturbed: Mutex::default(),
                 struck: Mutex::default(),
@@ -544,7 +550,41 @@ impl Kubernetes {
         }
     }
 
+    async fn do_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, Trouble> {
+        let mut requests = Vec::new();
+        for name in nodes {
+            let node = self.shared.node(name)?;
+            for (component, control) in node.spec.components.iter().zip(&node.controls) {
+                if self.shared.container_runs(name, &component.name) {
+                    requests.push(control.ask(Ask::Sockets, PROMPT).map_ok(move |reply| (name, reply)));
+                }
+            }
+        }
+        let mut proxied = BTreeSet::new();
+        let mut sockets: BTreeMap<NodeName, Vec<Socket>> = BTreeMap::new();
+        for (name, reply) in try_join_all(requests).await? {
+            match reply {
+                Reply::Sockets(Some(report)) => {
+                    proxied.extend(report.proxied);
+                    sockets.entry(name.clone()).or_default().extend(report.external);
+                }
+                Reply::Sockets(None) => return Ok(None),
+                other => return Err(nonsense(name, &other)),
+            }
+        }
+        let bypasses = direct_routes(&sockets);
+        Ok(Some(Traffic { proxied, bypasses }))
+    }
+
+    fn has_packet_links(&self) -> bool {
+        self.shared.options.settings.link_faults == LinkFaults::Packets
+    }
+
     async fn do_shape(&self, shapes: &[LinkShape]) -> Result<(), Trouble> {
+        if self.has_packet_links() {
+            self.shared.rules.set_shapes(shapes);
+            return self.apply_packet_rules().await;
+        }
         let network = self.shared.network()?;
         // Of a network that stays nobody here knows how its links were left.
         let taken_over = self.shared.guard.get().is_none();
@@ -697,6 +737,11 @@ impl Kubernetes {
 
     async fn do_probe(&self, links: &[LinkId], look: LinkLook) -> Result<Vec<LinkEvidence>, Trouble> {
         let network = self.shared.network()?;
+        if self.has_packet_links() {
+            let agents = self.shared.packets.get().ok_or_else(super::no_packets)?;
+            let pods = &network.pods;
+            return AgentProbe { agents, pods }.links(links, &look).await;
+        }
         // A link may be asked for several times.
         let mut seen: BTreeMap<LinkId, Vec<LinkEvidence>> = BTreeMap::new();
         let mut looks = Vec::new();
@@ -729,9 +774,15 @@ impl Kubernetes {
     }
 
     async fn do_filter(&self, shapes: &[PacketShape]) -> Result<(), Trouble> {
+        self.shared.rules.set_filters(shapes);
+        self.apply_packet_rules().await
+    }
+
+    async fn apply_packet_rules(&self) -> Result<(), Trouble> {
+        let (filters, delays) = self.shared.rules.merged();
         match self.shared.packets.get() {
-            Some(packets) => packets.filter(shapes, &[], PROMPT).await,
-            None if shapes.is_empty() => Ok(()),
+            Some(packets) => packets.filter(&filters, &delays, PROMPT).await,
+            None if filters.is_empty() && delays.is_empty() => Ok(()),
             None => Err(super::no_packets()),
         }
     }
@@ -1583,6 +1634,10 @@ impl NodeOps for Kubernetes {
         look: LinkLook,
     ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, Trouble>> {
         self.do_probe(links, look).boxed()
+    }
+
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+        self.do_traffic(nodes).boxed()
     }
 
     fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, Trouble> {

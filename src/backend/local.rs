@@ -9,6 +9,7 @@ mod home;
 mod meter;
 mod probe;
 mod stay;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use tokio::sync::{OnceCell, mpsc};
 
 use self::client::Client;
 use super::host::{self, OomKills};
+use super::traffic::Traffic;
 use super::{
     Addresses, Capabilities, ComponentState, Copying, Damage, Deployer, Digest, Endpoint, Job, JobOutput, LinkEvidence,
     LinkId, LinkLook, LinkShape, NodeOps, NodeSpec, NodeState, PacketEvidence, PacketShape, RunState, Teardown,
@@ -96,6 +98,10 @@ pub fn capabilities() -> &'static Capabilities {
                 "there are no pods here that could be found; leave attach out, or use the kubernetes backend",
             ),
             (
+                "packet-links",
+                "packet rules need a network namespace for each node, and local nodes share the host's; remove link_faults, or use the kubernetes backend",
+            ),
+            (
                 "observe-cluster",
                 "there is no cluster here in which the observer could run; use from = \"here\", or the kubernetes backend",
             ),
@@ -161,6 +167,7 @@ struct Shared {
     records: mpsc::UnboundedSender<Record>,
     guard: OnceCell<Client>,
     addresses: OnceLock<Addresses>,
+    baseline: OnceLock<traffic::Baseline>,
     nodes: Mutex<BTreeMap<String, View>>,
     /// Whether node homes may be written; locked while they are, so that nothing is written after their removal.
     homes_open: Mutex<bool>,
@@ -198,6 +205,7 @@ impl Local {
                 records,
                 guard: OnceCell::new(),
                 addresses: OnceLock::new(),
+                baseline: OnceLock::new(),
                 nodes: Mutex::default(),
                 homes_open: Mutex::new(true),
                 oom_kills: Mutex::default(),
@@ -271,6 +279,8 @@ impl Local {
                 meter: address::meter(listen),
             });
         }
+        let baseline = blocking(|| Ok(traffic::Baseline::read())).await?;
+        drop(self.shared.baseline.set(baseline));
         guard.ask(Ask::Link(defs), PROMPT).await?;
         // Called once; a second call would find the first one's links still open and fail before this.
         drop(self.shared.addresses.set(addresses.clone()));
@@ -787,6 +797,21 @@ impl NodeOps for Local {
             probe::links(self.shared.addresses.get().unwrap_or(&none), links, look).await
         }
         .boxed()
+    }
+
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+        let mut roots = BTreeMap::new();
+        for (name, view) in lock(&self.shared.nodes).iter().filter(|(name, _)| nodes.contains(name)) {
+            let processes = view.components.values().filter_map(|last| last.process);
+            roots.extend(
+                processes
+                    .filter(|process| process.alive())
+                    .map(|process| (process.pid, name.clone())),
+            );
+        }
+        let addresses = self.shared.addresses.get().cloned().unwrap_or_default();
+        let baseline = self.shared.baseline.get().cloned().unwrap_or_default();
+        blocking(move || Ok(traffic::read(&addresses, &roots, &baseline))).boxed()
     }
 
     fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, Trouble> {

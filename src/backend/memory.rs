@@ -15,6 +15,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::traffic::{Bypass, Traffic, Transport};
 use super::{
     Addresses, Capabilities, ComponentState, Copying, DATAGRAM_HEADERS, Damage, Deployer, Digest, Endpoint,
     Incarnation, Job, JobOutput, LinkEvidence, LinkId, LinkLook, LinkShape, MachineStrike, NodeAddresses, NodeOps,
@@ -94,6 +95,23 @@ pub enum Tamper {
     DelayOthers,
     /// `state` fails.
     ShowNothing,
+    /// `start` and `resume` take this long.
+    RevertSlowly(Ms),
+    /// `struck_machines` fails as it does when docker cannot be reached.
+    DockerFails,
+}
+
+/// How two nodes reach each other, if not through the proxies of their link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// Directly, and they do not dial the proxies.
+    Direct(Transport),
+    /// Directly, although they also keep a connection through the proxies.
+    Both(Transport),
+    /// In a way that the socket table does not show.
+    Hidden,
+    /// They have not connected yet, but will use the proxies.
+    Pending,
 }
 
 /// What is wrong with a version.
@@ -144,6 +162,8 @@ struct World {
     nodes: Vec<MemoryNode>,
     shapes: Vec<LinkShape>,
     filters: Vec<PacketShape>,
+    /// The pairs of nodes that do not use their proxies, the lower index first.
+    routes: BTreeMap<(usize, usize), Route>,
     /// What was done to machines, by fault, and whose they were.
     machines: BTreeMap<String, (MachineStrike, Vec<NodeName>)>,
     /// Height of the chain, and the heights at which each node stands.
@@ -216,6 +236,7 @@ impl Memory {
             nodes: Vec::new(),
             shapes: Vec::new(),
             filters: Vec::new(),
+            routes: BTreeMap::new(),
             machines: BTreeMap::new(),
             height: 0,
             reckless: false,
@@ -248,6 +269,23 @@ impl Memory {
     /// From now on, measurements show that the host has none of this resource left.
     pub fn exhaust(&self, resource: Resource) {
         self.lock().exhausted = Some(resource);
+    }
+
+    /// Sets how two nodes, given by their indices, reach each other from now on; `None`: through the proxies.
+    pub fn set_route(&self, (a, b): (usize, usize), route: Option<Route>) {
+        let (pair, routes) = ((a.min(b), a.max(b)), &mut self.lock().routes);
+        match route {
+            Some(route) => routes.insert(pair, route),
+            None => routes.remove(&pair),
+        };
+    }
+
+    /// Waits for as long as [`Tamper::RevertSlowly`] says.
+    async fn delay_revert(&self) {
+        let tamper = self.lock().tamper;
+        if let Tamper::RevertSlowly(time) = tamper {
+            tokio::time::sleep(time.duration()).await;
+        }
     }
 
     /// Somebody else makes all links clear, whatever they were told to be.
@@ -531,10 +569,40 @@ impl World {
         links.map(like).collect()
     }
 
+    fn route(&self, a: usize, b: usize) -> Option<Route> {
+        self.routes.get(&(a.min(b), a.max(b))).copied()
+    }
+
+    fn traffic(&self, nodes: &[NodeName]) -> Traffic {
+        let mut traffic = Traffic::default();
+        for &(a, b) in &self.plan.network.links {
+            let (from, to) = (self.nodes[a].name.clone(), self.nodes[b].name.clone());
+            let route = self.route(a, b);
+            if let Some(Route::Direct(transport) | Route::Both(transport)) = route
+                && nodes.contains(&from)
+                && nodes.contains(&to)
+            {
+                traffic.bypasses.push(Bypass {
+                    from: Some(from.clone()),
+                    to: to.clone(),
+                    transport,
+                    address: (Ipv4Addr::LOCALHOST, 1).into(),
+                });
+            }
+            if matches!(route, None | Some(Route::Both(_))) {
+                let port = "p2p".to_owned();
+                traffic.proxied.insert(LinkId { from, to, port });
+            }
+        }
+        traffic
+    }
+
     fn is_cut(&self, a: usize, b: usize) -> bool {
+        let bypassed = !matches!(self.route(a, b), None | Some(Route::Pending)) && !self.plan.has_packet_links();
         let (a, b) = (&self.nodes[a].name, &self.nodes[b].name);
         let between = |link: &LinkId| (&link.from == a && &link.to == b) || (&link.from == b && &link.to == a);
-        self.shapes.iter().any(|shape| shape.cut && between(&shape.link)) || self.is_deaf(a, b) || self.is_deaf(b, a)
+        let cut = !bypassed && self.shapes.iter().any(|shape| shape.cut && between(&shape.link));
+        cut || self.is_deaf(a, b) || self.is_deaf(b, a)
     }
 
     /// Whether no packet gets from one node to the other. A connection needs both directions.
@@ -798,7 +866,12 @@ impl NodeOps for Memory {
 
     fn struck_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
         let struck = self.lock().machines.contains_key(fault);
-        let seen = if struck {
+        let seen = if self.lock().tamper == Tamper::DockerFails {
+            Err(Trouble {
+                code: "infra/machine-docker".to_owned(),
+                ..unknown(fault)
+            })
+        } else if struck {
             Ok("struck".to_owned())
         } else {
             Err(Trouble {
@@ -884,6 +957,7 @@ impl NodeOps for Memory {
 
     fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
         async move {
+            self.delay_revert().await;
             let index = {
                 let world = self.lock();
                 if world.tamper == Tamper::StartNothing {
@@ -933,8 +1007,11 @@ impl NodeOps for Memory {
             *times -= 1;
             return async { Err(unknown("the process")) }.boxed();
         }
-        let done = self.with(node, |node| node.halt(false)).and_then(|done| done);
-        async { done }.boxed()
+        async move {
+            self.delay_revert().await;
+            self.with(node, |node| node.halt(false))?
+        }
+        .boxed()
     }
 
     fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), Trouble>> {
@@ -1089,6 +1166,10 @@ impl NodeOps for Memory {
             Ok(seen())
         }
         .boxed()
+    }
+
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+        async move { Ok(Some(self.lock().traffic(nodes))) }.boxed()
     }
 
     fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), Trouble>> {

@@ -3,11 +3,16 @@
 //! What a node or a link suffers is a pure function of the set of faults that are on ([`want`], [`shapes`]): a node is down while any
 //! fault holds it down, a link is cut while any fault cuts it, latencies add. So overlap, heal and the end of a timed fault are operations on
 //! that set, never an "undo".
+//!
+//! The task itself never awaits the backend. Jobs apply each change, in order for each node and for the links ([`queue`]).
 
+mod apply;
 mod looks;
+mod queue;
+mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -17,10 +22,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::apply::DesiredState;
 use self::looks::{Changes, next_look};
+use self::queue::{Queues, Resource, Ticket};
+use self::routes::RouteCheck;
 use super::probe::{Delayed, Force, Miss, Pair, Prober, Samples, until};
 use super::upgrade::{Move, Unmoved, replace};
-use super::{Desk, at, internal};
+use super::{Desk, at, internal, lock};
 use crate::backend::{
     FULL_PACKET, LinkId, LinkShape, MachineStrike, NodeOps, NodeSpec, NodeState, PacketShape, RunState, Trouble,
     rate_queue,
@@ -265,6 +273,11 @@ pub(super) struct Keeper {
     force: Force,
     /// Nodes that were started, by themselves or by a step.
     present: BTreeSet<NodeName>,
+    /// Faults that have ended, but that the backend has not reverted yet.
+    reverting: Arc<Mutex<Vec<Active>>>,
+    /// Nodes whose `misbehave` fault ended while they were paused. They are told when they resume.
+    still_misbehaving: BTreeSet<NodeName>,
+    queues: Queues,
     /// Everything that takes time: effects and reverts that are being verified, nodes that stop or start.
     jobs: JoinSet<()>,
     changes: Changes,
@@ -298,6 +311,9 @@ impl Keeper {
             on,
             force: Force::default(),
             present,
+            reverting: Arc::default(),
+            still_misbehaving: BTreeSet::new(),
+            queues: Queues::default(),
             jobs,
             changes: changes.clone(),
             requests: requests.downgrade(),
@@ -312,7 +328,7 @@ impl Keeper {
                 tokio::select! {
                     biased;
                     // What is due comes first: nothing that anybody asks for may keep a fault on.
-                    () = at(next) => Box::pin(keeper.end_timed()).await,
+                    () = at(next) => keeper.end_timed(),
                     request = inbox.recv() => match request {
                         Some(request) => Box::pin(keeper.handle(request)).await,
                         None => return,
@@ -331,10 +347,10 @@ impl Keeper {
 
     async fn handle(&mut self, request: Request) {
         match request {
-            Request::Inject(fault, targets, reply) => self.inject(fault, targets, reply).await,
+            Request::Inject(fault, targets, reply) => self.inject(fault, targets, reply),
             Request::Replace(fault, moves, reply) => self.replace(fault, moves, reply),
             Request::Heal(ids, reply) => self.heal(ids, reply),
-            Request::Start(nodes, anew, reply) => self.start(nodes, anew, reply).await,
+            Request::Start(nodes, anew, reply) => self.start(nodes, anew, reply),
             Request::Tell(reply) => {
                 let on = self.on.iter().map(Active::held).collect();
                 let present = self.present.clone();
@@ -355,16 +371,16 @@ impl Keeper {
                 }
             }
             Request::Returned(id, seen) => self.returned(&id, seen),
-            Request::Dropped(id, node, seen) => self.drop_target(&id, node, seen).await,
+            Request::Dropped(id, node, seen) => self.drop_target(&id, node, seen),
             Request::Over(id) => {
                 if self.on.iter().any(|active| active.fault.id == id) {
                     let (reply, _ignored) = oneshot::channel();
-                    self.revert_all(&[id], reply).await;
+                    self.revert_all(&[id], reply);
                 }
             }
             Request::Raise(node) => self.raise_rest(node),
             Request::Remind(nodes) => self.remind(&nodes),
-            Request::Revert(ids, reply) => self.revert_all(&ids, reply).await,
+            Request::Revert(ids, reply) => self.revert_all(&ids, reply),
             Request::Look(reply) => self.look_at_all(reply),
             Request::LookFor(id, reply) => {
                 if let Some(active) = self.on.iter().find(|active| active.fault.id == id) {
@@ -379,7 +395,7 @@ impl Keeper {
     }
 
     /// Injects a fault; its effect is verified beside whatever else happens.
-    async fn inject(&mut self, fault: Fault, targets: Vec<NodeName>, reply: Reply) {
+    fn inject(&mut self, fault: Fault, targets: Vec<NodeName>, reply: Reply) {
         self.desk.record(fault_record(
             &fault.id,
             FaultState::Planned,
@@ -400,14 +416,8 @@ impl Keeper {
         let change = self.changes.begin();
         let (changes, mut begun) = (self.changes.clone(), self.changes.begun());
         self.on.push(active.clone());
-        let mut struck = Ok(());
-        // Shapes are set here, one after the other, since each call says the state of every link.
-        if active.fault.kind.is_of_links() {
-            struck = self.shape().await;
-        }
-        if active.fault.kind.beside().is_some() {
-            struck = self.stress(&active.targets).await;
-        }
+        let (ticket, desired) = (self.ticket(&active), self.desired());
+        let routes = self.route_check(&active);
         let look = self.look_for(&active);
         // One that another fault has ended is halted when that starts it again.
         let halted = self.halted(&active.targets);
@@ -419,6 +429,8 @@ impl Keeper {
                 |state, detail: String| desk.record(fault_record(&active.fault.id, state, &active.targets, detail));
             // Its misbehaviour may begin much later.
             let change = Some(change).filter(|_| !matches!(active.fault.kind, FaultKind::Misbehave { .. }));
+            let ticket = ticket.wait().await;
+            let struck = desired.apply_shared(&active.fault.kind, &active.targets).await;
             // What the platform replaces can be told from what was there only by what was there.
             let before = match before(&prober, &active).await {
                 Ok(before) => before,
@@ -428,6 +440,7 @@ impl Keeper {
                 Ok(()) => strike(&prober, &active, &halted).await,
                 Err(trouble) => Err(trouble),
             };
+            drop(ticket);
             if let Err(trouble) = seen {
                 // Half of it may be done, so it stays on and is reverted like any other.
                 desk.record(trouble.clone().into());
@@ -435,6 +448,12 @@ impl Keeper {
                 return;
             }
             record(FaultState::Injected, String::new());
+            // First, because the other probes cannot explain why a node that uses only UDP does not answer them.
+            if let Some(routes) = &routes
+                && let Err(miss) = routes.wait_for_use(&prober).await
+            {
+                return drop(reply.send(Err(unproven(&desk, &active, miss, drawn))));
+            }
             let mut effect = match (active.is_replaced(), look.verify(&prober, None)) {
                 (true, look) => match replaced(&prober, &active, &before).await {
                     Ok(replaced) => look.await.map(|seen| joined(replaced, seen)),
@@ -453,7 +472,7 @@ impl Keeper {
                 };
                 effect = look.verify(&prober, None).await;
             }
-            let seen = match effect {
+            let seen = match recheck(routes.as_ref(), &prober).await.and(effect) {
                 Ok(seen) => seen,
                 Err(miss) => return drop(reply.send(Err(unproven(&desk, &active, miss, drawn)))),
             };
@@ -512,23 +531,24 @@ impl Keeper {
         }
     }
 
-    /// Makes all links and packets what the set of faults says.
-    async fn shape(&self) -> Result<(), Trouble> {
-        self.ops.shape(&shapes(&self.plan, &self.on)).await?;
-        let filters = filters(&self.plan, &self.on);
-        self.force.coming(filters.clone());
-        self.ops.filter(&filters).await?;
-        self.force.arrived();
-        Ok(())
+    /// The state that the backend must have under the faults that are active now.
+    fn desired(&self) -> DesiredState {
+        DesiredState {
+            plan: Arc::clone(&self.plan),
+            prober: self.prober.clone(),
+            force: self.force.clone(),
+            on: self.on.clone(),
+            present: self.present.clone(),
+        }
     }
 
-    /// Makes what is used beside the programs of nodes what the set of faults says.
-    async fn stress(&self, nodes: &[NodeName]) -> Result<(), Trouble> {
-        let set = nodes.iter().map(|node| async move {
-            let all = stresses(&self.on, node);
-            self.ops.stress(node, &all).await
-        });
-        try_join_all(set).await.map(drop)
+    /// Joins the queues of the resources that a fault changes.
+    fn ticket(&mut self, active: &Active) -> Ticket {
+        if active.fault.kind.is_of_links() {
+            self.queues.enter([Resource::Links])
+        } else {
+            self.queues.enter_nodes(&active.targets)
+        }
     }
 
     /// Looks whether others take the places of a fault's targets.
@@ -545,7 +565,7 @@ impl Keeper {
     }
 
     /// Another pod or container has taken the place of a target, which ends the fault there.
-    async fn drop_target(&mut self, id: &str, node: NodeName, seen: String) {
+    fn drop_target(&mut self, id: &str, node: NodeName, seen: String) {
         let Some(active) = self.on.iter_mut().find(|active| active.fault.id == id) else {
             return;
         };
@@ -554,47 +574,26 @@ impl Keeper {
         let change = self.changes.begin();
         self.desk
             .record(fault_record(id, FaultState::Dropped, std::slice::from_ref(&node), seen));
-        let mut done = Ok(());
-        if active.fault.kind.is_of_links() {
-            done = self.shape().await;
-        }
-        if active.fault.kind.beside().is_some() {
-            done = self.stress(std::slice::from_ref(&node)).await;
-        }
-        if let Err(trouble) = done {
-            // What the links and processes have to be is known; its end tries again, and says if it cannot.
-            tracing::debug!("{id} was dropped on {node}: {trouble}");
-        }
-        let (kind, ops) = (&active.fault.kind, Arc::clone(&self.ops));
-        if *kind == FaultKind::ReadOnly && !is_locked(&self.on, &node) {
-            let (ops, node) = (Arc::clone(&ops), node.clone());
-            self.jobs.spawn(async move {
-                // In containers that are still the same.
-                if let Err(trouble) = ops.lock_volume(&node, false).await {
-                    tracing::debug!("{trouble}");
-                }
-            });
-        }
-        if *kind == FaultKind::Pause && want(&self.on, &self.present, &node) != Want::Paused {
-            self.jobs.spawn(async move {
-                // Components of which the containers are still the same; the others are not there or run anyway.
-                if let Err(trouble) = ops.resume(&node).await {
-                    tracing::debug!("{trouble}");
-                }
-            });
-        }
-        let nobody = active.kept().is_empty() || kind.is_of_links() && links_of(&self.plan, &active).is_empty();
-        if nobody {
-            let (prober, requests, limit) = (self.prober.clone(), self.requests.clone(), self.plan.limits.start);
-            self.jobs.spawn(async move {
+        let (ticket, desired) = (self.ticket(&active), self.desired());
+        let over =
+            active.kept().is_empty() || active.fault.kind.is_of_links() && links_of(&self.plan, &active).is_empty();
+        let (prober, requests, limit) = (self.prober.clone(), self.requests.clone(), self.plan.limits.start);
+        self.jobs.spawn(async move {
+            let ticket = ticket.wait().await;
+            if let Err(trouble) = desired.drop_target(&active.fault.kind, &node).await {
+                // The end of the fault tries again, and reports a failure.
+                tracing::debug!("{} was dropped on {node}: {trouble}", active.fault.id);
+            }
+            drop(ticket);
+            if over {
                 let back = all(active.dropped.iter().map(|node| prober.answering(node, None, limit))).await;
                 if let Err(seen) = back {
                     tracing::debug!("{} is over, but not all is back: {seen}", active.fault.id);
                 }
                 say(&requests, Request::Over(active.fault.id));
-                drop(change);
-            });
-        }
+            }
+            drop(change);
+        });
     }
 
     /// A fault is over because the platform has brought its targets back; or they did not come in time.
@@ -636,7 +635,7 @@ impl Keeper {
             FaultKind::Partition { one_way: true, .. } => {
                 let cut = self.live(links_of(&self.plan, active));
                 Look::Packets {
-                    open: self.live(self.untouched(all_links(&self.plan))),
+                    open: self.live(self.untouched(fault_links(&self.plan))),
                     packets: (self.expected(active, true), self.force.clone()),
                     cut,
                 }
@@ -656,7 +655,7 @@ impl Keeper {
                         self.expected(active, true)
                     },
                     open: if streams {
-                        self.live(self.untouched(all_links(&self.plan)))
+                        self.live(self.untouched(fault_links(&self.plan)))
                     } else {
                         Vec::new()
                     },
@@ -667,7 +666,7 @@ impl Keeper {
                 let cut = self.live(links_of(&self.plan, active));
                 Look::Cut {
                     cut,
-                    open: self.live(self.untouched(all_links(&self.plan))),
+                    open: self.live(self.untouched(fault_links(&self.plan))),
                 }
             }
             FaultKind::Delay { .. } => {
@@ -686,7 +685,7 @@ impl Keeper {
                 let links = self.live(links_of(&self.plan, active)).into_iter();
                 Look::Slow {
                     links: links.filter_map(delayed).collect(),
-                    spared: self.live(self.untouched(all_links(&self.plan))),
+                    spared: self.live(self.untouched(fault_links(&self.plan))),
                     samples: Samples::Claim,
                 }
             }
@@ -728,7 +727,9 @@ impl Keeper {
         let (desk, prober, limit) = (self.desk.clone(), self.prober.clone(), self.plan.limits.start);
         let (change, requests) = (self.changes.begin(), self.requests.clone());
         let drawn = self.is_drawn(&active.fault);
+        let ticket = self.queues.enter_nodes(&active.targets);
         self.jobs.spawn(async move {
+            drop(ticket.wait().await);
             let done = restart(&desk, &prober, &active, limit, drawn).await;
             drop(change);
             say(&requests, Request::Remind(active.targets));
@@ -747,7 +748,9 @@ impl Keeper {
         }
         let (desk, prober, limit) = (self.desk.clone(), self.prober.clone(), self.plan.limits.start);
         let (change, requests) = (self.changes.begin(), self.requests.clone());
+        let ticket = self.queues.enter_nodes(fault.targets.nodes());
         self.jobs.spawn(async move {
+            drop(ticket.wait().await);
             let done = replace(&desk, &prober, &fault, &moves, limit).await;
             drop(change);
             say(&requests, Request::Remind(fault.targets.nodes().to_vec()));
@@ -756,7 +759,7 @@ impl Keeper {
     }
 
     /// Ends the faults whose time is over, and looks at those that are to be looked at.
-    async fn end_timed(&mut self) {
+    fn end_timed(&mut self) {
         let now = Instant::now();
         self.look_again(now);
         let due = |active: &&Active| active.ends.is_some_and(|ends| ends <= now);
@@ -766,9 +769,9 @@ impl Keeper {
             .filter(due)
             .map(|active| active.fault.id.clone())
             .collect();
-        if !ids.is_empty() {
+        for id in ids {
             let (reply, _ignored) = oneshot::channel();
-            self.revert_all(&ids, reply).await;
+            self.revert_all(&[id], reply);
         }
     }
 
@@ -789,9 +792,9 @@ impl Keeper {
         });
     }
 
-    /// Ends faults, in the order given; the reply comes when all reverts are verified.
-    async fn revert_all(&mut self, ids: &[String], reply: Reply) {
-        let (mut verifications, mut changes) = (Vec::new(), Vec::new());
+    /// Ends faults, in the order given for each node and for the links; the reply comes when all reverts are verified.
+    fn revert_all(&mut self, ids: &[String], reply: Reply) {
+        let (mut verifications, mut reverts, mut changes) = (Vec::new(), Vec::new(), Vec::new());
         for id in ids {
             let Some(position) = self.on.iter().position(|active| active.fault.id == *id) else {
                 let targets = self
@@ -813,10 +816,8 @@ impl Keeper {
             }
             changes.push(self.changes.begin());
             let crashed = self.crashed(&active);
-            verifications.push((active.clone(), self.revert(&active).await, crashed));
-            if active.fault.kind.ends_processes() {
-                self.remind(&active.targets);
-            }
+            reverts.push(self.revert(active.clone()));
+            verifications.push((active, crashed));
         }
         let (desk, prober) = (self.desk.clone(), self.prober.clone());
         let limit = self.plan.limits.start;
@@ -824,10 +825,14 @@ impl Keeper {
         let raise = move |node: &str| say(&requests, Request::Raise(node.to_owned()));
         let jobs: Vec<_> = verifications
             .into_iter()
-            .map(|(active, done, crashed)| (self.back(&active), active, done, crashed))
+            .map(|(active, crashed)| (self.back(&active), active, crashed))
             .collect();
+        // After `back`, whose checks run when these reverts are done.
+        lock(&self.reverting).extend(jobs.iter().map(|(_, active, _)| active.clone()));
         self.jobs.spawn(async move {
-            let verified = join_all(jobs.into_iter().map(|(back, active, done, crashed)| {
+            // Each check expects the state after all of these reverts.
+            let reverted = join_all(reverts).await;
+            let verified = join_all(jobs.into_iter().zip(reverted).map(|((back, active, crashed), done)| {
                 let (desk, prober, raise) = (&desk, &prober, &raise);
                 async move {
                     let record =
@@ -840,6 +845,9 @@ impl Keeper {
                         },
                         Err(trouble) => Err(trouble),
                     };
+                    if active.comes_back && seen.is_ok() {
+                        record(FaultState::Reverted, String::new());
+                    }
                     match seen {
                         Ok(seen) => record(FaultState::RevertVerified, seen),
                         Err(seen) => {
@@ -869,57 +877,40 @@ impl Keeper {
         async move { asked.next().await.flatten() }
     }
 
-    /// Takes a fault's effect back (it is no longer in the set): nodes and links become what the set says.
-    async fn revert(&self, active: &Active) -> Result<(), String> {
-        let done = tried(&active.fault.id, || self.settle(active)).await;
-        if done.is_ok() {
-            let record = fault_record(&active.fault.id, FaultState::Reverted, &active.targets, String::new());
-            self.desk.record(record);
+    /// Queues the revert of a fault that is no longer in the set. The future carries it out.
+    fn revert(&mut self, active: Active) -> impl Future<Output = Result<(), String>> + use<> {
+        let (ticket, desired) = (self.ticket(&active), self.desired());
+        let (desk, requests) = (self.desk.clone(), self.requests.clone());
+        let reverting = Arc::clone(&self.reverting);
+        let mut misbehaving = Vec::new();
+        if matches!(active.fault.kind, FaultKind::Misbehave { .. }) {
+            self.still_misbehaving.extend(self.halted(&active.targets));
+        } else if active.fault.kind == FaultKind::Pause {
+            let resumed = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running;
+            let resumed = active.targets.iter().filter(resumed);
+            misbehaving.extend(resumed.filter_map(|node| self.still_misbehaving.take(node)));
         }
-        done
-    }
-
-    /// Makes the targets of a fault what the set of faults says.
-    async fn settle(&self, active: &Active) -> Result<(), Trouble> {
-        match &active.fault.kind {
-            FaultKind::Partition { .. }
-            | FaultKind::Isolate
-            | FaultKind::Delay { .. }
-            | FaultKind::Loss { .. }
-            | FaultKind::Bandwidth { .. } => self.shape().await,
-            FaultKind::Stress(_) | FaultKind::Fill(_) => self.stress(&active.targets).await,
-            FaultKind::ReadOnly => {
-                let free = active.targets.iter().filter(|node| !is_locked(&self.on, node));
-                let open = free.map(|node| self.ops.lock_volume(node, false));
-                try_join_all(open).await.map(drop)
-            }
-            _ if active.comes_back => Ok(()),
-            FaultKind::Drain | FaultKind::Cordon | FaultKind::Machine(_) => {
-                self.ops.restore_machines(&active.fault.id).await
-            }
-            FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {
-                let up = |node: &&NodeName| {
-                    let down = matches!(want(&self.on, &self.present, node), Want::Absent | Want::Down);
-                    !active.started.contains(*node) && !down
-                };
-                try_join_all(active.targets.iter().filter(up).map(|node| self.raise(node)))
+        async move {
+            let Active { fault, targets, .. } = &active;
+            let _ticket = ticket.wait().await;
+            let done = tried(&fault.id, || async {
+                desired.settle(&active).await?;
+                try_join_all(misbehaving.iter().map(|node| desired.tame(node)))
                     .await
                     .map(drop)
+            });
+            let done = done.await;
+            lock(&reverting).retain(|other| other.fault.id != fault.id);
+            // The platform reverts such a fault, and only the probe shows when it has.
+            if done.is_ok() && !active.comes_back {
+                desk.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
             }
-            FaultKind::Pause => {
-                let awake = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running;
-                try_join_all(active.targets.iter().filter(awake).map(|node| self.ops.resume(node)))
-                    .await
-                    .map(drop)
+            if fault.kind.ends_processes() {
+                say(&requests, Request::Remind(targets.clone()));
+            } else if !misbehaving.is_empty() {
+                say(&requests, Request::Remind(misbehaving));
             }
-            FaultKind::Misbehave { .. } => {
-                let up = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running;
-                // A node that hangs cannot be told, so a process of it that misbehaves no more is as good.
-                try_join_all(active.targets.iter().filter(up).map(|node| self.tame(node)))
-                    .await
-                    .map(drop)
-            }
-            FaultKind::Restart | FaultKind::Upgrade | FaultKind::Halt(_) => Ok(()),
+            done
         }
     }
 
@@ -934,21 +925,6 @@ impl Keeper {
                 }
             });
         }
-    }
-
-    /// Starts a node that is down, unless an earlier try has started it already. One that another fault halts is halted again.
-    async fn raise(&self, node: &str) -> Result<(), Trouble> {
-        let there = |state: NodeState| {
-            let mut components = state.components.iter();
-            components.all(|component| component.run != RunState::Gone)
-        };
-        if !self.ops.state(node).await.is_ok_and(there) {
-            self.ops.start(node).await?;
-        }
-        if want(&self.on, &self.present, node) == Want::Paused {
-            self.ops.pause(node).await?;
-        }
-        Ok(())
     }
 
     /// Tells nodes to misbehave as the faults that are on say: a process that was started anew has forgotten it. One that was to crash has.
@@ -969,15 +945,6 @@ impl Keeper {
                 });
             }
         }
-    }
-
-    /// Makes a node behave: by telling it, or by a restart when it does not listen.
-    async fn tame(&self, node: &str) -> Result<(), Trouble> {
-        if tell(&self.prober, node, None).await.is_ok() {
-            return Ok(());
-        }
-        self.ops.stop(node, Ms(500)).await?;
-        self.ops.start(node).await
     }
 
     /// The pairs of nodes over which it can be seen that their rate is no longer bound: what waits for long says nothing of that.
@@ -1049,7 +1016,7 @@ impl Keeper {
     }
 
     /// Starts nodes: those not yet started, and those that a kill or stop holds down (whose fault ends with its last target).
-    async fn start(&mut self, nodes: Vec<NodeName>, mut anew: Vec<NodeSpec>, reply: Reply) {
+    fn start(&mut self, nodes: Vec<NodeName>, mut anew: Vec<NodeSpec>, reply: Reply) {
         // Who ran before has a state of its own.
         anew.retain(|spec| !self.present.contains(&spec.name));
         for node in &nodes {
@@ -1064,29 +1031,28 @@ impl Keeper {
         let change = self.changes.begin();
         let down = |node: &&NodeName| matches!(want(&self.on, &self.present, node), Want::Running | Want::Paused);
         let old = |node: &&NodeName| !anew.iter().any(|spec| spec.name == **node);
-        let raised = nodes.iter().filter(down).filter(old).map(|node| self.raise(node));
-        if let Err(trouble) = try_join_all(raised).await {
-            self.desk.record(trouble.clone().into());
-            drop(reply.send(Err(trouble.to_string())));
-            return;
-        }
-        self.remind(&nodes);
+        let raised: Vec<NodeName> = nodes.iter().filter(down).filter(old).cloned().collect();
         let whole = |active: &Active| {
             !active.started.is_empty() && active.targets.iter().all(|target| active.started.contains(target))
         };
         let over: Vec<_> = self.on.extract_if(.., |active| whole(active)).collect();
-        for active in &over {
-            self.desk.record(fault_record(
-                &active.fault.id,
-                FaultState::Reverted,
-                &active.targets,
-                String::new(),
-            ));
-        }
+        let (ticket, desired) = (self.queues.enter_nodes(&nodes), self.desired());
+        let requests = self.requests.clone();
         let (desk, prober, limit) = (self.desk.clone(), self.prober.clone(), self.plan.limits.start);
         let halted = self.halted(&nodes);
-        let awake = nodes.into_iter().filter(|node| !halted.contains(node)).collect();
+        let awake = nodes.iter().filter(|node| !halted.contains(node)).cloned().collect();
         self.jobs.spawn(async move {
+            let ticket = ticket.wait().await;
+            if let Err(trouble) = try_join_all(raised.iter().map(|node| desired.raise(node))).await {
+                desk.record(trouble.clone().into());
+                drop(reply.send(Err(trouble.to_string())));
+                return;
+            }
+            drop(ticket);
+            say(&requests, Request::Remind(nodes));
+            for Active { fault, targets, .. } in &over {
+                desk.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
+            }
             // In a cluster each gets another pod, which nothing else here waits for.
             if let Err(trouble) = try_join_all(anew.iter().map(|spec| prober.ops.replace(spec))).await {
                 desk.record(trouble.clone().into());
@@ -1106,10 +1072,13 @@ impl Keeper {
         });
     }
 
-    /// Takes every fault back, the last one first and without a look at what that does, within [`RELEASE`]. What is held down stays so.
+    /// Takes every fault back, the last one first and without a look at what that does, within [`RELEASE`].
+    ///
+    /// Faults that affect nothing but their targets' own processes and volumes end with the network, and get no record.
     async fn release(&mut self) {
         // What is still being looked at would be looked at in a network that is going.
         self.jobs.shutdown().await;
+        self.on.append(&mut lock(&self.reverting));
         // None waits for the one before: an agent that is away must not keep a node halted.
         let releases = self.on.iter().rev().map(|active| async {
             let releasing = tried(&active.fault.id, || self.let_go(active));
@@ -1119,7 +1088,8 @@ impl Keeper {
         let released = join_all(releases).await;
         for (active, done) in self.on.drain(..).rev().zip(released) {
             let (state, detail) = match done {
-                Ok(()) => (FaultState::Reverted, "the network is being removed".to_owned()),
+                Ok(false) => continue,
+                Ok(true) => (FaultState::Reverted, "the network is being removed".to_owned()),
                 Err(seen) => (
                     FaultState::RevertFailed,
                     format!("{seen}; it ends with the network, or with its lease"),
@@ -1130,9 +1100,9 @@ impl Keeper {
         }
     }
 
-    /// Takes one fault back, as if no other were on.
-    async fn let_go(&self, active: &Active) -> Result<(), Trouble> {
-        match &active.fault.kind {
+    /// Takes one fault back, as if no other were on. Returns `false` if the fault is left to end with the network.
+    async fn let_go(&self, active: &Active) -> Result<bool, Trouble> {
+        let done = match &active.fault.kind {
             FaultKind::Pause => {
                 let halted = self.halted(&active.targets);
                 try_join_all(halted.iter().map(|node| self.ops.resume(node)))
@@ -1148,8 +1118,9 @@ impl Keeper {
                     .map(drop)
             }
             kind if kind.strikes_machines() => self.ops.restore_machines(&active.fault.id).await,
-            _ => Ok(()),
-        }
+            _ => return Ok(false),
+        };
+        done.map(|()| true)
     }
 
     /// Links that no fault concerns.
@@ -1174,7 +1145,7 @@ impl Keeper {
         let filters = filters(&self.plan, &self.on);
         let mut links = links_of(&self.plan, active);
         if others {
-            links.extend(all_links(&self.plan));
+            links.extend(fault_links(&self.plan));
         }
         if self.streams() {
             let shapes = shapes(&self.plan, &self.on);
@@ -1225,10 +1196,18 @@ impl Keeper {
         nodes.iter().filter(there).cloned().collect()
     }
 
+    /// Whether a node may still be down or paused, because the backend has not reverted a fault that has ended.
+    fn awaits_revert(&self, node: &str) -> bool {
+        let stops = |kind: &FaultKind| kind.ends_processes() || *kind == FaultKind::Pause;
+        let reverting = lock(&self.reverting);
+        (reverting.iter()).any(|active| stops(&active.fault.kind) && active.is_on(node))
+    }
+
     /// Links whose ends are both up, so that bytes could pass.
     fn live(&self, links: Vec<LinkId>) -> Vec<LinkId> {
         let up = |node: &str| {
             want(&self.on, &self.present, node) == Want::Running
+                && !self.awaits_revert(node)
                 && !told(&self.on, node, &["crash"])
                 && !has_no_room(&self.on, node)
         };
@@ -1240,12 +1219,15 @@ impl Keeper {
 }
 
 /// Tries the revert of a fault up to [`REVERT_TRIES`] times; what was in the way at the last, in words.
-async fn tried<Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<(), String>
+async fn tried<T, Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<T, String>
 where
-    Reverting: Future<Output = Result<(), Trouble>>,
+    Reverting: Future<Output = Result<T, Trouble>>,
 {
     for tries in 1..REVERT_TRIES {
-        let Err(trouble) = revert().await else { return Ok(()) };
+        let trouble = match revert().await {
+            Ok(done) => return Ok(done),
+            Err(trouble) => trouble,
+        };
         tracing::warn!("revert of {id} failed: {trouble}");
         // Whatever was in the way has a moment to pass, and a longer one the next time.
         tokio::time::sleep(REVERT_AGAIN.duration() * tries).await;
@@ -1833,9 +1815,9 @@ fn filters(plan: &Plan, on: &[Active]) -> Vec<PacketShape> {
         .collect()
 }
 
-/// The links that a fault concerns; none for a fault of nodes.
-fn links_of(plan: &Plan, active: &Active) -> Vec<LinkId> {
-    let concerned = |from: &str, to: &str| match &active.fault.kind {
+/// Whether a fault is meant to affect the traffic between two nodes.
+fn concerns(active: &Active, from: &str, to: &str) -> bool {
+    let named = match &active.fault.kind {
         FaultKind::Partition { sides, .. } => {
             let side = |node: &str| sides.iter().position(|side| side.iter().any(|name| name == node));
             side(from) != side(to)
@@ -1846,22 +1828,42 @@ fn links_of(plan: &Plan, active: &Active) -> Vec<LinkId> {
             .any(|(a, b)| (a == from && b == to) || (a == to && b == from)),
         _ => false,
     };
-    let kept = |link: &LinkId| !active.dropped.contains(&link.from) && !active.dropped.contains(&link.to);
-    all_links(plan)
-        .into_iter()
-        .filter(|link| concerned(&link.from, &link.to) && kept(link))
-        .collect()
+    named && !active.dropped.contains(from) && !active.dropped.contains(to)
+}
+
+/// The links that a fault concerns; none for a fault of nodes.
+fn links_of(plan: &Plan, active: &Active) -> Vec<LinkId> {
+    let mut links = fault_links(plan);
+    links.retain(|link| concerns(active, &link.from, &link.to));
+    links
 }
 
 /// Every link of the plan.
 pub(crate) fn all_links(plan: &Plan) -> Vec<LinkId> {
+    link_ids(plan, &plan.network.links)
+}
+
+/// Every link on which a fault can act.
+fn fault_links(plan: &Plan) -> Vec<LinkId> {
+    link_ids(plan, &plan.fault_links())
+}
+
+fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
     let name = |index: usize| plan.network.nodes[index].name.clone();
     let link = |&(from, to): &(usize, usize)| LinkId {
         from: name(from),
         to: name(to),
         port: "p2p".to_owned(),
     };
-    plan.network.links.iter().map(link).collect()
+    pairs.iter().map(link).collect()
+}
+
+/// Checks that the nodes do not bypass a fault, if it has a route check.
+async fn recheck(routes: Option<&RouteCheck>, prober: &Prober) -> Result<(), Miss> {
+    match routes {
+        Some(routes) => routes.recheck(prober).await,
+        None => Ok(()),
+    }
 }
 
 fn fault_record(id: &str, state: FaultState, targets: &[NodeName], detail: String) -> Record {

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::lock;
 use crate::backend::{
-    ComponentState, DATAGRAM_HEADERS, FULL_PACKET, Incarnation, LinkEvidence, LinkId, LinkLook, NodeOps, NodeState,
-    PROBER, PacketEvidence, PacketShape, RunState, StressEvidence, Stressed, Trouble, Volley, VolumeEvidence, Writable,
-    rate_burst, rate_queue,
+    ComponentState, DATAGRAM_HEADERS, FULL_PACKET, Incarnation, LinkEvidence, LinkId, LinkLook, MACHINE_MISMATCH,
+    NodeOps, NodeState, PROBER, PacketEvidence, PacketShape, RunState, StressEvidence, Stressed, Trouble, Volley,
+    VolumeEvidence, Writable, rate_burst, rate_queue,
 };
 use crate::chain::Knocks;
 use crate::chain::rpc::Rpc;
@@ -87,10 +87,18 @@ pub(super) struct Miss {
 
 impl Miss {
     /// Nobody could look, or what was seen can have other reasons.
-    fn blind(seen: impl Into<String>) -> Self {
+    pub(super) fn blind(seen: impl Into<String>) -> Self {
         Self {
             looks: 0,
             ..Self::from(seen.into())
+        }
+    }
+
+    /// The evidence is conclusive without further probes.
+    pub(super) fn certain(seen: String) -> Self {
+        Self {
+            looks: ENOUGH,
+            ..Self::from(seen)
         }
     }
 
@@ -420,8 +428,7 @@ impl Prober {
         looked(limit, || async {
             let seen = self.ops.struck_machines(fault).await;
             seen.map_err(|trouble| {
-                // Any other trouble is that nobody could ask.
-                if trouble.code.contains("/machine-") {
+                if MACHINE_MISMATCH.contains(&trouble.code.as_str()) {
                     trouble.to_string().into()
                 } else {
                     trouble.into()

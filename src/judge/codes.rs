@@ -328,7 +328,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/fault-no-effect",
         "a fault had not the effect that was asked",
-        "No probe from outside the injector saw its effect in time, or the effect vanished before its end: while a fault is on it is looked at every ten seconds, shortly before its end, and once more when something was found. What was judged in its window proves nothing.",
+        "No probe from outside the injector saw its effect in time, or the effect vanished before its end: while a fault is on it is looked at every ten seconds, shortly before its end, and once more when something was found. A link fault also has no effect if the nodes bypass the link proxies by peer discovery, UDP or QUIC: turn those off, or set `link_faults = \"packets\"` under [backend.kubernetes]. What was judged in its window proves nothing.",
     ),
     (
         "infra/revert-failed",

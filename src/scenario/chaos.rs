@@ -260,7 +260,7 @@ pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, 
             }
         }
         Kind::Delay | Kind::Loss => {
-            let links = plan.network.links.iter().map(|&(a, b)| (a.min(b), a.max(b)));
+            let links = plan.fault_links().into_iter().map(|(a, b)| (a.min(b), a.max(b)));
             let of_them: BTreeSet<(usize, usize)> =
                 links.filter(|(a, b)| nodes.contains(a) || nodes.contains(b)).collect();
             let links = of_them.iter().map(|(a, b)| (name(a), name(b))).collect();

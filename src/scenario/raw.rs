@@ -309,6 +309,8 @@ table! {
             pull_secrets: Vec<At<String>>,
             /// Hard limits of the namespace, for example { "requests.cpu" = "2" }.
             quota: Named<String>,
+            /// How `partition`, `isolate` and `delay` are injected; left out: "proxies".
+            link_faults: LinkFaults,
         }
     }
 }
@@ -1585,6 +1587,16 @@ words! {
         "if-not-present" => model::PullPolicy::IfNotPresent,
         /// Not at all.
         "never" => model::PullPolicy::Never,
+    } later {}
+}
+
+words! {
+    /// How link faults are injected between pods.
+    LinkFaults "link_faults" -> model::LinkFaults {
+        /// By TCP proxies inside the pods. Needs no privileges, but the nodes must dial only the peer addresses that trialnet gives them.
+        "proxies" => model::LinkFaults::Proxies,
+        /// By the privileged node agent, in all packets between two pods. Works with peer discovery, UDP and QUIC.
+        "packets" => model::LinkFaults::Packets,
     } later {}
 }
 

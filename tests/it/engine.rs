@@ -11,6 +11,7 @@ mod looks;
 mod membership;
 mod repeat;
 mod reverts;
+mod routes;
 mod stress;
 mod toy;
 mod upgrade;

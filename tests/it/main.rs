@@ -5,6 +5,7 @@
     reason = "a test that cannot go on fails; what it measured or drew is shown when it does"
 )]
 
+mod bypass;
 mod caught;
 mod chain;
 mod cli;

@@ -4,6 +4,7 @@
 //! Engine, observer and judge are the real ones, on the in-memory double and in the runtime's own time, so that a minute takes a moment.
 //! `cargo xtask full seeded` runs ten thousand of them. `TRIALNET_TRIAL=SEED` repeats one and prints its file.
 
+mod bypass;
 mod script;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use trialnet::record::{Event, Phase, Record, Stamped};
 use trialnet::scenario;
 
 use crate::support;
+use bypass::Bypass;
 use script::{Planted, RACES_A_FAULT, UNDER_FAULT, script};
 
 pub(crate) use script::Dice;
@@ -60,6 +62,8 @@ enum Defect {
     Fragile,
     /// Blocks go on although there is no quorum.
     Grows,
+    /// Nodes reach each other around the link proxies.
+    Bypassed(Bypass),
     /// Faults do something else than they say.
     Tampered(Tamper),
     /// Something is wrong with the version to which the first upgrade moves.
@@ -146,6 +150,9 @@ fn defect(plan: &Plan, dice: &mut Dice) -> Defect {
     if has(&|kind| matches!(kind, FaultKind::Partition { .. } | FaultKind::Isolate)) {
         ways.push(Defect::Tampered(Tamper::CutNothing));
     }
+    if let Some(bypass) = Bypass::draw(plan, dice) {
+        ways.extend([Defect::Bypassed(bypass); 4]);
+    }
     dice.one_of(&ways).unwrap()
 }
 
@@ -195,6 +202,8 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
         Defect::Dies(node) => any(&on(node, &["liveness/exit"])),
         Defect::Stall => any(&|finding| finding.class == Class::LivenessFailed || finding.code.starts_with("upgrade/")),
         Defect::Grows => any(&|finding| finding.class == Class::SafetyViolated),
+        Defect::Bypassed(bypass) if bypass.defeats_a_fault => bypass::is_reported(report),
+        Defect::Bypassed(_) => report.findings.iter().all(lost_a_race),
         Defect::Tampered(_) => report.verdict == Verdict::Infrastructure,
         Defect::Exhausted(resource, _) | Defect::NodeExhausted(resource, _) => {
             report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code()
@@ -258,7 +267,10 @@ fn error_line(node: &str, resource: Resource) -> Record {
 }
 
 /// Plays a plan on the double, with the defect from a moment after the begin of the steps on.
-async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
+async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
+    if let Defect::Bypassed(bypass) = defect {
+        bypass.configure(&mut plan);
+    }
     let plan = Arc::new(plan);
     let tamper = match defect {
         Defect::Tampered(tamper) => tamper,
@@ -272,6 +284,9 @@ async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
     memory.tell_keys(keys.collect());
     if let (Defect::Flawed(flaw), Some((_, upgrade))) = (defect, plan.upgrades().next()) {
         memory.flaw(None, &upgrade.to, flaw);
+    }
+    if let Defect::Bypassed(bypass) = defect {
+        bypass.apply(&memory);
     }
     let written = Mutex::new(Vec::new());
     let log = records.clone();
@@ -300,7 +315,11 @@ async fn play(plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
                 }
                 Defect::Fragile => memory.make_fragile(),
                 Defect::Grows => memory.let_grow(true),
-                Defect::Nothing | Defect::Tampered(_) | Defect::Flawed(_) | Defect::Planted(_) => {}
+                Defect::Nothing
+                | Defect::Bypassed(_)
+                | Defect::Tampered(_)
+                | Defect::Flawed(_)
+                | Defect::Planted(_) => {}
             }
         }
         written.lock().unwrap().push(stamped);

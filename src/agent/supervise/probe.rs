@@ -16,12 +16,13 @@ use tokio::net::unix::pipe;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
 
+use super::protocol::{SocketReport, SpecLink};
 use super::usage;
-use crate::agent::damage;
 use crate::agent::datagrams::{self, Ears};
 use crate::agent::reach::{self, Way};
 use crate::agent::table::Proc;
 use crate::agent::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, lock, trouble};
+use crate::agent::{damage, ownership};
 use crate::backend::{Digest, LinkEvidence, PROBER, RunState, Stressed, Trouble, Volley, Writable};
 use crate::model::Ms;
 use crate::record::json_line;
@@ -56,6 +57,13 @@ pub(super) enum Question {
         links: Vec<Way>,
         /// How long a new connection may take to bring its first byte.
         limit: Ms,
+    },
+    /// Which sockets the program has.
+    Sockets {
+        /// Its first process, if it runs.
+        program: Option<u32>,
+        /// The links that it may dial.
+        links: Vec<SpecLink>,
     },
     /// What stands in files.
     Files {
@@ -95,6 +103,8 @@ pub(super) enum Answer {
     State(RunState),
     /// In the order of the question.
     Links(Vec<LinkEvidence>),
+    /// The program's sockets, if the kernel lists them.
+    Sockets(Option<SocketReport>),
     /// What stands in files.
     Files(Vec<Digest>),
     /// Whether the folder can be written to.
@@ -171,6 +181,7 @@ async fn answer(question: Question, ears: &Ears) -> Result<Answer, Trouble> {
             let (counts, overrun) = ears.heard(port).map_err(failed)?;
             Ok(Answer::Heard { counts, overrun })
         }
+        Question::Sockets { program, links } => Ok(Answer::Sockets(socket_report(program, links))),
         Question::State(proc) => Ok(Answer::State(proc.state())),
         Question::Stressed(proc) => Ok(Answer::Stressed(usage::look(proc).await)),
         Question::Volume(root) => usage::writable(&root)
@@ -179,6 +190,20 @@ async fn answer(question: Question, ears: &Ears) -> Result<Answer, Trouble> {
         Question::Files { node, root, pattern } => damage::digests(&node, &root, &pattern).map(Answer::Files),
         Question::Links { links, limit } => reach::links(links, source, limit).await.map(Answer::Links),
     }
+}
+
+fn socket_report(program: Option<u32>, links: Vec<SpecLink>) -> Option<SocketReport> {
+    let sockets = ownership::socket_table()?;
+    let is_used = |link: &SpecLink| {
+        let mut clients = sockets.iter().filter_map(|socket| socket.client_of(link.listen));
+        clients.any(|client| client.ip() != SOURCE)
+    };
+    let held = ownership::held_by(&program.into_iter().collect(), &sockets);
+    let held = held.into_values().flatten();
+    Some(SocketReport {
+        proxied: links.into_iter().filter(is_used).map(|link| link.link).collect(),
+        external: held.filter(|socket| !socket.local.ip().is_loopback()).collect(),
+    })
 }
 
 fn source(link: SocketAddr) -> Option<IpAddr> {

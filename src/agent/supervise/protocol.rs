@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backend::traffic::Socket;
 use crate::backend::{
     Copying, Damage, Digest, LinkEvidence, LinkId, LinkLook, LinkShape, RunState, Stressed, Trouble, Volley, Writable,
     Write,
@@ -97,6 +98,15 @@ pub struct SpecLink {
     pub port: u16,
 }
 
+/// How a component is connected to other pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SocketReport {
+    /// The links whose proxy has a connection, open or recently closed, that is not a probe.
+    pub proxied: Vec<LinkId>,
+    /// The sockets of the program's processes, except those on loopback addresses.
+    pub external: Vec<Socket>,
+}
+
 /// Trialnet asks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Call {
@@ -163,6 +173,8 @@ pub enum Ask {
         /// How.
         look: LinkLook,
     },
+    /// Lists the program's sockets and the links that it uses. Answered with [`Reply::Sockets`].
+    Sockets,
     /// Counts the datagrams that come to a new port of the pod, for a short while. A process of its own does. Answered with
     /// [`Reply::Listens`].
     Listen,
@@ -238,6 +250,8 @@ pub enum Reply {
     },
     /// What was seen of the links, in the order of the question.
     Links(Vec<LinkEvidence>),
+    /// The program's sockets; `None` if the kernel does not list them.
+    Sockets(Option<SocketReport>),
     /// What stands in a file.
     Text(String),
     /// What files are like.

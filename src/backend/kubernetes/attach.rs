@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1;
 use kube::core::{Selector, SelectorExt as _};
 use tokio::sync::{OnceCell, mpsc};
@@ -24,12 +24,13 @@ use super::claim::Claim;
 use super::datagrams::{self, Datagrams};
 use super::labels;
 use super::logs::{self, Logs};
+use super::packet_links::{AgentProbe, PacketRules};
 use super::packets::{Packets, odd};
 use super::provider;
 use super::tunnel::{self, Forward};
 use super::watch::{self, Container, Crashed, Pods, State, TAIL, Terminated, View};
 use super::{Kubernetes, KubernetesOptions, LAST_WORDS, LOST, PROMPT, RENEW, access, capabilities, lock};
-use crate::agent::packets::protocol::{Ask, Open, Reply};
+use crate::agent::packets::protocol::{Ask, Reply};
 use crate::agent::{node_trouble, trouble};
 use crate::backend::{
     Addresses, Capabilities, ComponentState, Deployer, Endpoint, Incarnation, Job, JobOutput, LinkEvidence, LinkId,
@@ -221,22 +222,11 @@ struct Shared {
     /// A run of its own by which the agents know this one, where something is done to nodes that only they can do.
     beside: Option<Kubernetes>,
     agents: OnceLock<Packets>,
-    force: Mutex<Force>,
+    rules: PacketRules,
     /// Nodes that a step has halted, now or before.
     halted: Mutex<BTreeSet<NodeName>>,
     watching: Mutex<Option<AbortOnDropHandle<()>>>,
     over: std::sync::atomic::AtomicBool,
-}
-
-/// What becomes of packets.
-#[derive(Default)]
-struct Force {
-    /// Those of links that are cut.
-    cut: Vec<PacketShape>,
-    /// Those that are lost or bound.
-    lost: Vec<PacketShape>,
-    /// Those that wait.
-    slow: Vec<LinkShape>,
 }
 
 struct Site {
@@ -284,7 +274,7 @@ impl Found {
                 ended: Mutex::default(),
                 beside,
                 agents: OnceLock::new(),
-                force: Mutex::default(),
+                rules: PacketRules::default(),
                 halted: Mutex::default(),
                 watching: Mutex::default(),
                 over: std::sync::atomic::AtomicBool::new(false),
@@ -478,35 +468,18 @@ impl Found {
     }
 
     async fn do_shape(&self, shapes: &[LinkShape]) -> Result<(), Trouble> {
-        let cut = |LinkShape { link, .. }: &LinkShape| {
-            let way = |from: &NodeName, to: &NodeName| PacketShape {
-                from: from.clone(),
-                to: to.clone(),
-                loss: 1.0,
-                rate: None,
-            };
-            [way(&link.from, &link.to), way(&link.to, &link.from)]
-        };
-        {
-            let force = &mut lock(&self.shared.force);
-            force.cut = shapes.iter().filter(|shape| shape.cut).flat_map(cut).collect();
-            let waits = |shape: &&LinkShape| shape.latency + shape.jitter > Ms(0);
-            force.slow = shapes.iter().filter(waits).cloned().collect();
-        }
+        self.shared.rules.set_shapes(shapes);
         self.force().await
     }
 
     async fn do_filter(&self, shapes: &[PacketShape]) -> Result<(), Trouble> {
-        lock(&self.shared.force).lost = shapes.to_vec();
+        self.shared.rules.set_filters(shapes);
         self.force().await
     }
 
     /// Has the agents make of packets what links and packets are to suffer.
     async fn force(&self) -> Result<(), Trouble> {
-        let (shapes, slow) = {
-            let force = lock(&self.shared.force);
-            ([force.cut.as_slice(), &force.lost].concat(), force.slow.clone())
-        };
+        let (shapes, slow) = self.shared.rules.merged();
         match self.shared.agents.get() {
             Some(agents) => agents.filter(&shapes, &slow, PROMPT).await,
             None if shapes.is_empty() && slow.is_empty() => Ok(()),
@@ -555,66 +528,16 @@ impl Found {
         }
     }
 
-    /// Asks the agent of a node's machine for a look from within its pod.
-    async fn look(&self, node: &str, ask: impl FnOnce(String) -> Ask) -> Result<Reply, Trouble> {
-        let agents = self.shared.agents(Some(node), "links looked at between")?;
-        let place = self.shared.network()?.pods.look(|view| {
-            let pod = view.pod_of(node)?;
-            Some((pod.host.clone()?, pod.uid.clone()))
-        });
-        let none = || node_trouble("infra/io", node, "a pod to look from", "there is none at the moment");
-        let (host, pod) = place.ok_or_else(none)?;
-        agents.ask(&host, &ask(pod), PROMPT).await
+    /// Probes from inside the pods. An error names `node`, if the probe is about one.
+    fn probe(&self, node: Option<&str>) -> Result<AgentProbe<'_>, Trouble> {
+        Ok(AgentProbe {
+            agents: self.shared.agents(node, "links looked at between")?,
+            pods: &self.shared.network()?.pods,
+        })
     }
 
-    /// Listens in the pod of a node: where datagrams are counted, and where anybody may connect.
-    async fn listen_in(&self, node: &str) -> Result<(SocketAddr, SocketAddr), Trouble> {
-        let (datagrams, connections) = match self.look(node, |pod| Ask::Listen { pod }).await? {
-            Reply::Listens { datagrams, connections } => (datagrams, connections),
-            other => return Err(odd(node, &other)),
-        };
-        let ip = self.shared.network()?.pods.look(|view| view.pod_of(node)?.ip.clone());
-        let at = |port| datagrams::at(node, ip.as_deref(), port);
-        Ok((at(datagrams)?, at(connections)?))
-    }
-
-    /// Who dials whom is not known, so all connections between two nodes are those of their link.
     async fn do_probe(&self, links: &[LinkId], look: &LinkLook) -> Result<Vec<LinkEvidence>, Trouble> {
-        let dialled: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
-        let listening = try_join_all(dialled.iter().map(|node| self.listen_in(node))).await?;
-        let listening: BTreeMap<&NodeName, SocketAddr> = dialled
-            .into_iter()
-            .zip(listening.into_iter().map(|(_, to)| to))
-            .collect();
-        let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
-        let (listening, limit) = (&listening, look.limit);
-        let reached = try_join_all(ends.iter().map(|node| async move {
-            let own: Vec<&LinkId> = links.iter().filter(|link| link.from == **node).collect();
-            let to = own.iter().map(|link| listening[&link.to]).collect();
-            match self.look(node, |pod| Ask::Reach { pod, to, limit }).await? {
-                Reply::Reached { answers, itself, open } => {
-                    let answers: BTreeMap<&NodeName, Option<Ms>> =
-                        own.into_iter().map(|link| &link.to).zip(answers).collect();
-                    Ok((answers, itself, open))
-                }
-                other => Err(odd(node, &other)),
-            }
-        }))
-        .await?;
-        let reached: BTreeMap<&NodeName, _> = ends.into_iter().zip(reached).collect();
-        let agents = self.shared.agents(None, "links looked at between")?;
-        let evidence = |link: &LinkId| {
-            let (answers, itself, open) = &reached[&link.from];
-            let accepted = &reached[&link.to].2;
-            Ok(LinkEvidence {
-                link: link.clone(),
-                first_byte: answers.get(&link.to).copied().flatten(),
-                past: itself.filter(|_| look.past),
-                open: received(open.as_deref(), &agents.addresses(&link.to)?),
-                accepted: received(accepted.as_deref(), &agents.addresses(&link.from)?),
-            })
-        };
-        links.iter().map(evidence).collect()
+        self.probe(None)?.links(links, look).await
     }
 
     /// Ends the watch and the logs, and takes the run off the agents. The pods stay as they are.
@@ -639,7 +562,7 @@ impl Found {
 
 impl Datagrams for Found {
     async fn listen(&self, node: &str) -> Result<SocketAddr, Trouble> {
-        Ok(self.listen_in(node).await?.0)
+        Ok(self.probe(Some(node))?.listen(node).await?.0)
     }
 
     async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, volley: Volley) -> Result<Ms, Trouble> {
@@ -649,14 +572,18 @@ impl Datagrams for Found {
             sender,
             volley,
         };
-        match self.look(node, ask).await? {
+        match self.probe(Some(node))?.request(node, ask).await? {
             Reply::Sent { took } => Ok(took),
             other => Err(odd(node, &other)),
         }
     }
 
     async fn heard(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), Trouble> {
-        match self.look(node, |pod| Ask::Heard { pod, port }).await? {
+        match self
+            .probe(Some(node))?
+            .request(node, |pod| Ask::Heard { pod, port })
+            .await?
+        {
             Reply::Heard { counts, overrun } => Ok((counts, overrun)),
             other => Err(odd(node, &other)),
         }
@@ -922,23 +849,6 @@ fn incarnations(view: &View, node: &str) -> Vec<Option<(Incarnation, bool)>> {
         Some((place, matches!(container.state, State::Running { .. })))
     };
     names.unwrap_or_default().iter().map(incarnation).collect()
-}
-
-/// What connections have received whose other end is at one of these addresses, each by the higher of its ports: the lower may be that of a listener, which
-/// many have.
-fn received(open: Option<&[Open]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
-    let mut received = BTreeMap::new();
-    for Open {
-        port,
-        peer,
-        received: bytes,
-    } in open?
-    {
-        if from.iter().any(|address| peer.ip() == IpAddr::V4(*address)) {
-            *received.entry(peer.port().max(*port)).or_default() += bytes;
-        }
-    }
-    Some(received)
 }
 
 /// Something that happened to a node.
@@ -1504,23 +1414,5 @@ mod tests {
             ["exited true None", "started 4"],
             "a step ended the container alone"
         );
-    }
-
-    #[test]
-    fn connections_belong_to_the_node_at_the_other_end() {
-        let open = |port, peer: &str, received| Open {
-            port,
-            peer: peer.parse().unwrap(),
-            received,
-        };
-        let all = [
-            open(40_000, "10.0.0.1:26656", 5),
-            open(26_656, "10.0.0.1:50000", 7),
-            open(26_656, "10.0.0.2:50001", 9),
-        ];
-        let of = |ip: &str| received(Some(&all), &[ip.parse().unwrap()]).unwrap();
-        assert_eq!(of("10.0.0.1"), BTreeMap::from([(40_000, 5), (50_000, 7)]));
-        assert_eq!(of("10.0.0.3"), BTreeMap::new());
-        assert_eq!(received(None, &[]), None);
     }
 }

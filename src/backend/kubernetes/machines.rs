@@ -203,7 +203,7 @@ async fn nobody_else(api: &Api, machine: &str, namespace: &str) -> Result<(), Tr
 /// Whether a machine of a kind cluster is off, in words.
 ///
 /// # Errors
-/// `infra/machine-docker` where it is not, or docker does not say.
+/// `infra/machine-held` if it is not; `infra/machine-docker` if docker does not answer.
 pub async fn is_off(machine: &str, cluster: &str, outage: Outage) -> Result<String, Trouble> {
     let wanted = match outage {
         Outage::Stop => "exited",
@@ -214,7 +214,7 @@ pub async fn is_off(machine: &str, cluster: &str, outage: Outage) -> Result<Stri
             Ok(format!("{} says that {machine} is {state}", env::kind_provider()))
         }
         seen => Err(trouble(
-            DOCKER,
+            "infra/machine-held",
             format!("the container {machine} is {wanted}"),
             format!("{} says {seen:?}", env::kind_provider()),
         )),
@@ -494,7 +494,7 @@ pub const CODES: &[Code] = &[
     ),
     (
         "infra/machine-held",
-        "a machine takes no pods for another reason, or takes some although it is cordoned",
+        "a machine takes no pods for another reason, or is not in the state that a fault requires",
         "Somebody else has cordoned it, or another run has struck it, before the fault; or somebody has undone the fault while it was on. `kubectl get nodes --show-labels` says who.",
     ),
 ];

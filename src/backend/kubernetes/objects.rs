@@ -471,7 +471,7 @@ pub fn nodes(
         let metadata = || node_meta(spec, options);
         objects.push(Object::ConfigMap(mounted.config_map(metadata())));
         objects.extend(mounted.secret(metadata()).map(Object::Secret));
-        objects.extend(service(spec, addresses, metadata()).map(Object::Service));
+        objects.extend(service(spec, addresses, options, metadata()).map(Object::Service));
         objects.push(Object::StatefulSet(set));
     }
     Ok(objects)
@@ -494,7 +494,7 @@ pub fn network(
 }
 
 /// A stable address for a node. It leads to the pod also before the node answers, since nodes find each other by it.
-fn service(spec: &NodeSpec, addresses: &Addresses, metadata: ObjectMeta) -> Option<Service> {
+fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options, metadata: ObjectMeta) -> Option<Service> {
     let ports: BTreeMap<&str, u16> = (spec.components.iter())
         .flat_map(|component| ports(spec, component, addresses))
         .collect();
@@ -508,13 +508,23 @@ fn service(spec: &NodeSpec, addresses: &Addresses, metadata: ObjectMeta) -> Opti
         protocol: Some("TCP".into()),
         ..ServicePort::default()
     };
+    let mut ports: Vec<ServicePort> = ports.into_iter().map(port).collect();
+    // Packet rules also act on UDP, so nodes may reach each other that way.
+    if options.settings.link_faults == crate::model::LinkFaults::Packets {
+        let udp = |tcp: ServicePort| ServicePort {
+            name: tcp.name.as_ref().map(|name| format!("{name}-udp")),
+            protocol: Some("UDP".into()),
+            ..tcp
+        };
+        ports.extend(ports.clone().into_iter().map(udp));
+    }
     Some(Service {
         metadata,
         spec: Some(ServiceSpec {
             type_: Some("ClusterIP".into()),
             publish_not_ready_addresses: Some(true),
             selector: Some(node_label(spec)),
-            ports: Some(ports.into_iter().map(port).collect()),
+            ports: Some(ports),
             ..ServiceSpec::default()
         }),
         ..Service::default()

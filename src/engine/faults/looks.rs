@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::super::probe::{Miss, Samples};
-use super::{Active, Keeper, Look, Reply, VERIFY, missed};
+use super::{Active, Keeper, Look, Reply, VERIFY, missed, recheck};
 use crate::model::{Lasts, Ms};
 
 /// How often a fault is looked at.
@@ -135,8 +135,14 @@ impl Keeper {
     /// Looks at a fault that was verified, and records it if its effect has vanished or grown.
     pub(super) fn look_at(&self, active: Active, look: Look, limit: Ms) -> impl Future<Output = ()> + Send + use<> {
         let (desk, prober, changes) = (self.desk.clone(), self.prober.clone(), self.changes.clone());
+        let routes = self.route_check(&active);
         async move {
-            let Some(before) = changes.still() else { return };
+            let before = changes.still();
+            // A bypass is evidence whatever else is changing.
+            if let Err(miss) = recheck(routes.as_ref(), &prober).await {
+                return missed(&desk, &active, &miss);
+            }
+            let Some(before) = before else { return };
             let Err(miss) = look.verify(&prober, Some(limit)).await else {
                 return;
             };

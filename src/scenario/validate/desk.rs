@@ -99,6 +99,10 @@ impl Check<'_> {
             Action::Fault(fault) if in_pods && fault.kind.loses_packets() => {
                 Some(("packets are held up only as long as somebody renews it", None))
             }
+            Action::Fault(fault) if fault.kind.is_of_links() && self.plan.has_packet_links() => Some((
+                "packet rules expire unless a run renews them",
+                Some("write a scenario and `trialnet run` it, or bring the network up without `link_faults`"),
+            )),
             Action::Fault(fault) if fault.on_restart == OnRestart::Drop => Some((
                 "nobody is there to see a restart when this command has ended, so that a fault could be dropped with it",
                 Some("leave `on_restart` out, or write a scenario and `trialnet run` it"),

@@ -971,8 +971,8 @@ impl Check<'_> {
 
     /// Each pair of peers once, the lower index first.
     pub(super) fn links(&self) -> impl Iterator<Item = (usize, usize)> {
-        let links = self.plan.network.links.iter();
-        links.map(|&(a, b)| (a.min(b), a.max(b)))
+        let links = self.plan.fault_links().into_iter();
+        links.map(|(a, b)| (a.min(b), a.max(b)))
     }
 
     /// What becomes of a fault when others take its targets' places. `None`: a problem was reported.

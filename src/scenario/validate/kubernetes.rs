@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Check, Here};
 use crate::backend::kubernetes::{labels, outage};
-use crate::model::{Action, Attach, Ms, ObserveFrom, Part, PullSecret, Resources};
+use crate::model::{Action, Attach, LinkFaults, Ms, ObserveFrom, Part, PullSecret, Resources};
 use crate::scenario::diag::Problem;
 use crate::scenario::explain as code;
 use crate::scenario::raw::{self, At, Named, Time};
@@ -25,6 +25,7 @@ impl Check<'_> {
             own_image,
             pull_secrets,
             quota,
+            link_faults,
             table: _,
         } = &table.value;
         for text in [context, cluster, node_image, own_image].into_iter().flatten() {
@@ -51,6 +52,25 @@ impl Check<'_> {
         kubernetes.own_image = text(own_image);
         kubernetes.pull_secrets = pull_secrets;
         kubernetes.quota = quota;
+        if let Some(method) = link_faults {
+            let attached = raw.network.as_ref().is_some_and(|network| network.attach.is_some());
+            self.link_faults(method, attached);
+        }
+    }
+
+    fn link_faults(&mut self, method: &At<raw::LinkFaults>, attached: bool) {
+        match method.0 {
+            LinkFaults::Packets if self.options.capabilities.lacks.contains_key("packet-links") => {
+                self.not_offered_as("packet-links", "link_faults = \"packets\"", &method.at);
+            }
+            LinkFaults::Proxies if attached => self.refused_setting(
+                &method.at,
+                "attached pods have no link proxies".to_owned(),
+                "not with `attach`",
+                "remove `link_faults`: link faults on attached pods always act on packets",
+            ),
+            method => self.plan.kubernetes.link_faults = method,
+        }
     }
 
     /// From where the nodes are observed; the network is known.

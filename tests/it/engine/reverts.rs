@@ -90,3 +90,70 @@ async fn a_wipe_that_leaves_the_data_is_infrastructure() {
         "{codes:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_that_ends_with_the_network_is_not_recorded_as_reverted() {
+    let misbehave = FaultKind::Misbehave {
+        how: "freeze".to_owned(),
+        byzantine: false,
+    };
+    for kind in [FaultKind::Kill, FaultKind::ReadOnly, misbehave] {
+        let held = fault("held", kind, &["validator-3"], Lasts::UntilHealed);
+        let too_many = expect(What::Progress { blocks: 1000 }, Window::Within(Ms(500)));
+        let ended = run(plan(vec![("held", held), ("", too_many)]), Tamper::None).await;
+        assert_eq!(ended.states("held"), WHOLE_LIFE[..3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_docker_failure_is_no_evidence_about_a_fault() {
+    let off = fault(
+        "off",
+        FaultKind::Machine(Outage::Stop),
+        &["validator-1"],
+        Lasts::UntilHealed,
+    );
+    let ended = run(pods(vec![("off", off)]), Tamper::DockerFails).await;
+    ended.verdict(Verdict::Infrastructure);
+    assert!(!ended.states("off").contains(&FaultState::NoEffect));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_misbehaviour_that_ends_while_its_node_is_paused_is_over_when_it_resumes() {
+    let freeze = FaultKind::Misbehave {
+        how: "freeze".to_owned(),
+        byzantine: false,
+    };
+    let on = |id, kind, secs| (id, fault(id, kind, &["validator-3"], Lasts::For(Ms::secs(secs))));
+    let steps = vec![
+        on("odd", freeze, 1),
+        on("paused", FaultKind::Pause, 2),
+        ("", recovery("paused")),
+    ];
+    run(plan(steps), Tamper::None).await.verdict(Verdict::Passed);
+}
+
+fn time_of(ended: &Ended, fault: &str, wanted: FaultState) -> Ms {
+    let is_it = |record: &Record| matches!(record, Record::Fault { id, state, .. } if id == fault && *state == wanted);
+    ended.records.iter().find(|stamped| is_it(&stamped.record)).unwrap().at
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_revert_delays_only_the_faults_of_its_own_node() {
+    let on = |id, kind, node, secs| (id, fault(id, kind, &[node], Lasts::For(Ms::secs(secs))));
+    let steps = vec![
+        on("slow", FaultKind::Kill, "validator-3", 1),
+        on("ends", FaultKind::Isolate, "validator-2", 2),
+        ("", Action::Wait(Ms::secs(3))),
+        on("begins", FaultKind::Isolate, "validator-1", 1),
+        on("same", FaultKind::Pause, "validator-3", 1),
+        ("", Action::Wait(Ms::secs(12))),
+    ];
+    let ended = run(plan(steps), Tamper::RevertSlowly(Ms::secs(8))).await;
+    let at = |id, state| time_of(&ended, id, state);
+    let lasted = at("ends", FaultState::Reverted).since(at("ends", FaultState::Verified));
+    assert!(lasted <= Ms(2010), "{lasted}");
+    let slow = at("slow", FaultState::Reverted);
+    assert!(at("begins", FaultState::RevertVerified) < slow);
+    assert!(at("same", FaultState::Injected) >= slow);
+}

@@ -142,3 +142,31 @@ async fn sigkill_during_a_fault_leaves_nothing_and_spares_foreign_objects() {
     run.can_be_judged();
     others.are_as_before().await;
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn link_faults_are_injected_into_packets_on_request() {
+    let steps = r#"
+[[steps]]
+id = "split"
+partition = { sides = [["validator-0", "validator-1"], ["validator-2", "validator-3"]] }
+[[steps]]
+expect.halt = { of = "split", for = "3s" }
+[[steps]]
+heal = ["split"]
+[[steps]]
+expect.recovery = { of = "split", within = "2m" }
+[[steps]]
+id = "slow"
+delay = { nodes = ["validator-0"], latency = "100ms" }
+[[steps]]
+expect.progress = { blocks = 3, within = "2m" }
+[backend.kubernetes]
+link_faults = "packets"
+"#;
+    let api = cluster().await;
+    let run = passes(&api, &scenario(DEVNODE, steps)).await;
+    // One link for each pair across the partition.
+    let verified = detail(&run, "split", "verified");
+    assert!(verified.contains("no byte on 4 new"), "{verified}");
+}

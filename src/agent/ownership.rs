@@ -1,0 +1,84 @@
+//! Reads the socket table of this network namespace, and finds out which process tree holds which socket.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::table;
+use crate::backend::traffic::Socket;
+
+/// All TCP and UDP sockets, closed connections included; `None` if the operating system does not list them. Blocks.
+pub(crate) fn socket_table() -> Option<Vec<Socket>> {
+    #[cfg(target_os = "linux")]
+    {
+        (super::sockets::all().inspect_err(|error| tracing::debug!("cannot list sockets: {error}"))).ok()
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        None
+    }
+}
+
+/// For each of the processes `roots`, the `sockets` that it, its process group or its descendants hold. Blocks.
+pub(crate) fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<Socket>> {
+    let processes = processes();
+    let by_inode: BTreeMap<u32, &Socket> = sockets.iter().map(|socket| (socket.inode, socket)).collect();
+    let mut held: BTreeMap<u32, Vec<Socket>> = BTreeMap::new();
+    for &pid in processes.keys() {
+        // Bounded, because the table is not read atomically and may contain a cycle.
+        let ancestors = std::iter::successors(Some(pid), |pid| Some(processes.get(pid)?.parent)).take(64);
+        let mut candidates = ancestors.flat_map(|pid| [pid, processes.get(&pid).map_or(pid, |process| process.group)]);
+        if let Some(root) = candidates.find(|pid| roots.contains(pid)) {
+            let own = socket_inodes(pid).filter_map(|inode| by_inode.get(&inode).copied());
+            held.entry(root).or_default().extend(own);
+        }
+    }
+    held
+}
+
+struct Process {
+    parent: u32,
+    group: u32,
+}
+
+/// All processes by pid.
+fn processes() -> BTreeMap<u32, Process> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let process = |entry: std::fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+        let mut fields = table::fields(&stat)?.skip(1);
+        let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        Some((pid, Process { parent, group }))
+    };
+    entries.filter_map(process).collect()
+}
+
+/// The inodes of a process's sockets; none if it has exited.
+fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
+    entries.flatten().filter_map(|entry| {
+        let target = std::fs::read_link(entry.path()).ok()?;
+        target
+            .to_str()?
+            .strip_prefix("socket:[")?
+            .strip_suffix(']')?
+            .parse()
+            .ok()
+    })
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_belongs_to_the_process_that_holds_it() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let sockets = socket_table().expect("this test needs a kernel with sock_diag");
+        let (me, absent) = (std::process::id(), u32::MAX);
+        let held = held_by(&BTreeSet::from([me, absent]), &sockets);
+        let address = listener.local_addr().unwrap();
+        assert!(held[&me].iter().any(|socket| socket.local == address));
+        assert!(!held.contains_key(&absent));
+    }
+}

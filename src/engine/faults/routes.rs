@@ -1,0 +1,190 @@
+//! Checks that the nodes' own traffic takes the links on which a fault acts.
+//!
+//! The other link probes open connections of their own, so they show only that the injector works. Nodes that find each
+//! other by discovery, or use UDP, do not feel a fault that a proxy injects.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::super::probe::{Miss, Prober};
+use super::{Active, Keeper, Want, concerns, joins, links_of, shapes, want};
+use crate::backend::LinkId;
+use crate::backend::traffic::{Bypass, Traffic, Transport};
+use crate::model::{FaultKind, Ms, NodeName, Plan, SyncBy};
+
+/// How long the nodes may take to dial a link. A fault can be injected before they have connected, or just after a restart.
+const DIAL_TIMEOUT: Ms = Ms::secs(15);
+const POLL_INTERVAL: Ms = Ms(200);
+
+const PROBLEM: &str = "the nodes' traffic does not use the links that the fault acts on";
+/// Short, because findings are truncated.
+const REMEDY: &str =
+    "turn off peer discovery, UDP and QUIC, or run on Kubernetes with `backend.kubernetes.link_faults = \"packets\"`";
+
+/// The routes that the nodes must, and must not, use while a link fault is active.
+pub(super) struct RouteCheck {
+    plan: Arc<Plan>,
+    /// The nodes whose sockets are read.
+    nodes: Vec<NodeName>,
+    /// The pairs that the fault should affect, but does not if their traffic is direct. Each is listed both ways.
+    exposed: BTreeSet<(NodeName, NodeName)>,
+    /// The fault's proxied links that could carry traffic: both ends run, and no other fault cuts them.
+    usable: Vec<LinkId>,
+    targets: Vec<NodeName>,
+}
+
+impl Keeper {
+    /// The route check of a fault; `None` if it is not a link fault, or if packet rules cover all of its pairs.
+    pub(super) fn route_check(&self, active: &Active) -> Option<RouteCheck> {
+        let kind = &active.fault.kind;
+        if !kind.is_of_links() || self.plan.has_packet_links() {
+            return None;
+        }
+        // On Kubernetes the node agent injects these, whatever route the packets of a planned pair take.
+        let by_packets = kind.loses_packets() && !self.streams();
+        let is_cut = matches!(kind, FaultKind::Partition { .. } | FaultKind::Isolate);
+        let all = &self.plan.network.nodes;
+        let planned: BTreeSet<_> = (self.plan.network.links.iter())
+            .flat_map(|&(a, b)| [(a, b), (b, a)])
+            .collect();
+        let mut exposed = BTreeSet::new();
+        for (a, from) in all.iter().map(|node| &node.name).enumerate() {
+            for (b, to) in all.iter().map(|node| &node.name).enumerate() {
+                let is_exposed = if planned.contains(&(a, b)) {
+                    !by_packets && concerns(active, from, to)
+                } else if is_cut {
+                    concerns(active, from, to)
+                } else {
+                    // Delays and rates list only planned pairs.
+                    active.is_on(from) || active.is_on(to)
+                };
+                if a != b && is_exposed {
+                    exposed.insert((from.clone(), to.clone()));
+                }
+            }
+        }
+        if exposed.is_empty() {
+            return None;
+        }
+        let others = shapes(&self.plan, self.on.iter().filter(|on| on.fault.id != active.fault.id));
+        let mut usable = self.live(links_of(&self.plan, active));
+        usable.retain(|link| !by_packets && !others.iter().any(|shape| shape.cut && shape.link == *link));
+        let exists = |node: &NodeName| {
+            matches!(want(&self.on, &self.present, node), Want::Running | Want::Paused) && !self.awaits_revert(node)
+        };
+        Some(RouteCheck {
+            plan: Arc::clone(&self.plan),
+            nodes: all.iter().map(|node| node.name.clone()).filter(exists).collect(),
+            exposed,
+            usable,
+            targets: active.kept(),
+        })
+    }
+}
+
+impl RouteCheck {
+    /// Waits until the nodes use the fault's links.
+    ///
+    /// # Errors
+    /// The nodes bypass a link, have not dialled within [`DIAL_TIMEOUT`], or their sockets could not be read.
+    pub(super) async fn wait_for_use(&self, prober: &Prober) -> Result<(), Miss> {
+        let deadline = Instant::now() + DIAL_TIMEOUT.duration();
+        loop {
+            let miss = match prober.ops.traffic(&self.nodes).await {
+                Ok(Some(traffic)) => {
+                    self.reject_bypass(&traffic)?;
+                    let Some(links) = self.unused_links(&traffic) else {
+                        return Ok(());
+                    };
+                    Miss::certain(format!(
+                        "{PROBLEM}: no node connected to the proxy of {links} within {DIAL_TIMEOUT}; {REMEDY}"
+                    ))
+                }
+                // The built-in adapters turn discovery off, and do not let a scenario turn it on.
+                Ok(None) if self.plan.network.custom.is_none() => return Ok(()),
+                Ok(None) => {
+                    return Err(Miss::blind(
+                        "cannot tell whether the nodes use the link proxies: that needs Linux with socket diagnostics",
+                    ));
+                }
+                Err(trouble) => trouble.into(),
+            };
+            if Instant::now() >= deadline {
+                return Err(miss);
+            }
+            tokio::time::sleep(POLL_INTERVAL.duration()).await;
+        }
+    }
+
+    /// Reads the sockets once. A node may fall back on a direct route only after the fault has affected it.
+    ///
+    /// # Errors
+    /// The nodes bypass a link. Sockets that cannot be read are no evidence of that.
+    pub(super) async fn recheck(&self, prober: &Prober) -> Result<(), Miss> {
+        match prober.ops.traffic(&self.nodes).await {
+            Ok(Some(traffic)) => self.reject_bypass(&traffic),
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
+    fn reject_bypass(&self, traffic: &Traffic) -> Result<(), Miss> {
+        let mut bypasses = traffic.bypasses.iter().filter(|bypass| self.is_relevant(bypass));
+        let Some(Bypass {
+            from,
+            to,
+            transport,
+            address,
+        }) = bypasses.next()
+        else {
+            return Ok(());
+        };
+        let route = match (from, transport) {
+            (Some(from), Transport::Tcp) => {
+                format!("{from} is connected to {to} at {address}, bypassing the proxy of the link {from} -> {to}")
+            }
+            (Some(from), Transport::Udp) => {
+                format!("{to} receives UDP at {address}, bypassing the proxy of the link {from} -> {to}")
+            }
+            (None, _) => format!("short connections reach {to} at {address}, bypassing the proxies of its links"),
+        };
+        let more = match bypasses.count() {
+            0 => String::new(),
+            more => format!(" (and {more} more)"),
+        };
+        Err(Miss::certain(format!("{PROBLEM}: {route}{more}; {REMEDY}")))
+    }
+
+    fn is_relevant(&self, Bypass { from, to, .. }: &Bypass) -> bool {
+        let Some(from) = from else {
+            return self.exposed.iter().any(|(_, end)| end == to);
+        };
+        // State sync verifies its snapshot over the RPC of other nodes, which is not a link.
+        let mut nodes = self.plan.network.nodes.iter();
+        let syncs_state = nodes.any(|node| node.name == *from && node.sync == SyncBy::State);
+        !syncs_state && self.exposed.contains(&(from.clone(), to.clone()))
+    }
+
+    /// Names the links on which traffic is still missing.
+    ///
+    /// Not every pair has to connect: a chain may limit its peers, and keeps one connection per pair whichever side
+    /// dialled. But one of the fault's pairs must use a proxy, and no target may do without proxies altogether.
+    fn unused_links(&self, traffic: &Traffic) -> Option<String> {
+        let is_used = |link: &LinkId| traffic.proxied.iter().any(|used| joins(used, &link.from, &link.to));
+        let has_end = |link: &LinkId, node: &NodeName| link.from == *node || link.to == *node;
+        let unused: Vec<&LinkId> = if self.usable.iter().any(is_used) {
+            let mut idle = self.targets.clone();
+            idle.retain(|node| !traffic.proxied.iter().any(|link| has_end(link, node)));
+            let of_idle = |link: &&LinkId| idle.iter().any(|node| has_end(link, node));
+            self.usable.iter().filter(of_idle).collect()
+        } else {
+            self.usable.iter().collect()
+        };
+        let (LinkId { from, to, .. }, rest) = unused.split_first()?;
+        Some(match rest.len() {
+            0 => format!("the link {from} -> {to}"),
+            more => format!("the link {from} -> {to} (and {more} more)"),
+        })
+    }
+}
