@@ -107,7 +107,9 @@ fn needs(plan: &Plan, backend: BackendKind) -> (bool, String) {
 
 /// Whether the kubeconfig leads to a cluster of this machine; nothing is asked of it.
 fn has_cluster() -> bool {
-    provider::choose(&Kubernetes::default(), &Flags::default()).is_ok()
+    static FOUND: std::sync::LazyLock<bool> =
+        std::sync::LazyLock::new(|| provider::choose(&Kubernetes::default(), &Flags::default()).is_ok());
+    *FOUND
 }
 
 /// A program of the versions that are used which is not on this machine.

@@ -55,6 +55,10 @@ pub struct RunEntry {
 pub struct InCluster {
     /// The kubeconfig that was named; `None`: the usual ones.
     pub kubeconfig: Option<PathBuf>,
+    /// The absolute paths of the files that the run merged, so that `gc` finds the same cluster from any shell. If
+    /// empty, they follow from `kubeconfig`.
+    #[serde(default)]
+    pub kubeconfig_files: Vec<PathBuf>,
     /// Its context.
     pub context: String,
     /// The namespace.
@@ -419,6 +423,7 @@ mod tests {
         let in_cluster = RunEntry {
             cluster: Some(InCluster {
                 kubeconfig: None,
+                kubeconfig_files: Vec::new(),
                 context: "kind-x".to_owned(),
                 namespace: "trialnet-s-1".to_owned(),
                 created: None,

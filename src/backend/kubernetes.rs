@@ -17,7 +17,9 @@ pub mod gc;
 pub mod guard;
 pub mod image;
 mod job;
+mod kubeconfig;
 pub mod labels;
+mod local_cluster;
 pub mod logs;
 pub mod machines;
 pub mod objects;
@@ -1036,7 +1038,7 @@ impl Shared {
                 "it was torn down already",
             ));
         }
-        let cluster = provider::choose(settings, flags)?;
+        let cluster = provider::choose_async(settings, flags).await?;
         if self.options.outages {
             machines::can_fail(&cluster)?;
         }
@@ -1124,6 +1126,7 @@ impl Shared {
             state_dir: registry::state_dir().map_err(failed)?,
             cluster: InCluster {
                 kubeconfig: cluster.kubeconfig.clone(),
+                kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
                 context: cluster.context.clone(),
                 namespace: self.namespace.clone(),
                 created: cluster.created.then(|| cluster.name.clone()),

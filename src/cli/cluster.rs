@@ -25,7 +25,7 @@ const OLDEST: u32 = 27;
 pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> (Vec<Check>, Option<Provider>) {
     let settings = plan.map_or_else(Kubernetes::default, |plan| plan.kubernetes.clone());
     let found = async {
-        let cluster = provider::choose(&settings, &args.flags())?;
+        let cluster = provider::choose_async(&settings, &args.flags()).await?;
         let client = cluster.client().await?;
         Ok::<_, Trouble>((cluster, client))
     };

@@ -611,7 +611,7 @@ impl Shared {
                 "--create makes a new one, which has none; leave it out",
             ));
         }
-        let cluster = provider::choose(settings, flags)?;
+        let cluster = provider::choose_async(settings, flags).await?;
         let client = cluster.client().await?;
         provider::answers(&client, provider::ANSWER_LIMIT).await?;
         let namespace = &self.attach.namespace;

@@ -284,7 +284,7 @@ impl Kubernetes {
             allow_remote: true,
             ..Flags::default()
         };
-        let cluster = provider::choose(&options.settings, &flags)?;
+        let cluster = provider::choose_async(&options.settings, &flags).await?;
         let client = place.api.client().clone();
         let pods = Pods::spawn(&place.api, &place.namespace, None);
         let site = Site {

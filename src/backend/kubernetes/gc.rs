@@ -200,10 +200,9 @@ pub async fn sweep_registered(
             None => format!("the namespace {} in the context {}", cluster.namespace, cluster.context),
         };
         let allowed = flags.allow_remote && flags.context.as_ref() == Some(&cluster.context);
-        // Of a context that is gone nobody knows; it does not answer either.
-        let near = || provider::is_near(cluster.kubeconfig.as_deref(), &cluster.context).unwrap_or(true);
-        let elsewhere = cluster.created.is_none() && !allowed && !near();
-        let asked = Some(cluster).filter(|_| !elsewhere);
+        let remote = (cluster.created.is_none() && !allowed).then(|| provider::why_remote(cluster));
+        let remote = remote.flatten();
+        let asked = Some(cluster).filter(|_| remote.is_none());
         if !older_than.is_zero() && !Box::pin(is_old(&entry, asked, older_than)).await {
             continue;
         }
@@ -211,9 +210,13 @@ pub async fn sweep_registered(
             swept.extend(of_run(run, &format!("would remove {what}"), Vec::new()));
             continue;
         }
-        if elsewhere {
-            let way = format!("`trialnet gc --context {} --allow-remote` removes it", cluster.context);
-            swept.extend(of_run(run, "", vec![format!("{what} is not on this machine; {way}")]));
+        if let Some(reason) = remote {
+            let context = &cluster.context;
+            let left = format!(
+                "{what} is not in a verified local cluster: {reason}; `trialnet gc --context {context} --allow-remote` \
+                 removes it, or if the cluster no longer exists, `trialnet gc --forget {run}`"
+            );
+            swept.extend(of_run(run, "", vec![left]));
             continue;
         }
         let left = match Box::pin(absent(cluster)).await {
@@ -236,9 +239,7 @@ pub async fn sweep_registered(
 async fn is_old(entry: &RunEntry, cluster: Option<&InCluster>, older_than: Duration) -> bool {
     let says = async {
         let cluster = cluster?;
-        let client = provider::connect(cluster.kubeconfig.as_deref(), &cluster.context)
-            .await
-            .ok()?;
+        let client = provider::connect_registered(cluster).await.ok()?;
         let api = Api::new(client).within(provider::ANSWER_LIMIT);
         expiry(&api.get::<Namespace>(None, &cluster.namespace).await.ok()??)
     };
@@ -252,7 +253,7 @@ async fn absent(cluster: &InCluster) -> Option<String> {
         return None;
     }
     let answer = async {
-        let client = provider::connect(cluster.kubeconfig.as_deref(), &cluster.context).await?;
+        let client = provider::connect_registered(cluster).await?;
         provider::answers(&client, provider::ANSWER_LIMIT).await
     };
     Box::pin(answer).await.err().map(|trouble| trouble.seen)
@@ -322,7 +323,7 @@ pub async fn reach(flags: &Flags, limit: Duration) -> Result<Option<Api>, Troubl
 }
 
 async fn try_reach(flags: &Flags, limit: Duration) -> Result<Api, Trouble> {
-    let cluster = provider::choose(&Kubernetes::default(), flags)?;
+    let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
     let client = cluster.client().await?;
     provider::answers(&client, limit).await?;
     Ok(Api::new(client).in_context(cluster.context))

@@ -134,12 +134,11 @@ async fn guard() -> io::Result<()> {
     };
     let Call {
         id,
-        ask: Ask::Setup(mut setup),
+        ask: Ask::Setup(setup),
     } = serde_json::from_str(&line)?
     else {
         return Err(io::Error::other("the first question must be the setup"));
     };
-    setup.cluster.kubeconfig = setup.cluster.kubeconfig.or_else(single_kubeconfig);
     let result = register(&setup).map(|()| Done::default());
     let failed = result.is_err();
     tell(&say, &Said::Answer { id, result });
@@ -208,21 +207,11 @@ async fn unreachable(cluster: &InCluster) -> String {
         // It goes as a whole, by other means.
         return std::future::pending().await;
     }
-    let Ok(client) = provider::connect(cluster.kubeconfig.as_deref(), &cluster.context).await else {
+    let Ok(client) = provider::connect_registered(cluster).await else {
         // Whoever removes says that too.
         return std::future::pending().await;
     };
     provider::lost(&client, AWAY).await.seen
-}
-
-/// The one file that `KUBECONFIG` names, so that a `gc` elsewhere finds the same cluster.
-fn single_kubeconfig() -> Option<PathBuf> {
-    let value = std::env::var_os("KUBECONFIG")?;
-    let mut paths = std::env::split_paths(&value).filter(|path| !path.as_os_str().is_empty());
-    match (paths.next(), paths.next()) {
-        (Some(path), None) => std::path::absolute(path).ok(),
-        _ => None,
-    }
 }
 
 /// Enters the run into the registry.
@@ -291,7 +280,7 @@ async fn renew(setup: Setup, say: mpsc::UnboundedSender<String>) {
 }
 
 async fn connect(cluster: &InCluster) -> Result<Api, Trouble> {
-    let client = provider::connect(cluster.kubeconfig.as_deref(), &cluster.context).await?;
+    let client = provider::connect_registered(cluster).await?;
     Ok(Api::new(client).in_context(cluster.context.clone()))
 }
 
@@ -545,6 +534,7 @@ mod tests {
             state_dir: nowhere.clone(),
             cluster: InCluster {
                 kubeconfig: Some(nowhere),
+                kubeconfig_files: Vec::new(),
                 context: "c".to_owned(),
                 namespace: "n".to_owned(),
                 created: None,

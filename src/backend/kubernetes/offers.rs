@@ -40,7 +40,7 @@ pub async fn look(flags: &Flags, limit: Duration) -> Result<Option<Offers>, Trou
     let Some(api) = Box::pin(gc::reach(flags, limit)).await? else {
         return Ok(None);
     };
-    let cluster = provider::choose(&Kubernetes::default(), flags)?;
+    let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
     Ok(Some(Box::pin(offers(&api, &cluster)).await))
 }
 

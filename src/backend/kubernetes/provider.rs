@@ -4,19 +4,21 @@
 //! is and when it was made. Its kubeconfig is a file of the registry folder, never the user's own. See [`is_abandoned`] for what becomes of one whose trialnet is gone.
 
 use std::fmt::Display;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::version::Info;
+use kube::Client;
 use kube::api::ListParams;
-use kube::config::{KubeConfigOptions, Kubeconfig, NamedContext};
-use kube::{Client, Config};
+use kube::config::Kubeconfig;
 use tokio::time::Instant;
 
 use super::command::Call;
-use crate::agent::{registry, trouble};
+use super::kubeconfig::{self, Context};
+use super::local_cluster::{self, LocalCluster};
+use crate::agent::registry::{self, InCluster};
+use crate::agent::trouble;
 use crate::backend::Trouble;
 use crate::env;
 use crate::model::{Kubernetes, Ms, Provider};
@@ -26,8 +28,6 @@ pub const CREATED_PREFIX: &str = "trialnet-run-";
 /// How long an API server has to answer when a run begins.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 
-/// To open a connection; less than [`ANSWER_LIMIT`], so that the cause is known.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// kind's own limit for the control plane, as its command line wants it, and the whole of it.
 const CREATE_WAIT: &str = "180s";
 const CREATE_LIMIT: Duration = Duration::from_secs(360);
@@ -50,8 +50,10 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "infra/cluster-remote",
-        "the cluster is not on this machine",
-        "Trialnet makes and removes namespaces and kills pods, so it takes a cluster elsewhere only when it is named with --context and --allow-remote on the command line.",
+        "the cluster is not verified to be local",
+        "Trialnet creates and deletes namespaces and kills pods. It does so without confirmation only in a running kind cluster or minikube \
+         profile on this host, as reported by the container engine or by minikube. A context name or a loopback address is no proof: it may be \
+         a tunnel. Start the cluster if it is stopped, or name it with --context and --allow-remote on the command line.",
     ),
     (
         CREATE,
@@ -80,7 +82,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
 /// The API server does not answer.
 const UNREACHABLE: &str = "infra/cluster-unreachable";
 /// No or bad settings of clusters.
-const CONFIG: &str = "infra/cluster-config";
+pub(super) const CONFIG: &str = "infra/cluster-config";
 /// Making or removing a cluster.
 const CREATE: &str = "infra/cluster-create";
 
@@ -110,7 +112,7 @@ pub struct Cluster {
     pub context: String,
     /// The name of the kind cluster or minikube profile; of any other cluster, what the kubeconfig calls it.
     pub name: String,
-    /// The address of its API server; empty for a cluster that is yet to be made.
+    /// The address of its API server and its proxy, for display; empty for a cluster that is yet to be made.
     pub server: String,
     /// The kubeconfig that was named; `None`: the usual ones.
     pub kubeconfig: Option<PathBuf>,
@@ -120,17 +122,36 @@ pub struct Cluster {
     pub node_image: Option<String>,
 }
 
-/// Chooses the cluster of a run. Reads the kubeconfig and nothing else: a cluster that is to be made for the run has its name afterwards, so that a guard can
-/// own it before [`Cluster::make`] makes it.
+/// Chooses the cluster of a run, without a request to it. A cluster that is to be made for the run has its name
+/// afterwards, so that a guard can own it before [`Cluster::make`] makes it.
+///
+/// It blocks while the container engine or minikube verifies the cluster; in a runtime, use [`choose_async`].
 ///
 /// # Errors
 /// `infra/cluster-config` when there is no such context, or what was asked contradicts itself; `infra/cluster-remote` when the cluster is not local and
 /// was not named by `--context` together with `--allow-remote`.
 pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> {
+    choose_with(settings, flags, local_cluster::verify)
+}
+
+/// [`choose`] on the blocking thread pool.
+///
+/// # Errors
+/// As [`choose`].
+pub async fn choose_async(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> {
+    let (settings, flags) = (settings.clone(), flags.clone());
+    let chosen = tokio::task::spawn_blocking(move || choose(&settings, &flags)).await;
+    chosen.unwrap_or_else(|error| Err(trouble("internal/task", "a cluster is chosen", error.to_string())))
+}
+
+/// [`local_cluster::verify`], or its replacement in a test.
+type Verify = fn(&Context) -> Result<LocalCluster, String>;
+
+fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<Cluster, Trouble> {
     if flags.create {
         return to_be_made(settings, flags);
     }
-    let kubeconfig = read(flags.kubeconfig.as_deref())?;
+    let kubeconfig = kubeconfig::load(&kubeconfig::files(flags.kubeconfig.as_deref()))?;
     let provider = flags.provider.or(settings.provider);
     // Whoever names one on the command line means that one, whatever the file says of the other.
     let (cluster, named) = if flags.cluster.is_some() || flags.context.is_some() {
@@ -146,70 +167,94 @@ pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> 
             Some(Provider::Kind) | None => format!("kind-{}", cluster?),
         })
     };
-    let current = || kubeconfig.current_context.clone().filter(|name| !name.is_empty());
+    let current = || kubeconfig.current_context.clone();
     let context = named.or_else(of_cluster).or_else(current).ok_or_else(|| {
         trouble(
             CONFIG,
             "the kubeconfig has a current context",
             format!(
                 "it has none; name one with --context{}, or let trialnet make a kind cluster with --create",
-                known(&kubeconfig)
+                kubeconfig::list_contexts(&kubeconfig)
             ),
         )
     })?;
-    let seen = Seen::find(&kubeconfig, &context)?;
-    let detected = seen.provider();
-    if !seen.is_near(detected) {
-        let allowed = flags.allow_remote && flags.context.is_some();
-        if !allowed {
+    let resolved = Context::resolve(&kubeconfig, &context)?;
+    let server = resolved.server.to_string().trim_end_matches('/').to_owned();
+    let local = match verify(&resolved) {
+        Ok(local) => Some(local),
+        Err(_) if flags.allow_remote && flags.context.is_some() => None,
+        Err(reason) => {
             return Err(trouble(
                 "infra/cluster-remote",
+                format!("the context {context} is a kind cluster or minikube profile on this host"),
                 format!(
-                    "the context {context} is that of a cluster on this machine: of kind, of minikube, or with a server at a loopback address"
-                ),
-                format!(
-                    "its server is {}; if this run is meant for it, say so with `--context {context} --allow-remote`",
-                    seen.server
+                    "its server is {server}, and {reason}; to use it anyway, pass `--context {context} --allow-remote`"
                 ),
             ));
         }
-    }
-    let provider = provider.unwrap_or(detected);
-    let name = cluster.cloned().unwrap_or_else(|| match provider {
+    };
+    let provider = provider
+        .or(local.as_ref().map(|local| local.provider))
+        .unwrap_or_else(|| guess_provider(&context, &resolved));
+    let verified = local.filter(|local| local.provider == provider).map(|local| local.name);
+    let name = verified.or_else(|| cluster.cloned()).unwrap_or_else(|| match provider {
         Provider::Kind => context.strip_prefix("kind-").unwrap_or(&context).to_owned(),
         Provider::Minikube => context.clone(),
-        Provider::Existing => seen.cluster.clone(),
+        Provider::Existing => resolved.cluster_name.clone(),
     });
     Ok(Cluster {
         provider,
         context,
         name,
-        server: seen.server,
+        server: match &resolved.proxy {
+            Some(proxy) => format!("{server} through the proxy {proxy}"),
+            None => server,
+        },
         kubeconfig: flags.kubeconfig.clone(),
         created: false,
         node_image: None,
     })
 }
 
-/// Whether this is the name of a profile of minikube, and of no cluster of kind.
-fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
-    Seen::find(kubeconfig, &format!("kind-{name}")).is_err()
-        && Seen::find(kubeconfig, name).is_ok_and(|seen| seen.provider() == Provider::Minikube)
+/// The provider that the kubeconfig suggests. It decides how images are loaded, never whether the cluster is local.
+fn guess_provider(name: &str, context: &Context) -> Provider {
+    if name.starts_with("kind-") {
+        Provider::Kind
+    } else if name == "minikube" || context.has_minikube_extension() {
+        Provider::Minikube
+    } else {
+        Provider::Existing
+    }
 }
 
-/// Whether the cluster of a context is on this machine: any other is changed only where the command line says so.
-///
-/// # Errors
-/// `infra/cluster-config` when there is no such context.
-pub fn is_near(kubeconfig: Option<&Path>, context: &str) -> Result<bool, Trouble> {
-    let seen = Seen::find(&read(kubeconfig)?, context)?;
-    Ok(seen.is_near(seen.provider()))
+/// Whether this is the name of a profile of minikube, and of no cluster of kind.
+fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
+    Context::resolve(kubeconfig, &format!("kind-{name}")).is_err()
+        && Context::resolve(kubeconfig, name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube)
+}
+
+/// Why the cluster of a registered run may be changed only with `--allow-remote`; blocks like [`choose`]. `None` if it
+/// is verified to be local, or if its context no longer resolves, in which case [`connect_registered`] fails.
+pub(super) fn why_remote(cluster: &InCluster) -> Option<String> {
+    local_cluster::verify(&resolve_registered(cluster).ok()?).err()
+}
+
+fn resolve_registered(cluster: &InCluster) -> Result<Context, Trouble> {
+    let files = match cluster.kubeconfig_files.as_slice() {
+        [] => kubeconfig::files(cluster.kubeconfig.as_deref()),
+        files => files.to_vec(),
+    };
+    Context::resolve(&kubeconfig::load(&files)?, &cluster.context)
 }
 
 /// What has to be added to a command so that it finds this cluster, from whatever folder, or may `change` something there; nothing for the one that it finds by
 /// itself.
 #[must_use]
 pub fn way(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
+    way_with(kubeconfig, context, change, local_cluster::verify)
+}
+
+fn way_with(kubeconfig: Option<&Path>, context: &str, change: bool, verify: Verify) -> String {
     let flags = Flags {
         kubeconfig: kubeconfig.map(Path::to_owned),
         ..Flags::default()
@@ -219,10 +264,14 @@ pub fn way(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         way.push(format!(" --kubeconfig '{}'", path.display()));
     }
-    let usual = choose(&Kubernetes::default(), &flags).is_ok_and(|cluster| cluster.context == context);
+    let usual = choose_with(&Kubernetes::default(), &flags, verify).is_ok_and(|cluster| cluster.context == context);
     if !usual {
         way.push(format!(" --context {context}"));
-        if change && !is_near(kubeconfig, context).unwrap_or(false) {
+        let named = Flags {
+            context: Some(context.to_owned()),
+            ..flags
+        };
+        if change && choose_with(&Kubernetes::default(), &named, verify).is_err() {
             way.push(" --allow-remote".to_owned());
         }
     }
@@ -319,26 +368,13 @@ impl Cluster {
 /// # Errors
 /// `infra/cluster-config` when the kubeconfig cannot be used.
 pub async fn connect(kubeconfig: Option<&Path>, context: &str) -> Result<Client, Trouble> {
-    let failed = |error: &dyn std::error::Error| {
-        trouble(
-            CONFIG,
-            format!("the context {context} of the kubeconfig can be used"),
-            causes(error),
-        )
-    };
-    let options = KubeConfigOptions {
-        context: Some(context.to_owned()),
-        ..KubeConfigOptions::default()
-    };
-    let config = Config::from_custom_kubeconfig(read(kubeconfig)?, &options).await;
-    let mut config = config.map_err(|error| failed(&error))?;
-    config.default_retry = false;
-    config.connect_timeout = Some(CONNECT_LIMIT);
-    if config.cluster_url.host().is_some_and(is_loopback) {
-        // A proxy from the environment has no way to this machine's own loopback.
-        config.proxy_url = None;
-    }
-    Client::try_from(config).map_err(|error| failed(&error))
+    let config = kubeconfig::load(&kubeconfig::files(kubeconfig))?;
+    Box::pin(Context::resolve(&config, context)?.connect()).await
+}
+
+/// [`connect`] for the cluster of a registered run, with the kubeconfig files that the run used.
+pub(super) async fn connect_registered(cluster: &InCluster) -> Result<Client, Trouble> {
+    Box::pin(resolve_registered(cluster)?.connect()).await
 }
 
 /// Whether the API server answers, and what it is. One that is busy is asked again.
@@ -473,11 +509,8 @@ async fn in_use(name: &str, selector: &str, expired: impl Fn(&Namespace) -> bool
     let asked = async {
         let text = Call::new(CREATE, "kind", &args, ASK_LIMIT).output().await.ok()?;
         let kubeconfig = Kubeconfig::from_yaml(&text).ok()?;
-        let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
-        let mut config = config.ok()?;
-        config.default_retry = false;
-        config.proxy_url = None;
-        let namespaces = kube::Api::<Namespace>::all(Client::try_from(config).ok()?);
+        let context = Context::resolve(&kubeconfig, kubeconfig.current_context.as_ref()?).ok()?;
+        let namespaces = kube::Api::<Namespace>::all(Box::pin(context.connect()).await.ok()?);
         namespaces.list(&ListParams::default().labels(selector)).await.ok()
     };
     match tokio::time::timeout(ASK_LIMIT, asked).await.ok().flatten() {
@@ -547,100 +580,6 @@ fn kubeconfig_of(state: &Path, name: &str) -> PathBuf {
     state.join(format!("{name}.kubeconfig"))
 }
 
-fn read(path: Option<&Path>) -> Result<Kubeconfig, Trouble> {
-    let read = match path {
-        Some(path) => Kubeconfig::read_from(path),
-        None => Kubeconfig::read(),
-    };
-    read.map_err(|error| {
-        let help = "name one with --kubeconfig or KUBECONFIG, or let trialnet make a kind cluster with --create";
-        trouble(CONFIG, "there is a kubeconfig", format!("{}; {help}", causes(&error)))
-    })
-}
-
-/// The contexts of a kubeconfig, for a message.
-fn known(kubeconfig: &Kubeconfig) -> String {
-    let names: Vec<_> = kubeconfig
-        .contexts
-        .iter()
-        .map(|context| context.name.as_str())
-        .collect();
-    if names.is_empty() {
-        String::new()
-    } else {
-        format!(" (there are: {})", names.join(", "))
-    }
-}
-
-/// What the kubeconfig says of a context.
-struct Seen {
-    context: String,
-    cluster: String,
-    server: String,
-    minikube: bool,
-}
-
-impl Seen {
-    fn find(kubeconfig: &Kubeconfig, context: &str) -> Result<Self, Trouble> {
-        let missing = |seen: String| trouble(CONFIG, format!("the kubeconfig has the context {context}"), seen);
-        let of = |named: &&NamedContext| named.name == context;
-        let found = kubeconfig
-            .contexts
-            .iter()
-            .find(of)
-            .and_then(|named| named.context.as_ref());
-        let found = found.ok_or_else(|| missing(format!("it has no such context{}", known(kubeconfig))))?;
-        let cluster = kubeconfig.clusters.iter().find(|named| named.name == found.cluster);
-        let cluster = cluster.and_then(|named| named.cluster.as_ref());
-        let cluster = cluster.ok_or_else(|| missing(format!("its cluster {} is not there", found.cluster)))?;
-        let server = cluster.server.clone();
-        let extensions = cluster.extensions.as_deref().unwrap_or_default();
-        Ok(Self {
-            context: context.to_owned(),
-            cluster: found.cluster.clone(),
-            server: server.ok_or_else(|| missing(format!("its cluster {} has no server", found.cluster)))?,
-            // minikube marks what it writes.
-            minikube: extensions
-                .iter()
-                .any(|named| named.extension["provider"] == "minikube.sigs.k8s.io"),
-        })
-    }
-
-    fn provider(&self) -> Provider {
-        if self.context.starts_with("kind-") {
-            Provider::Kind
-        } else if self.minikube || self.context == "minikube" {
-            Provider::Minikube
-        } else {
-            Provider::Existing
-        }
-    }
-
-    /// Whether the cluster is on this machine. kind and minikube may listen at an address of a virtual network; the name alone is not believed.
-    fn is_near(&self, provider: Provider) -> bool {
-        let host = self.server.parse::<axum::http::Uri>().ok();
-        let host = host.as_ref().and_then(|uri| uri.host()).unwrap_or_default();
-        is_loopback(host) || (provider != Provider::Existing && is_private(host))
-    }
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || address(host).is_some_and(|ip| ip.is_loopback())
-}
-
-/// Addresses that are not routed outside, and the names that container engines and kind give to their own hosts.
-fn is_private(host: &str) -> bool {
-    match address(host) {
-        Some(IpAddr::V4(ip)) => ip.is_private() || ip.is_link_local(),
-        Some(IpAddr::V6(ip)) => ip.is_unique_local() || ip.is_unicast_link_local(),
-        None => !host.is_empty() && (!host.contains('.') || host.ends_with(".internal")),
-    }
-}
-
-fn address(host: &str) -> Option<IpAddr> {
-    host.trim_start_matches('[').trim_end_matches(']').parse().ok()
-}
-
 impl Display for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let kind = match self.provider {
@@ -687,15 +626,25 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = kubeconfig(folder.path(), ALL);
         let named = format!(" --kubeconfig '{}'", file.display());
-        let way = |context: &str, change: bool| way(Some(&file), context, change);
+        let way = |context: &str, change: bool| way_with(Some(&file), context, change, verify);
         assert_eq!(way(ALL[0].0, true), named, "the current one");
-        for (context, server) in &ALL[1..] {
+        for (context, allowed) in [("minikube", ""), ("forwarded", " --allow-remote")] {
             let elsewhere = format!("{named} --context {context}");
             assert_eq!(way(context, false), elsewhere);
-            let near = is_near(Some(&file), context).unwrap();
-            let allowed = if near { "" } else { " --allow-remote" };
-            assert_eq!(way(context, true), format!("{elsewhere}{allowed}"), "{server}");
+            assert_eq!(way(context, true), format!("{elsewhere}{allowed}"));
         }
+    }
+
+    /// The clusters that run on the host of these tests.
+    fn verify(context: &Context) -> Result<LocalCluster, String> {
+        let (provider, name) = match context.server.authority().unwrap().as_str() {
+            "127.0.0.1:40001" => (Provider::Kind, "work"),
+            "192.168.49.2:8443" => (Provider::Minikube, "minikube"),
+            "192.168.58.2:8443" => (Provider::Minikube, "profile-two"),
+            _ => return Err("it is unknown".to_owned()),
+        };
+        let name = name.to_owned();
+        Ok(LocalCluster { provider, name })
     }
 
     const ALL: &[(&str, &str)] = &[
@@ -705,13 +654,14 @@ mod tests {
         ("forwarded", "https://localhost:6443"),
         ("company", "https://10.1.2.3:6443"),
         ("kind-elsewhere", "https://k8s.example.com:6443"),
-        ("six", "https://[::1]:6443"),
+        ("kind-tunnel", "https://[::1]:6443"),
+        ("renamed", "https://127.0.0.1:40001"),
     ];
 
     fn chosen(settings: Kubernetes, flags: Flags) -> Result<Cluster, Trouble> {
         let folder = tempfile::tempdir().unwrap();
         let kubeconfig = Some(kubeconfig(folder.path(), ALL));
-        choose(&settings, &Flags { kubeconfig, ..flags })
+        choose_with(&settings, &Flags { kubeconfig, ..flags }, verify)
     }
 
     fn context(name: &str) -> Flags {
@@ -727,8 +677,7 @@ mod tests {
             ("kind-work", Provider::Kind, "work"),
             ("minikube", Provider::Minikube, "minikube"),
             ("profile-two", Provider::Minikube, "profile-two"),
-            ("forwarded", Provider::Existing, "of-forwarded"),
-            ("six", Provider::Existing, "of-six"),
+            ("renamed", Provider::Kind, "work"),
         ] {
             let seen = chosen(Kubernetes::default(), context(name)).unwrap();
             assert_eq!(
@@ -744,7 +693,7 @@ mod tests {
 
     #[test]
     fn a_cluster_elsewhere_is_taken_only_when_the_command_line_names_it() {
-        for name in ["company", "kind-elsewhere"] {
+        for name in ["company", "kind-elsewhere", "forwarded", "kind-tunnel"] {
             let refused = [
                 (Kubernetes::default(), context(name)),
                 (
@@ -792,13 +741,10 @@ mod tests {
         assert_eq!(chosen(file.clone(), Flags::default()).unwrap().context, "minikube");
         let flags = Flags {
             provider: Some(Provider::Existing),
-            ..context("forwarded")
+            ..context("renamed")
         };
         let seen = chosen(file, flags).unwrap();
-        assert_eq!(
-            (seen.context.as_str(), seen.provider),
-            ("forwarded", Provider::Existing)
-        );
+        assert_eq!((seen.context.as_str(), seen.provider), ("renamed", Provider::Existing));
         let by_cluster = Flags {
             cluster: Some("work".into()),
             ..Flags::default()

@@ -413,6 +413,13 @@ fn check_unreachable_cluster(address: &str) -> Duration {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(text(&output).trim(), "no run is up, and nothing is left over");
     let output = run(&["gc", "--context", "kind-x"]);
+    // Neither the name of the context nor the loopback address proves that the cluster is local.
+    assert!(
+        text(&output).contains("--context kind-x --allow-remote"),
+        "{}",
+        text(&output)
+    );
+    let output = run(&["gc", "--context", "kind-x", "--allow-remote"]);
     assert_eq!(output.status.code(), Some(96), "{}", text(&output));
     assert!(text(&output).contains("API server"), "{}", text(&output));
     took
@@ -442,6 +449,7 @@ fn setup(space: &Space, state: &tempfile::TempDir, owner: u32) -> Setup {
         state_dir: state.path().to_path_buf(),
         cluster: InCluster {
             kubeconfig: None,
+            kubeconfig_files: Vec::new(),
             context: space.api.context().unwrap().to_owned(),
             namespace: space.name.clone(),
             created: None,

@@ -399,7 +399,7 @@ fn write(place: &Path, config: &Value) -> PathBuf {
 
 fn start_by(api: &Api, scenario: &str, config: impl FnOnce(&Path) -> PathBuf) -> Run {
     Run::start_with(api, scenario, |command, place| {
-        command.env("KUBECONFIG", config(place));
+        super::opt_in::use_relay(command, &config(place));
     })
 }
 

@@ -197,7 +197,7 @@ async fn over_an_outage(scenario: &str, height: u64) -> (Run, Option<i32>, std::
     let mut run = Run::start_with(&api, scenario, |command, place| {
         let file = place.join("kubeconfig");
         led_over(config, way.address, &file);
-        command.env("KUBECONFIG", file);
+        opt_in::use_relay(command, &file);
     });
     run.says(&format!("\"height\":{height},")).await;
     run.says("\"phase\":\"running\"").await;

@@ -75,6 +75,13 @@ pub(super) fn trialnet(dir: &Path) -> Command {
     command
 }
 
+/// Makes `command` use `kubeconfig`, which reaches the test cluster through a relay and so is not verified to be local.
+pub(super) fn use_relay(command: &mut Command, kubeconfig: &Path) {
+    let context = test_cluster().context;
+    command.env("KUBECONFIG", kubeconfig);
+    command.args(["--context", &context, "--allow-remote"]);
+}
+
 /// A command for a tool that manages clusters: `kubectl`, `kind`, `minikube` or `docker`.
 pub(super) fn tool(name: &str) -> Command {
     test_cluster();
