@@ -10,6 +10,7 @@
 
 mod agreement;
 pub mod codes;
+mod deletions;
 mod effects;
 mod exhaustion;
 mod expect;
@@ -81,6 +82,8 @@ pub struct Judge {
     interrupted: bool,
     /// What held the nodes is gone; liveness is not the chain's matter any more.
     ground_gone: bool,
+    /// A pod or the namespace was deleted externally, which explains whatever happens to the nodes afterwards.
+    deleted_externally: bool,
     /// Found nodes vote otherwise than the file says.
     misfits: bool,
     // What was observed.
@@ -167,6 +170,7 @@ impl Judge {
             ended: None,
             interrupted: false,
             ground_gone: false,
+            deleted_externally: false,
             misfits: false,
             nodes: (0..nodes.len()).map(|i| Track::new(plan, i)).collect(),
             heights: Heights::default(),
@@ -623,6 +627,9 @@ impl Judge {
     }
 
     fn find(&mut self, draft: Draft) {
+        if self.follows_from_deletion(&draft) {
+            return;
+        }
         let faults = self.faults_on();
         let found = self.now;
         self.notes.add(Draft { found, ..draft }, faults);

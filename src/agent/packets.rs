@@ -6,7 +6,7 @@
 //! It keeps nothing: whoever asks says all rules of a run's pods on this machine, again and again, and the kernel ends what is not renewed
 //! (see `nft`). So neither its end, nor trialnet's, nor that of both leaves a fault on. Mounts of containers that it makes read-only (`mounts`) the supervisors
 //! in them hold under their leases. It is reached through a port-forward to a loopback
-//! port of its pod, with a token of the run; at the pod's own address it refuses whoever comes, and writes down who it was.
+//! port of its pod, with a token that names the pods of the run; at the pod's own address it refuses whoever comes, and writes down who it was.
 
 #[cfg(target_os = "linux")]
 mod delays;
@@ -75,6 +75,7 @@ pub(super) fn stress_within(container: &str, cpu: u32) -> ExitCode {
 
 #[cfg(target_os = "linux")]
 mod server {
+    use std::collections::BTreeSet;
     use std::io::{self, Write};
     use std::net::SocketAddr;
     use std::path::PathBuf;
@@ -82,14 +83,16 @@ mod server {
     use std::sync::Arc;
     use std::time::{Duration, Instant};
 
+    use futures::StreamExt;
     use nix::errno::Errno;
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
     use sha2::{Digest, Sha256};
-    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
     use tokio::runtime::Builder;
     use tokio::signal::unix::{SignalKind, signal};
+    use tokio_util::codec::{FramedRead, LinesCodec};
 
     use super::delays::{self, Delays};
     use super::halts::{self, Halts};
@@ -108,7 +111,9 @@ mod server {
     const LINGER: Duration = Duration::from_millis(200);
     const LAST_WORDS: u64 = 64 << 10;
     /// The longest first line of one that has not said who it is yet, in bytes.
-    const FIRST_LINE: u64 = 4096;
+    const FIRST_LINE: u64 = 32 << 10;
+    /// The longest line after that, in bytes.
+    const MAX_REQUEST: usize = 16 << 20;
     /// How long processes may take to be gone after SIGKILL.
     const END: Duration = Duration::from_secs(3);
     /// How often it is looked whether somebody still renews what uses processors.
@@ -232,16 +237,16 @@ mod server {
     async fn converse(mut stream: TcpStream, peer: SocketAddr, key: &[u8], agent: &Arc<Agent>) {
         let greeting = tokio::time::timeout(GREETING, greeting(&mut stream, key)).await;
         match greeting.unwrap_or_else(|_| Err("it did not say who it is".to_owned())) {
-            Ok(()) => {
+            Ok(allowed) => {
                 // The other end is gone if this fails, which is its own business.
-                drop(answer_all(stream, agent).await);
+                drop(answer_all(stream, key, allowed, agent).await);
             }
             Err(why) => refuse(stream, peer, why).await,
         }
     }
 
     /// The first line of a connection, byte by byte: what follows it is read by somebody else.
-    async fn greeting(stream: &mut TcpStream, key: &[u8]) -> Result<(), String> {
+    async fn greeting(stream: &mut TcpStream, key: &[u8]) -> Result<BTreeSet<String>, String> {
         let mut line = Vec::new();
         loop {
             match stream.read_u8().await {
@@ -251,23 +256,56 @@ mod server {
                 Err(error) => return Err(format!("it said nothing: {error}")),
             }
         }
-        match serde_json::from_slice(&line) {
-            Ok(Ask::Hello { protocol, .. }) if protocol != PROTOCOL => Err(format!(
+        authenticate(serde_json::from_slice(&line).ok(), key)
+    }
+
+    /// Checks a greeting; returns the UIDs of the pods that its token allows.
+    fn authenticate(greeting: Option<Ask>, key: &[u8]) -> Result<BTreeSet<String>, String> {
+        match greeting {
+            Some(Ask::Hello { protocol, .. }) if protocol != PROTOCOL => Err(format!(
                 "it speaks version {protocol}, this agent version {PROTOCOL}; wait until the runs that share it are over"
             )),
             // The digests are compared, so that the time that it takes says nothing of the token.
-            Ok(Ask::Hello { run, token: shown, .. }) => {
-                if Sha256::digest(&shown) == Sha256::digest(token(key, &run)) {
-                    Ok(())
+            Some(Ask::Hello {
+                run,
+                pods,
+                token: shown,
+                ..
+            }) => {
+                if Sha256::digest(&shown) == Sha256::digest(token(key, &run, &pods)) {
+                    Ok(pods)
                 } else {
-                    Err(format!("its token is not that of run {run:?}"))
+                    Err(format!("its token is not that of run {run:?} and these pods"))
                 }
             }
-            Ok(_) | Err(_) => Err("it did not begin with a run and its token".to_owned()),
+            _ => Err("it did not begin with a run and its token".to_owned()),
         }
     }
 
-    async fn answer_all(stream: TcpStream, agent: &Arc<Agent>) -> io::Result<()> {
+    /// Checks that a request concerns only the `allowed` pods and their containers.
+    async fn authorize(ask: &Ask, allowed: &BTreeSet<String>) -> Result<(), String> {
+        let (uids, containers) = ask.targets();
+        if let Some(uid) = uids.iter().find(|uid| !allowed.contains(**uid)) {
+            return Err(format!("its token does not allow the pod {uid:?}"));
+        }
+        if containers.is_empty() {
+            return Ok(());
+        }
+        let (allowed, containers) = (allowed.clone(), Vec::from_iter(containers.into_iter().cloned()));
+        let foreign = tokio::task::spawn_blocking(move || pods::find_foreign_container(&allowed, &containers));
+        match foreign.await.map_err(io::Error::other).flatten() {
+            Ok(None) => Ok(()),
+            Ok(Some(id)) => Err(format!("its token does not allow the container {id:?}")),
+            Err(error) => Err(format!("its containers could not be checked: {error}")),
+        }
+    }
+
+    async fn answer_all(
+        stream: TcpStream,
+        key: &[u8],
+        mut allowed: BTreeSet<String>,
+        agent: &Arc<Agent>,
+    ) -> io::Result<()> {
         drop(stream.set_nodelay(true));
         let (reader, mut writer) = stream.into_split();
         let Able {
@@ -287,11 +325,26 @@ mod server {
             unstressed,
         });
         say(&mut writer, &hello).await?;
-        let mut lines = BufReader::new(reader).lines();
-        while let Some(line) = lines.next_line().await? {
-            let answer = match serde_json::from_str(&line) {
-                Ok(ask) => answer(agent, ask).await,
-                Err(error) => Err(trouble("infra/agent-refused", "an order", error.to_string())),
+        let refused = |why: String| {
+            log(format_args!("refused a request: {why}"));
+            Err(trouble(
+                "infra/agent-refused",
+                "a request about the pods of the run",
+                why,
+            ))
+        };
+        let mut lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST));
+        while let Some(line) = lines.next().await {
+            let answer = match serde_json::from_str(&line.map_err(io::Error::other)?) {
+                Ok(greeting @ Ask::Hello { .. }) => authenticate(Some(greeting), key).map_or_else(refused, |pods| {
+                    allowed = pods;
+                    hello.clone()
+                }),
+                Ok(ask) => match authorize(&ask, &allowed).await {
+                    Ok(()) => answer(agent, ask).await,
+                    Err(why) => refused(why),
+                },
+                Err(error) => refused(error.to_string()),
             };
             say(&mut writer, &answer).await?;
         }
@@ -452,10 +505,12 @@ mod server {
 
     #[cfg(test)]
     mod tests {
+        use serde_json::{Value, json};
+
         use super::*;
         use crate::testing::freeze_clock;
 
-        /// What a connection is told that begins with this.
+        /// The last answer on a connection that sends these lines.
         async fn told(first: &str) -> Answer {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -465,27 +520,57 @@ mod server {
             converse(server, peer, b"key", &Arc::new(Agent::default())).await;
             let mut text = String::new();
             client.read_to_string(&mut text).await.unwrap();
-            serde_json::from_str(text.lines().next().unwrap()).unwrap()
+            serde_json::from_str(text.lines().last().unwrap()).unwrap()
         }
 
-        fn hello(protocol: u32, token: &str) -> String {
+        /// A greeting of the run `cafe` that claims the pod `mine`, with the token of `run` for `pod`.
+        fn hello(protocol: u32, run: &str, pod: &str) -> String {
             let ask = Ask::Hello {
                 protocol,
                 run: "cafe".to_owned(),
-                token: token.to_owned(),
+                pods: ["mine".to_owned()].into(),
+                token: token(b"key", run, &[pod.to_owned()].into()),
             };
             serde_json::to_string(&ask).unwrap() + "\n"
         }
 
         #[tokio::test(start_paused = true)]
+        async fn a_token_works_only_on_its_pods() {
+            let _frozen = freeze_clock();
+            let greeting = hello(PROTOCOL, "cafe", "mine");
+            let ask = async |request: Value| told(&format!("{greeting}{request}\n")).await;
+            let own = ask(json!({ "Kill": { "pod": "mine", "containers": [] } })).await;
+            assert!(matches!(own, Ok(Reply::Held { .. })), "{own:?}");
+            for request in [
+                json!({ "Kill": { "pod": "other", "containers": [] } }),
+                json!({ "Processes": { "pod": "mine", "containers": ["not-an-id"] } }),
+                json!({ "Listen": { "pod": "other" } }),
+                json!({ "Mount": { "pod": "other", "path": "/data", "read_only": true } }),
+                json!({ "Hold": { "lease": 1, "pods": [{ "pod": "other", "rules": { "lost": [], "bounds": [] } }] } }),
+            ] {
+                let error = ask(request).await.unwrap_err();
+                assert!(error.seen.starts_with("its token does not allow"), "{error}");
+            }
+        }
+
+        #[tokio::test(start_paused = true)]
         async fn only_a_run_with_its_token_is_heard() {
             let _frozen = freeze_clock();
-            let good = told(&hello(PROTOCOL, &token(b"key", "cafe"))).await;
+            let good = told(&hello(PROTOCOL, "cafe", "mine")).await;
             assert!(matches!(good, Ok(Reply::Hello { .. })), "{good:?}");
             let order = "{\"Hold\":{\"lease\":1,\"pods\":[]}}\n".to_owned();
-            let other = hello(PROTOCOL, &token(b"key", "beef"));
-            let later = hello(PROTOCOL + 1, &token(b"key", "cafe"));
-            for bad in [order, other, later, String::new(), "\n".to_owned(), "x".repeat(5000)] {
+            let other = hello(PROTOCOL, "beef", "mine");
+            let stolen = hello(PROTOCOL, "cafe", "other");
+            let later = hello(PROTOCOL + 1, "cafe", "mine");
+            for bad in [
+                order,
+                other,
+                stolen,
+                later,
+                String::new(),
+                "\n".to_owned(),
+                "x".repeat(33 << 10),
+            ] {
                 let told = told(&bad).await.unwrap_err();
                 assert_eq!(told.code, "infra/agent-refused", "{bad}");
             }

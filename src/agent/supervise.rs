@@ -24,20 +24,22 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
+use futures::StreamExt;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::codec::{FramedRead, LinesCodec};
 
 use self::output::{Log, Output};
 use self::probe::{Answer, Prober, Question};
-use self::protocol::{Ask, Call, PROTOCOL, Reply, Said, Spec};
+use self::protocol::{Ask, Call, MAX_REQUEST, PROTOCOL, Reply, Said, Spec, token_digest};
 use self::state::State;
 use self::stresses::Stresses;
 use super::guard::tell;
@@ -124,6 +126,9 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     // The first process of a container inherits orphans anyway; so does any other one then, and nothing that it starts escapes.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_child_subreaper(true)?;
+    // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_dumpable(false)?;
     let main = Builder::new_current_thread().enable_all().build()?;
     let proxies = Builder::new_multi_thread()
         .worker_threads(1)
@@ -216,8 +221,8 @@ async fn converse(
     drop(stream.set_nodelay(true));
     let (reader, mut writer) = stream.into_split();
     let listen = async move {
-        let mut lines = BufReader::new(reader).lines();
-        while let Ok(Some(line)) = lines.next_line().await {
+        let mut lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST));
+        while let Some(Ok(line)) = lines.next().await {
             drop(hear.send(Heard::Line { from, line }));
         }
         drop(hear.send(Heard::Closed { from }));
@@ -375,15 +380,19 @@ impl Supervisor {
     }
 
     fn handle(&mut self, from: Asker, ask: Ask) {
-        if let Ask::Hello { after } = ask {
-            return self.greet(from, after);
+        if let Ask::Hello { after, token } = ask {
+            // Comparing digests does not leak the token through timing.
+            if token_digest(&token) == self.spec.token_digest {
+                return self.greet(from, after);
+            }
+            return self.refuse(from, "the token is wrong");
         }
         if !self
             .connections
             .get(&from.0)
             .is_some_and(|connection| connection.greeted)
         {
-            return self.answer(from, Err(self.misunderstood(format!("{ask:?} came first"))));
+            return self.refuse(from, "the first request has no token");
         }
         let result = match ask {
             Ask::Hello { .. } => Ok(()),
@@ -444,6 +453,13 @@ impl Supervisor {
             Ask::Heard { port } => return self.pass_on(from, Question::Heard { port }),
         };
         self.answer(from, result.map(|()| Reply::Done));
+    }
+
+    /// Answers an unauthenticated request and closes its connection.
+    fn refuse(&mut self, from: Asker, reason: &str) {
+        let error = self.trouble("infra/supervisor-refused", "the token of the run", reason);
+        self.answer(from, Err(error));
+        self.connections.remove(&from.0);
     }
 
     fn greet(&mut self, (from, id): Asker, after: u64) {

@@ -12,6 +12,7 @@ mod command;
 pub mod control;
 pub mod credentials;
 mod datagrams;
+mod deletions;
 pub mod desk;
 pub mod gc;
 pub mod guard;
@@ -54,9 +55,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::api::{Api, Cause};
 use self::claim::Claim;
-use self::control::{Connect, Control, Peer};
+use self::control::{BeforeExit, Connect, Control, Peer};
 use self::credentials::Credentials;
 use self::datagrams::Datagrams;
+use self::deletions::Deletions;
 use self::guard::Guard;
 use self::logs::Logs;
 use self::machines::lease::Holder;
@@ -76,7 +78,7 @@ use super::{
     VolumeEvidence, Wanted,
 };
 use crate::agent::registry::{self, InCluster};
-use crate::agent::supervise::protocol::{Ask, Reply};
+use crate::agent::supervise::protocol::{Ask, Reply, token_digest};
 use crate::agent::tamper::{self, Tamper};
 use crate::agent::{lock, node_trouble, trouble};
 use crate::env;
@@ -168,6 +170,10 @@ struct Shared {
     guard: OnceLock<Guard>,
     reserved: OnceLock<(Addresses, Vec<LinkId>)>,
     network: OnceLock<Network>,
+    /// Detects external deletions, with its task. A session that is reattached has none.
+    deletions: OnceLock<(Arc<Deletions>, AbortOnDropHandle<()>)>,
+    /// The secret that the supervisors require. The pods contain only its digest.
+    control_token: String,
     /// What observes from beside the nodes, if anything does.
     observer: OnceLock<Observer>,
     /// What nodes may be replaced by.
@@ -258,6 +264,8 @@ impl Kubernetes {
                 guard: OnceLock::new(),
                 reserved: OnceLock::new(),
                 network: OnceLock::new(),
+                deletions: OnceLock::new(),
+                control_token: hex::encode(rand::random::<[u8; 32]>()),
                 observer: OnceLock::new(),
                 provided: OnceLock::new(),
                 later: OnceLock::new(),
@@ -343,6 +351,7 @@ impl Kubernetes {
             objects.extend(objects::observer::objects(observer, addresses, &options)?);
         }
         let pods = Pods::spawn(&site.api, &shared.namespace, None);
+        shared.watch_deletions(site, &pods);
         let logs = Logs::spawn(
             site.client.clone(),
             &shared.namespace,
@@ -813,9 +822,11 @@ impl Kubernetes {
         for control in &node.controls {
             control.doom();
         }
-        let done = (site.api)
-            .remove_pod(&self.shared.namespace, (&pod, &found.uid), how)
-            .await;
+        let remove = Box::pin(site.api.remove_pod(&self.shared.namespace, (&pod, &found.uid), how));
+        let done = match self.shared.deletions() {
+            Some(deletions) => deletions.expect_while(&found.uid, remove).await,
+            None => remove.await,
+        };
         if done.is_err() {
             for control in &node.controls {
                 control.pardon();
@@ -855,6 +866,10 @@ impl Kubernetes {
             MachineStrike::Fail(outage) => {
                 for node in nodes {
                     shared.disturb(node);
+                    // The cluster evicts the pods of a cluster node that stays unreachable.
+                    if let Some(deletions) = shared.deletions() {
+                        deletions.expect_current(node);
+                    }
                 }
                 let (api, namespace) = (&site.api, &shared.namespace);
                 let failing = machines.iter().map(|machine| {
@@ -957,6 +972,9 @@ impl Kubernetes {
         shared.over.store(true, std::sync::atomic::Ordering::Relaxed);
         drop(lock(&shared.watching).take());
         drop(lock(&shared.dumping).take());
+        if let Some(deletions) = shared.deletions() {
+            deletions.stop();
+        }
         lock(&shared.locked).clear();
         if let Some(holder) = shared.holder.get() {
             holder.network_goes();
@@ -1194,9 +1212,23 @@ impl Shared {
             kept: Vec::new(),
             pinned_to: site.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),
+            token_digest: token_digest(&self.control_token),
             expires: Some(guard::expires_in(expiry()?)),
         };
         Ok((options, later))
+    }
+
+    fn watch_deletions(&self, site: &Site, pods: &Pods) {
+        self.deletions.get_or_init(|| {
+            let deletions = Arc::new(Deletions::new(site.api.clone(), pods.clone(), self.records.clone()));
+            let watched = Arc::clone(&deletions);
+            let task = tokio::spawn(Box::pin(async move { watched.watch().await }));
+            (deletions, AbortOnDropHandle::new(task))
+        });
+    }
+
+    fn deletions(&self) -> Option<&Arc<Deletions>> {
+        self.deletions.get().map(|(deletions, _)| deletions)
     }
 
     /// Opens the line to the supervisor of a component.
@@ -1226,9 +1258,23 @@ impl Shared {
                 Ok((uid, Box::new(bytes) as Box<dyn Bytes>))
             })
         });
+        let before_exit = self.deletions().cloned().map(|deletions| -> BeforeExit {
+            let node = spec.name.clone();
+            Arc::new(move |terminated| {
+                let (deletions, node) = (Arc::clone(&deletions), node.clone());
+                Box::pin(async move {
+                    match terminated {
+                        Some(uid) => deletions.await_cause(&node, &uid).await,
+                        None => deletions.check().await,
+                    }
+                })
+            })
+        });
         let peer = Peer {
             node: spec.name.clone(),
             component: component.to_owned(),
+            token: self.control_token.clone(),
+            before_exit,
         };
         Control::open(peer, connect, self.records.clone())
     }

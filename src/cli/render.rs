@@ -92,6 +92,7 @@ fn objects_of(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<O
         kept: Vec::new(),
         pinned_to: None,
         shapes: Vec::new(),
+        token_digest: String::new(),
         expires: None,
     };
     let mut objects = objects::network(&rendered.nodes, &addresses, &links, &options)?;

@@ -104,6 +104,11 @@ impl Dispatcher<'_> {
             return self.let_go();
         }
         if self.backlog.state == State::Holds {
+            // The observer may have been deleted too. Waiting for it would delay the cause and report its loss instead.
+            if matches!(&input, Input::Record(Record::Trouble { code, .. }) if self.judge.ends_with_deletion(code)) {
+                self.backlog.waiting.push_front((at, input));
+                return self.let_go();
+            }
             self.backlog.waiting.push_back((at, input));
             return false;
         }

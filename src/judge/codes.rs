@@ -338,7 +338,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/fault-stronger",
         "a fault struck what no step names",
-        "A process was told to end without a step that says so, by trialnet itself or, in a cluster, by somebody who removed its pod; or a probe saw links cut or slow that the fault should have left alone, or slower than asked: a fault was stronger than declared, and what was judged in its window proves nothing. The node that is named is at most of these links.",
+        "A process was told to end without a step that says so; or a probe saw links cut or slow that the fault should have left alone, or slower than asked: a fault was stronger than declared, and what was judged in its window proves nothing. The node that is named is at most of these links.",
     ),
     (
         "infra/lease-lost",
@@ -522,8 +522,18 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "infra/evicted",
-        "the cluster ended a pod",
-        "A machine ran out of disk or memory, was drained, or refused the pod. The kubelet's words stand in the finding.",
+        "the kubelet evicted a pod",
+        "A cluster node ran out of disk space or memory, or rejected the pod. The finding has the kubelet's message.",
+    ),
+    (
+        "infra/pod-evicted",
+        "a pod was evicted externally",
+        "A drain, an autoscaler or a preemption removed a pod of the run, and no step says so. The finding has the cluster's reason. Run again on cluster nodes that are not being drained.",
+    ),
+    (
+        "infra/pod-deleted",
+        "a pod was deleted externally",
+        "A person or a controller deleted a pod of the run, and no step says so. Nothing after that is held against the chain. The API server's audit log shows who deleted it. If an operator may replace attached pods, turn the invariant `restarts` off.",
     ),
     (
         "infra/volume",
@@ -556,9 +566,14 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "The way to its pod is broken, the pod is gone, or its machine is overloaded. The finding says what was tried and what the cluster says of the pod.",
     ),
     (
+        "infra/supervisor-refused",
+        "a supervisor rejected the token",
+        "The control port of a pod accepts only the run that created the pod. For a running network the token is in the Secret trialnet-desk; if that was changed, remove the network with `trialnet down`.",
+    ),
+    (
         "infra/agent-refused",
         "an agent of the cluster does not know this run",
-        "The agents that make packets be lost answer only to a run that shows its token, through a port-forward. Another version of trialnet started them, or their Secret in trialnet-system was changed: let the runs that share them end, or run `trialnet gc`.",
+        "The agents that make packets be lost answer only to a run that shows its token, through a port-forward, and act only on the pods that the token names. Another version of trialnet started them, or their Secret in trialnet-system was changed: let the runs that share them end, or run `trialnet gc`.",
     ),
     (
         "infra/agent-failed",
@@ -573,7 +588,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/agent-silent",
         "an agent of the cluster does not run or does not answer",
-        "Faults that make packets be lost, and all on found pods but a removal, need a privileged pod of trialnet on each machine, in the namespace trialnet-system. The finding says what the cluster says of it. Rules that nobody renews are forgotten by the kernel.",
+        "Faults that make packets be lost, and all on found pods but a removal, need a privileged pod of trialnet on each cluster node that hosts a pod of the run, in the namespace trialnet-system. The finding says what the cluster says of it. Rules that nobody renews are forgotten by the kernel.",
     ),
     (
         "infra/prober",

@@ -391,8 +391,7 @@ impl Judge {
             node: Some(i),
             height: Some(self.nodes[i].best),
             expected: "faults strike the nodes that they name and no others".to_owned(),
-            seen: "its process was told to end, by trialnet or by whoever removed its pod, and no step says so"
-                .to_owned(),
+            seen: "its process was terminated, and no step says so".to_owned(),
             ..Draft::new("infra/fault-stronger", Class::Infrastructure, self.now)
         });
     }
@@ -410,6 +409,11 @@ impl Judge {
 
     /// Takes in that something outside the chain failed.
     pub(super) fn trouble(&mut self, code: &str, node: Option<&str>, expected: &str, seen: &str) {
+        if self.accepts_deletion(code) {
+            return;
+        }
+        self.deleted_externally |= self.ends_with_deletion(code);
+        self.ground_gone |= self.deleted_externally;
         let i = node.and_then(|name| self.index(name));
         if let Some(i) = i {
             self.nodes[i].troubled = true;

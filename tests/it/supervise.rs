@@ -19,7 +19,9 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use trialnet::agent::supervise::protocol::{Ask, Call, PROTOCOL, Reply, Said, Spec, SpecFile, SpecLink};
+use trialnet::agent::supervise::protocol::{
+    Ask, Call, MAX_REQUEST, PROTOCOL, Reply, Said, Spec, SpecFile, SpecLink, token_digest,
+};
 use trialnet::agent::{INSTALL, SUPERVISE, table};
 use trialnet::backend::{Damage, Digest, LinkEvidence, LinkId, LinkShape, RunState, Trouble, Write};
 use trialnet::model::Ms;
@@ -29,6 +31,8 @@ use crate::support::{self, exe, isolate};
 
 /// Far more than anything here takes; a test that waits this long has failed.
 const LIMIT: Duration = Duration::from_secs(60);
+
+const TOKEN: &str = "token-of-the-test";
 
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
@@ -54,6 +58,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         files: Vec::new(),
         links: Vec::new(),
         control: free_port(),
+        token_digest: token_digest(TOKEN),
         state: dir.join("state"),
         started: true,
         // Nothing renews the lease in most tests, so it outlasts them.
@@ -122,7 +127,8 @@ impl Supervisor {
             troubles: VecDeque::new(),
             last: 0,
         };
-        match client.ask(Ask::Hello { after }).await.unwrap() {
+        let token = TOKEN.to_owned();
+        match client.ask(Ask::Hello { after, token }).await.unwrap() {
             Reply::Hello {
                 protocol,
                 node,
@@ -595,17 +601,45 @@ async fn a_process_that_is_not_to_start_waits_for_the_order() {
     assert_eq!(client.state().await, (None, 0, RunState::Gone));
     client.done(Ask::Start).await;
     assert_eq!(client.started().await.1, 1);
-    // Whoever does not say hello is not listened to, and nonsense ends the connection.
-    let mut rude = TcpStream::connect(("127.0.0.1", supervisor.spec.control))
-        .await
-        .unwrap();
-    rude.write_all(b"{\"id\":1,\"ask\":\"Kill\"}\nwhat\n").await.unwrap();
-    let mut lines = BufReader::new(rude).lines();
-    for _ in 0..2 {
-        let line = lines.next_line().await.unwrap().unwrap();
-        assert!(line.contains("infra/supervisor-protocol"), "{line}");
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn the_control_port_obeys_only_the_token_and_bounds_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
+    let mut client = supervisor.connect(0).await;
+    client.started().await;
+    let hello = |token: &str| serde_json::json!({ "id": 0, "ask": { "Hello": { "after": 0, "token": token } } });
+    let kill = "{\"id\":1,\"ask\":\"Kill\"}\n";
+    for (request, answer) in [
+        (kill.to_owned(), Some("infra/supervisor-refused")),
+        (format!("{}\n{kill}", hello("")), Some("infra/supervisor-refused")),
+        // The node can read the digest in the spec.
+        (
+            format!("{}\n{kill}", hello(&supervisor.spec.token_digest)),
+            Some("infra/supervisor-refused"),
+        ),
+        (format!("what\n{kill}"), Some("infra/supervisor-protocol")),
+        ("x".repeat(MAX_REQUEST + 1), None),
+    ] {
+        let mut stream = TcpStream::connect(("127.0.0.1", supervisor.spec.control))
+            .await
+            .unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(stream).lines();
+        let mut next = async || {
+            tokio::time::timeout(LIMIT, lines.next_line())
+                .await
+                .unwrap()
+                .unwrap_or_default()
+        };
+        if let Some(code) = answer {
+            let line = next().await.unwrap();
+            assert!(line.contains(code), "{line}");
+        }
+        assert_eq!(next().await, None);
     }
-    assert_eq!(lines.next_line().await.unwrap(), None);
     assert_eq!(client.state().await.2, RunState::Running);
 }
 

@@ -1,6 +1,6 @@
 //! Linux: the network namespace of a pod, found by the pod's uid in the machine's process table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -118,6 +118,20 @@ pub(super) fn of_container(container: &str) -> io::Result<Vec<u32>> {
     Ok(found.into_iter().map(|(_, pid)| pid).collect())
 }
 
+/// One of `containers` that is not a container ID, or that has a process outside the pods with these UIDs.
+pub(super) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[String]) -> io::Result<Option<String>> {
+    let cgroups: Vec<String> = others()?.into_iter().map(|(_, cgroups)| cgroups).collect();
+    Ok(containers.iter().find(|id| is_foreign(id, uids, &cgroups)).cloned())
+}
+
+/// `processes` has the content of `/proc/PID/cgroup` for each process.
+fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) -> bool {
+    // IDs are matched as substrings of cgroup paths, so any other text could select the processes of many pods.
+    let is_id = container.len() >= SHORTEST_ID && container.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_allowed = |cgroups: &String| uids.iter().flat_map(|uid| names(uid)).any(|name| holds(cgroups, &name));
+    !is_id || (processes.iter()).any(|cgroups| holds(cgroups, container) && !is_allowed(cgroups))
+}
+
 /// Ids have 64 digits; fewer than these name nobody for certain.
 const SHORTEST_ID: usize = 32;
 
@@ -153,6 +167,18 @@ mod tests {
         assert!(!names("0d6e-1f").iter().any(|name| systemd.contains(name)));
         let monitor = "0::/kubepods-besteffort-pod0d6e_11.slice/crio-conmon-cafe.scope";
         assert!(holds(systemd, "cafe") && !holds(monitor, "cafe"));
+    }
+
+    #[test]
+    fn a_container_is_foreign_unless_its_processes_are_in_an_allowed_pod() {
+        let [own, other, exited] = ["a", "b", "c"].map(|digit| digit.repeat(64));
+        let processes = [
+            format!("0::/kubepods-besteffort.slice/kubepods-besteffort-pod1_1.slice/cri-containerd-{own}.scope"),
+            format!("4:memory:/kubepods/besteffort/pod2-2/{other}"),
+        ];
+        let is_foreign = |container: &str| is_foreign(container, &["1-1".to_owned()].into(), &processes);
+        assert!(!is_foreign(&own) && !is_foreign(&exited));
+        assert!(is_foreign(&other) && is_foreign("") && is_foreign("kubepods-besteffort.slice/kubepods-besteffort-"));
     }
 
     #[test]

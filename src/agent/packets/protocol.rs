@@ -1,6 +1,6 @@
 //! What trialnet and the agent of a cluster's machine say to each other: one JSON value on each line, each question answered before the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -12,20 +12,23 @@ use crate::backend::{RunState, Stressed, Trouble, Volley};
 use crate::model::Ms;
 
 /// The version of what is said.
-pub const PROTOCOL: u32 = 6;
+pub const PROTOCOL: u32 = 7;
 /// Where an agent listens: at 127.0.0.1 of its pod, which a port-forward reaches and no other pod. At the pod's own address it only says no.
 pub const PORT: u16 = 20_900;
 
 /// Trialnet asks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Ask {
-    /// The first question on each connection. Answered with [`Reply::Hello`].
+    /// The first question on each connection, repeated when the run has other pods. Answered with [`Reply::Hello`].
     Hello {
         /// [`PROTOCOL`].
         protocol: u32,
         /// The run.
         run: String,
-        /// Its [`token`].
+        /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
+        #[serde(default)]
+        pods: BTreeSet<String>,
+        /// The [`token`] for this run and these pods.
         token: String,
     },
     /// Sets what becomes of packets and processes of these pods, for as long as the lease. Answered with [`Reply::Held`].
@@ -108,6 +111,31 @@ pub enum Ask {
         #[serde(default)]
         tamper: Option<Tamper>,
     },
+}
+
+impl Ask {
+    /// The UIDs of the pods and the IDs of the containers that this request acts on or inspects.
+    #[must_use]
+    pub fn targets(&self) -> (Vec<&String>, Vec<&String>) {
+        match self {
+            Self::Hello { .. } => (Vec::new(), Vec::new()),
+            Self::Hold { pods, .. } => {
+                let containers = pods.iter().flat_map(|PodRules { rules, .. }| {
+                    (rules.halted.iter()).chain(rules.busy.iter().map(|busy| &busy.container))
+                });
+                (pods.iter().map(|rules| &rules.pod).collect(), containers.collect())
+            }
+            Self::Kill { pod, containers, .. } | Self::Processes { pod, containers } => {
+                (vec![pod], containers.iter().collect())
+            }
+            Self::Stressed { containers, .. } => (Vec::new(), containers.iter().collect()),
+            Self::Listen { pod }
+            | Self::Send { pod, .. }
+            | Self::Heard { pod, .. }
+            | Self::Reach { pod, .. }
+            | Self::Mount { pod, .. } => (vec![pod], Vec::new()),
+        }
+    }
 }
 
 /// What becomes of the packets of a pod.
@@ -271,11 +299,12 @@ pub enum Reply {
     },
 }
 
-/// What a run shows to an agent, out of the key that all agents of a cluster share.
+/// The token that authorizes `run` to act on the pods with these UIDs, derived from the key of the cluster's agents.
 #[must_use]
-pub fn token(key: &[u8], run: &str) -> String {
-    // Twice, so that nobody can lengthen the name of a run.
-    let inner = Sha256::new().chain_update(key).chain_update(run).finalize();
+pub fn token(key: &[u8], run: &str, pods: &BTreeSet<String>) -> String {
+    // JSON keeps the fields apart, and the second hash prevents length extension.
+    let scope = serde_json::json!([run, pods]).to_string();
+    let inner = Sha256::new().chain_update(key).chain_update(scope).finalize();
     hex::encode(Sha256::new().chain_update(key).chain_update(inner).finalize())
 }
 
@@ -284,10 +313,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_of_one_run_and_one_key() {
-        assert_eq!(token(b"key", "a"), token(b"key", "a"));
-        assert_ne!(token(b"key", "a"), token(b"key", "b"));
-        assert_ne!(token(b"key", "a"), token(b"other", "a"));
-        assert_eq!(token(b"key", "a").len(), 64);
+    fn tokens_are_of_one_key_one_run_and_its_pods() {
+        let (one, two) = (["p".to_owned()].into(), ["p".to_owned(), "q".to_owned()].into());
+        let own = token(b"key", "a", &one);
+        assert_eq!(own, token(b"key", "a", &one));
+        assert_ne!(own, token(b"key", "b", &one));
+        assert_ne!(own, token(b"other", "a", &one));
+        assert_ne!(own, token(b"key", "a", &two));
     }
 }

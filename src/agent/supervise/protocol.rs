@@ -1,13 +1,15 @@
 //! What a supervisor is told to run, and what it and trialnet say to each other: one JSON value on each line of a TCP connection.
 //!
 //! The supervisor listens at a loopback port of its pod, which only the pod's own containers and a port-forward reach. Any number of
-//! connections may be open at once; each is told of all events.
+//! connections may be open at once; each is told of all events. The node under test shares that loopback, so a
+//! connection must begin with the run's token, of which the pod contains only the digest.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use sha2::Sha256;
 
 use crate::backend::traffic::Socket;
 use crate::backend::{
@@ -18,7 +20,15 @@ use crate::model::{Ms, NodeName, Stress};
 use crate::record::NodeEvent;
 
 /// The version of the spec and of what is said.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
+/// The longest request line, in bytes. A longer one closes the connection.
+pub const MAX_REQUEST: usize = 1 << 20;
+
+/// The SHA-256 digest of a token, in hex.
+#[must_use]
+pub fn token_digest(token: &str) -> String {
+    hex::encode(<Sha256 as sha2::Digest>::digest(token))
+}
 
 /// The supervisor appends these bytes to an unfinished line when the program's output pauses, because the container
 /// runtime logs only complete lines. The reader of the container's log removes them.
@@ -61,6 +71,8 @@ pub struct Spec {
     pub links: Vec<SpecLink>,
     /// Where the supervisor listens, at 127.0.0.1.
     pub control: u16,
+    /// The [`token_digest`] of the token that a connection must present. If empty, every connection is refused.
+    pub token_digest: String,
     /// A folder that outlives the container but not the pod: generations, events, and whether the process is held down.
     pub state: PathBuf,
     /// Whether the process starts by itself in a new pod.
@@ -124,6 +136,8 @@ pub enum Ask {
     Hello {
         /// The number of the last event that the asker has of this pod. One that is yet to come is of another pod, and counts as 0.
         after: u64,
+        /// The run's token. A wrong one is answered with `infra/supervisor-refused`, and the connection is closed.
+        token: String,
     },
     /// Starts the process if it is down.
     Start,

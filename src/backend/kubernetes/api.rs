@@ -750,7 +750,7 @@ pub const CODES: &[Code] = &[
     ),
     (
         "infra/namespace-gone",
-        "the namespace of the run was removed by somebody else",
+        "the namespace of the run was deleted externally",
         "Nothing can be made in it any more. Look for a `trialnet gc` on a machine with another clock, or for a person.",
     ),
     (

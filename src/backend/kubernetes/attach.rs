@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::api::{Api, Cause, Failure};
 use super::claim::Claim;
 use super::datagrams::{self, Datagrams};
+use super::deletions::Deletions;
 use super::labels;
 use super::logs::{self, Logs};
 use super::packet_links::{AgentProbe, PacketRules};
@@ -236,6 +237,7 @@ struct Site {
 
 struct Network {
     pods: Pods,
+    deletions: Deletions,
     logs: tokio::sync::Mutex<Option<Logs>>,
     versions: BTreeMap<NodeName, String>,
     /// The containers that were seen, by node and name.
@@ -336,6 +338,7 @@ impl Found {
         let synced = pods.until(READ, read).await;
         synced.map_err(|seen| trouble("infra/cluster-unreachable", format!("the pods of {namespace}"), seen))?;
         let network = Network {
+            deletions: Deletions::new(site.api.clone(), pods.clone(), shared.records.clone()),
             pods,
             logs: tokio::sync::Mutex::new(Some(logs)),
             versions: specs
@@ -404,7 +407,8 @@ impl Found {
         may_go(node, &found, shared.options.persistence)?;
         let (pod, uid) = (found.name, found.uid);
         lock(&shared.ended).insert(uid.clone());
-        let done = (site.api).remove_pod(&shared.attach.namespace, (&pod, &uid), how).await;
+        let remove = Box::pin(site.api.remove_pod(&shared.attach.namespace, (&pod, &uid), how));
+        let done = network.deletions.expect_while(&uid, remove).await;
         if done.is_err() {
             lock(&shared.ended).remove(&uid);
         }
@@ -670,6 +674,7 @@ impl Shared {
                 }
                 calm
             });
+            network.deletions.check().await;
             for change in events {
                 self.tell(site, change).await;
             }

@@ -36,13 +36,27 @@ const SIGKILL: i32 = 9;
 pub type Connect =
     Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn Bytes>), (Silence, String)>> + Send + Sync>;
 
+/// Awaited before an exit that trialnet did not request is recorded, so that its cause can be recorded first. The
+/// argument is the UID of the pod if the supervisor terminated the process, as it does when its container is stopped.
+pub type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// Whom a line leads to.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Peer {
     /// The node.
     pub node: NodeName,
     /// Its component.
     pub component: String,
+    /// The secret that its supervisor requires.
+    pub token: String,
+    /// See [`BeforeExit`].
+    pub before_exit: Option<BeforeExit>,
+}
+
+impl std::fmt::Debug for Peer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.node, self.component)
+    }
 }
 
 /// What is known of the process at the other end.
@@ -81,6 +95,8 @@ pub struct Control {
 struct Shared {
     /// The pod is about to be removed by order.
     doomed: AtomicBool,
+    /// A request that ends the process was sent since its last start.
+    exit_requested: AtomicBool,
     /// What the links have to be, once that is known: a new pod begins with clear ones, a new container with what the one before it was
     /// told.
     shapes: Mutex<Option<Vec<LinkShape>>>,
@@ -167,6 +183,9 @@ impl Control {
     async fn ask_until(&self, ask: Ask, limit: Duration, patience: Duration) -> Result<Reply, Trouble> {
         let what = format!("{ask:?}");
         self.shared.stands(&ask);
+        if ends_process(&ask) {
+            self.shared.exit_requested.store(true, Ordering::Relaxed);
+        }
         let (reply, mut answer) = oneshot::channel();
         if self.calls.send(Pending { ask, reply }).is_err() {
             return Err(self.silent(&what, "the run is over"));
@@ -243,7 +262,7 @@ impl Control {
     }
 
     fn silent(&self, what: &str, seen: &str) -> Trouble {
-        let Peer { node, component } = &self.peer;
+        let Peer { node, component, .. } = &self.peer;
         node_trouble(
             "infra/supervisor-silent",
             node,
@@ -285,6 +304,9 @@ impl Line {
         loop {
             let (cause, why) = match connect().await {
                 Ok((pod, bytes)) => {
+                    if self.pod != pod {
+                        self.before_exit(false).await;
+                    }
                     self.meet(pod);
                     (Silence::Opening, self.talk(bytes).await)
                 }
@@ -304,6 +326,15 @@ impl Line {
                 self.answer(id, Ok(Reply::Done));
             }
             tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    async fn before_exit(&self, by_supervisor: bool) {
+        if let Some(before_exit) = &self.peer.before_exit {
+            let is_requested = self.shared.exit_requested.load(Ordering::Relaxed)
+                || self.pending.values().any(|pending| ends_process(&pending.ask));
+            let is_unexplained = by_supervisor && !is_requested;
+            before_exit(is_unexplained.then(|| self.pod.clone())).await;
         }
     }
 
@@ -347,7 +378,8 @@ impl Line {
         let (read, mut write) = tokio::io::split(bytes);
         let mut lines = BufReader::new(read).lines();
         // Nothing else is asked before it is known who is there.
-        if let Err(error) = write_line(&mut write, 0, &Ask::Hello { after: self.after }).await {
+        let (after, token) = (self.after, self.peer.token.clone());
+        if let Err(error) = write_line(&mut write, 0, &Ask::Hello { after, token }).await {
             return error;
         }
         let hello = async {
@@ -414,7 +446,7 @@ impl Line {
                 line = lines.next_line() => match line {
                     Ok(Some(line)) => match serde_json::from_str::<Said>(&line) {
                         Ok(said) => {
-                            if let Some(heard) = self.hear(said)
+                            if let Some(heard) = self.hear(said).await
                                 && let Err(error) = write_line(&mut write, STANDING, &Ask::Heed(heard)).await
                             {
                                 return error;
@@ -445,11 +477,14 @@ impl Line {
     }
 
     /// Takes in what is said; the id of a trouble that is to be heeded.
-    fn hear(&mut self, said: Said) -> Option<u64> {
+    async fn hear(&mut self, said: Said) -> Option<u64> {
         match said {
             Said::Answer { id, result } => self.answer(id, result),
             Said::Event { number, .. } if number <= self.after => {}
             Said::Event { number, event } => {
+                if let NodeEvent::Exited { asked, .. } = event {
+                    self.before_exit(asked).await;
+                }
                 self.after = number;
                 let event = self.counted(event);
                 // Told before anybody can see it and tell what follows from it.
@@ -486,6 +521,7 @@ impl Line {
     fn see(&self, event: &NodeEvent) {
         self.view.send_modify(|view| match event {
             NodeEvent::Started { pid, generation, .. } => {
+                self.shared.exit_requested.store(false, Ordering::Relaxed);
                 view.pid = Some(*pid);
                 view.generation = *generation;
                 view.runs = true;
@@ -506,6 +542,10 @@ impl Line {
         // Nobody listens any more: the run is over.
         drop(self.records.send(record));
     }
+}
+
+const fn ends_process(ask: &Ask) -> bool {
+    matches!(ask, Ask::Kill | Ask::Crash | Ask::Stop(_))
 }
 
 async fn write_line(write: &mut (impl AsyncWrite + Unpin), id: u64, ask: &Ask) -> Result<(), String> {
@@ -573,7 +613,7 @@ mod tests {
         async fn hello(&mut self, last: u64) -> u64 {
             let Call {
                 id,
-                ask: Ask::Hello { after },
+                ask: Ask::Hello { after, .. },
             } = self.call().await
             else {
                 panic!("the first question must be who is there");
@@ -600,12 +640,57 @@ mod tests {
         }
     }
 
-    fn line(doors: &Doors) -> (Control, mpsc::UnboundedReceiver<Record>) {
-        let (records, heard) = mpsc::unbounded_channel();
-        let peer = Peer {
+    fn peer() -> Peer {
+        Peer {
             node: "n-0".into(),
             component: "core".into(),
+            token: "secret".into(),
+            before_exit: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_cause_of_an_unrequested_termination_is_recorded_before_the_exit() {
+        let doors = doors();
+        let (records, mut heard) = mpsc::unbounded_channel();
+        let causes = records.clone();
+        let before_exit: BeforeExit = Arc::new(move |terminated| {
+            let causes = causes.clone();
+            Box::pin(async move {
+                if terminated.as_deref() == Some("pod-a") {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    causes.send(Record::Tick).unwrap();
+                }
+            })
+        });
+        let peer = Peer {
+            before_exit: Some(before_exit),
+            ..peer()
         };
+        let _control = Control::open(peer, Arc::clone(&doors.connect), records);
+        let mut far = Far::open(&doors, "pod-a");
+        far.hello(0).await;
+        let exited = NodeEvent::Exited {
+            component: "core".into(),
+            pid: 7,
+            generation: 1,
+            code: Some(0),
+            signal: None,
+            asked: true,
+            tail: Vec::new(),
+        };
+        far.say(Said::Event {
+            number: 1,
+            event: exited.clone(),
+        })
+        .await;
+        assert_eq!(heard.recv().await, Some(Record::Tick));
+        assert_eq!(event(&mut heard).await, exited);
+    }
+
+    fn line(doors: &Doors) -> (Control, mpsc::UnboundedReceiver<Record>) {
+        let (records, heard) = mpsc::unbounded_channel();
+        let peer = peer();
         (Control::open(peer, Arc::clone(&doors.connect), records), heard)
     }
 
@@ -818,10 +903,7 @@ mod tests {
             Box::pin(async { Err((Silence::Refused, "no such pod".to_owned())) })
         });
         let (records, _heard) = mpsc::unbounded_channel();
-        let peer = Peer {
-            node: "n-0".into(),
-            component: "core".into(),
-        };
+        let peer = peer();
         let control = Control::open(peer, connect, records);
         control.until(|view| !view.why.is_empty()).await;
         let trouble = control.ask(Ask::Renew, Duration::from_millis(250)).await.unwrap_err();
@@ -842,10 +924,7 @@ mod tests {
             open()
         });
         let (records, _heard) = mpsc::unbounded_channel();
-        let peer = Peer {
-            node: "n-0".into(),
-            component: "core".into(),
-        };
+        let peer = peer();
         let control = Arc::new(Control::open(peer, connect, records));
         control.until(|view| view.opens).await;
         let soon = Duration::from_secs(2);

@@ -30,8 +30,10 @@ use crate::record::Record;
 pub const DESK: &str = "trialnet.dev/desk";
 /// The name of that Secret.
 pub const STATE: &str = "trialnet-desk";
-/// The only key in it.
+/// Its key for the state of the network.
 const KEY: &str = "desk.json";
+/// Its key for the token of the supervisors. No pod mounts this Secret.
+const TOKEN: &str = "control-token";
 /// The annotation of that Secret with who changes the network, and until when that counts.
 const HELD: &str = "trialnet.dev/held";
 /// How long somebody who changes the network may have died before another goes on.
@@ -122,9 +124,13 @@ impl Place {
     /// # Errors
     /// When it is not there.
     pub async fn load(&self) -> Result<String, Trouble> {
+        self.read_key(KEY).await
+    }
+
+    async fn read_key(&self, key: &str) -> Result<String, Trouble> {
         let mut data = self.secret().await?.data.unwrap_or_default();
-        let ByteString(state) = data.remove(KEY).ok_or_else(|| self.lost(&format!("it has no {KEY}")))?;
-        String::from_utf8(state).map_err(|error| self.lost(&format!("its {KEY} is no text: {error}")))
+        let ByteString(state) = data.remove(key).ok_or_else(|| self.lost(&format!("it has no {key}")))?;
+        String::from_utf8(state).map_err(|error| self.lost(&format!("its {key} is no text: {error}")))
     }
 
     /// Saves it.
@@ -225,7 +231,7 @@ impl Kubernetes {
     pub async fn stay(&self, state: &str, time: Ms) -> Result<Place, Trouble> {
         let site = self.site().await?;
         let Shared { options, namespace, .. } = &*self.shared;
-        let secret = json!({
+        let mut secret = json!({
             "apiVersion": "v1",
             "kind": "Secret",
             "metadata": {
@@ -235,6 +241,7 @@ impl Kubernetes {
             },
             "data": content(state),
         });
+        secret["data"][TOKEN] = json!(ByteString(self.shared.control_token.clone().into_bytes()));
         let secret = Manifest {
             resource: ApiResource::erase::<Secret>(&()),
             value: secret,
@@ -250,11 +257,7 @@ impl Kubernetes {
         } });
         let marked = Box::pin(site.api.merge::<Namespace>(None, namespace, &patch)).await;
         if !marked.map_err(Failure::trouble)? {
-            return Err(trouble(
-                "infra/namespace-gone",
-                format!("the namespace {namespace}"),
-                "it is gone: somebody else has removed it",
-            ));
+            return Err(super::deletions::namespace_deleted(namespace));
         }
         Ok(Place {
             api: site.api.clone(),
@@ -295,7 +298,11 @@ impl Kubernetes {
             credentials: Credentials::new(),
             pin: None,
         };
-        let me = Self::new(options, records);
+        let token = place.read_key(TOKEN).await?;
+        let mut me = Self::new(options, records);
+        if let Some(shared) = std::sync::Arc::get_mut(&mut me.shared) {
+            shared.control_token = token;
+        }
         let shared = &me.shared;
         let nodes = specs.into_iter().map(|spec| {
             let controls = (spec.components.iter().enumerate())

@@ -264,12 +264,7 @@ async fn renew(setup: Setup, say: mpsc::UnboundedSender<String>) {
         match Box::pin(renewed).await {
             Ok(true) => seen = true,
             Ok(false) if seen => {
-                let expected = format!("the namespace {} as long as the run", cluster.namespace);
-                let gone = trouble(
-                    "infra/namespace-gone",
-                    expected,
-                    "it is gone: somebody else has removed it",
-                );
+                let gone = super::deletions::namespace_deleted(&cluster.namespace);
                 tell(&say, &Said::Trouble(gone));
                 return;
             }

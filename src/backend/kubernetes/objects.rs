@@ -97,6 +97,8 @@ pub struct Options {
     pub pinned_to: Option<String>,
     /// What links suffer in new pods until their supervisors are told.
     pub shapes: Vec<LinkShape>,
+    /// The digest of the token that the supervisors require; empty where no run will connect to them.
+    pub token_digest: String,
     /// When the namespace may be removed, RFC 3339 in UTC; `None`: never without being asked.
     pub expires: Option<String>,
 }

@@ -3,7 +3,9 @@
 //!
 //! They are a DaemonSet in a namespace of their own, with a Secret from which each run derives its token. Which runs use them stands in
 //! annotations of that namespace. Whoever takes the last one off deletes it as it was then, by its resource version: a run that has come
-//! meanwhile is not robbed of its agents.
+//! meanwhile is not robbed of its agents. They run only on the cluster nodes that host pods of these runs (`placement`).
+
+mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -107,7 +109,7 @@ pub struct Making {
     pub secrets: Vec<Object>,
 }
 
-/// The agents: one on each machine, whatever else it refuses, since a run's pods may be there.
+/// The agents, on no cluster node yet. They tolerate every taint, since [`placement`] names their cluster nodes.
 fn daemon_set(Making { own, image, secrets }: &Making) -> Manifest {
     let secrets: Vec<Value> = secrets.iter().map(|secret| json!({ "name": secret.name() })).collect();
     let arguments = [
@@ -138,9 +140,11 @@ fn daemon_set(Making { own, image, secrets }: &Making) -> Manifest {
         "metadata": { "name": NAME, "namespace": SYSTEM, "labels": labels() },
         "spec": {
             "selector": { "matchLabels": { AGENTS: "true" } },
+            "updateStrategy": { "type": "OnDelete" },
             "template": {
                 "metadata": { "labels": labels() },
                 "spec": {
+                    "affinity": placement::affinity(&BTreeSet::new()),
                     "hostPID": true,
                     "imagePullSecrets": secrets,
                     "automountServiceAccountToken": false,
@@ -241,7 +245,8 @@ async fn try_join(
         for secret in &making.secrets {
             api.apply_one(&secret.into()).await?;
         }
-        api.apply_one(&daemon_set(making)).await?;
+        // Applying it would reset the placement of a run that was faster.
+        api.create(&daemon_set(making)).await?;
     }
     Ok(Ok(key.0))
 }
@@ -272,6 +277,10 @@ async fn try_leave(api: &Api, run: &str, limit: Duration) -> Result<Vec<String>,
     if system.annotations().contains_key(&key) {
         let patch = json!({ "metadata": { "annotations": { key: null } } });
         api.merge::<Namespace>(None, SYSTEM, &patch).await?;
+        // `gc` may lack the permission. The next update by another run then removes the agents that this one needed.
+        if let Err(failure) = Box::pin(placement::update(api, None)).await {
+            tracing::debug!("the placement of the agents was not updated: {failure}");
+        }
     }
     // Also where it had not come so far: it may have made the namespace. Who is just about to enter finds it gone, and makes another.
     remove_unused(api, limit).await
@@ -398,7 +407,10 @@ pub struct Packets {
 struct Inner {
     client: Client,
     run: String,
-    token: String,
+    /// The key from which tokens are derived.
+    key: Vec<u8>,
+    /// Why the agents could not be placed on the run's cluster nodes.
+    placement_error: Mutex<Option<String>>,
     lease: Ms,
     tamper: Option<Tamper>,
     records: mpsc::UnboundedSender<Record>,
@@ -561,7 +573,8 @@ impl Packets {
         let inner = Arc::new(Inner {
             client: api.client().clone(),
             run: run.to_owned(),
-            token: token(key, run),
+            key: key.to_vec(),
+            placement_error: Mutex::default(),
             lease,
             tamper,
             records,
@@ -577,7 +590,11 @@ impl Packets {
             renewed: Mutex::default(),
             spare: Mutex::default(),
         });
-        let following = tokio::spawn(Box::pin(follow(Arc::clone(&inner))));
+        let (api, followed) = (api.clone(), Arc::clone(&inner));
+        let following = tokio::spawn(Box::pin(async move {
+            let placing = placement::follow(&api, &followed.run, followed.pods.clone(), &followed.placement_error);
+            tokio::join!(Box::pin(placing), Box::pin(follow(Arc::clone(&followed))));
+        }));
         Ok(Self {
             inner,
             _following: Arc::new(AbortOnDropHandle::new(following)),
@@ -621,7 +638,7 @@ impl Packets {
     pub async fn ready(&self, duties: Duties, start: Ms) -> Result<(), Trouble> {
         let inner = &self.inner;
         let hosts: BTreeSet<String> =
-            (inner.pods).look(|view| view.ours().filter_map(|pod| pod.host.clone()).collect());
+            (inner.pods).look(|view| node_pods(view).filter_map(|pod| pod.host.clone()).collect());
         let orders = hosts.into_iter().map(|host| (host, Vec::new())).collect();
         let mut told = inner.told.lock().await;
         tokio::select! {
@@ -972,7 +989,9 @@ impl Inner {
             };
             if Instant::now() + AGAIN >= if opens { opening } else { deadline } {
                 let expected = format!("the agent on {host} does what it is asked");
-                let seen = format!("{seen}; {}", self.agents.look(|view| describe(view, host)));
+                let state = lock(&self.placement_error).clone();
+                let state = state.unwrap_or_else(|| self.agents.look(|view| describe(view, host)));
+                let seen = format!("{seen}; {state}");
                 return Err(trouble("infra/agent-silent", expected, seen));
             }
             tokio::time::sleep(AGAIN).await;
@@ -990,43 +1009,53 @@ impl Inner {
                     .await
                     .map(tokio::io::split)?;
                 let lines = BufReader::new(read).lines();
-                let mut line = Line {
+                Line {
                     lines,
                     write,
+                    allowed: None,
                     cannot: None,
                     undelayed: None,
                     unbound: None,
                     unhalted: None,
                     unstressed: None,
                     incarnation: 0,
-                };
-                let hello = Ask::Hello {
-                    protocol: PROTOCOL,
-                    run: self.run.clone(),
-                    token: self.token.clone(),
-                };
-                match line.ask(&hello).await.map_err(broken)? {
-                    Ok(Reply::Hello {
-                        incarnation,
-                        cannot,
-                        undelayed,
-                        unbound,
-                        unhalted,
-                        unstressed,
-                        ..
-                    }) => {
-                        line.incarnation = incarnation;
-                        line.cannot = cannot;
-                        line.undelayed = undelayed;
-                        line.unbound = unbound;
-                        line.unhalted = unhalted;
-                        line.unstressed = unstressed;
-                        line
-                    }
-                    other => return Ok((line, other)),
                 }
             }
         };
+        let mut pods: BTreeSet<String> = self.pods.look(|view| {
+            let on_host = node_pods(view).filter(|pod| pod.host.as_deref() == Some(host));
+            on_host.map(|pod| pod.uid.clone()).collect()
+        });
+        // A pod may have been deleted since the request was built. The agent then reports it as absent.
+        pods.extend(ask.targets().0.into_iter().cloned());
+        if line.allowed.as_ref() != Some(&pods) {
+            let hello = Ask::Hello {
+                protocol: PROTOCOL,
+                run: self.run.clone(),
+                token: token(&self.key, &self.run, &pods),
+                pods: pods.clone(),
+            };
+            match line.ask(&hello).await.map_err(broken)? {
+                Ok(Reply::Hello {
+                    incarnation,
+                    cannot,
+                    undelayed,
+                    unbound,
+                    unhalted,
+                    unstressed,
+                    ..
+                }) => {
+                    line.allowed = Some(pods);
+                    line.incarnation = incarnation;
+                    line.cannot = cannot;
+                    line.undelayed = undelayed;
+                    line.unbound = unbound;
+                    line.unhalted = unhalted;
+                    line.unstressed = unstressed;
+                }
+                other => return Ok((line, other)),
+            }
+        }
         let answer = line.ask(ask).await.map_err(broken)?;
         Ok((line, answer))
     }
@@ -1047,6 +1076,11 @@ impl Inner {
             drop(tokio::time::timeout(Duration::from_millis(500), agents.changed()).await);
         }
     }
+}
+
+/// The pods that are nodes of the run.
+fn node_pods(view: &View) -> impl Iterator<Item = &watch::Pod> {
+    view.pods.values().filter(|pod| pod.node.is_some())
 }
 
 /// An answer to another question.
@@ -1228,6 +1262,8 @@ fn refused(view: &View) -> Option<Trouble> {
 struct Line {
     lines: Lines<BufReader<ReadHalf<Connection>>>,
     write: WriteHalf<Connection>,
+    /// The UIDs of the pods that its last token allows; `None` before the first greeting.
+    allowed: Option<BTreeSet<String>>,
     /// Which agent it is.
     incarnation: u64,
     /// Why packets cannot be lost there.
@@ -1346,8 +1382,9 @@ mod tests {
                     mock::Answer::Json(200, json!({ "metadata": { "name": NAME } }))
                 }
                 "GET /apis/apps/v1/namespaces/trialnet-system/daemonsets/trialnet-agent" => status(404, "NotFound", ""),
-                "PATCH /apis/apps/v1/namespaces/trialnet-system/daemonsets/trialnet-agent" => {
-                    assert!(!self.set, "applied although it is there");
+                "PATCH /apis/apps/v1/namespaces/trialnet-system/daemonsets/trialnet-agent" => ok(&json!({})),
+                "POST /apis/apps/v1/namespaces/trialnet-system/daemonsets" => {
+                    assert!(!self.set, "created although it is there");
                     self.set = true;
                     mock::Answer::Json(200, json!({}))
                 }
@@ -1616,6 +1653,8 @@ mod tests {
         let set: DaemonSet = serde_json::from_value(value).unwrap();
         let spec = set.spec.unwrap().template.spec.unwrap();
         assert_eq!((spec.host_pid, spec.host_network), (Some(true), None));
+        let nowhere = serde_json::from_value(placement::affinity(&BTreeSet::new())).unwrap();
+        assert_eq!(spec.affinity, Some(nowhere));
         let container = &spec.containers[0];
         assert_eq!(container.image.as_deref(), Some("trialnet:1"));
         let command: Vec<&str> = container.command.iter().flatten().map(String::as_str).collect();

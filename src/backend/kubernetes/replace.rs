@@ -73,6 +73,12 @@ impl Kubernetes {
         };
         objects.iter_mut().for_each(|object| mark(object, count));
         shared.disturb(&spec.name);
+        let set_replacing = |is_replacing| {
+            if let Some(deletions) = shared.deletions() {
+                deletions.set_replacing(&spec.name, is_replacing);
+            }
+        };
+        set_replacing(true);
         let before: Vec<u32> = node.controls.iter().map(|control| control.view().generation).collect();
         for control in &node.controls {
             control.doom();
@@ -89,6 +95,7 @@ impl Kubernetes {
             node.controls.iter().for_each(|control| control.pardon());
             return Err(trouble);
         }
+        set_replacing(false);
         let started = node.controls.iter().zip(before).map(|(control, before)| {
             // A supervisor starts its program by itself.
             control.until(move |view| view.met && view.generation > before)

@@ -103,6 +103,8 @@ pub struct Pod {
     pub deleting: bool,
     /// Why the platform ended it, for example `Evicted`, and in its words.
     pub reason: Option<(String, String)>,
+    /// The reason and message of its `DisruptionTarget` condition, which an eviction or a preemption sets.
+    pub disruption: Option<(String, String)>,
     /// Since when no machine has room for it, as far as this view saw it, and the scheduler's words.
     pub unschedulable: Option<(Instant, String)>,
     /// The revision of its StatefulSet that it was made from.
@@ -753,6 +755,12 @@ pub(super) fn read(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     let owner = owner.map(|owner| owner.uid);
     let uid = metadata.uid.unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
+    let disruption = (conditions.iter())
+        .find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True")
+        .map(|condition| {
+            let (reason, message) = (condition.reason.clone(), condition.message.clone());
+            (reason.unwrap_or_default(), message.unwrap_or_default())
+        });
     let waits = conditions
         .into_iter()
         .find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
@@ -808,6 +816,7 @@ pub(super) fn read(pod: v1::Pod, before: Option<&Pod>) -> Pod {
         ip: status.pod_ip,
         host_network: spec.host_network.unwrap_or_default(),
         deleting: metadata.deletion_timestamp.is_some(),
+        disruption,
         reason: reason.map(|reason| (reason, status.message.unwrap_or_default())),
         unschedulable,
         revision: labels.get("controller-revision-hash").cloned(),

@@ -738,6 +738,32 @@ fn a_node_that_dies_by_itself_is_one_finding() {
 }
 
 #[test]
+fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
+    for code in ["infra/pod-deleted", "infra/pod-evicted", "infra/namespace-gone"] {
+        for (has_fault, asked) in [(false, true), (false, false), (true, true), (true, false)] {
+            let mut plan = plan(4);
+            let kill = has_fault.then(|| plan.with_fault("k", FaultKind::Kill, &[0], Lasts::UntilHealed));
+            let mut sim = Sim::up(&plan);
+            if let Some(kill) = kill {
+                sim.kill(kill, 0);
+            }
+            sim.push(Record::Trouble {
+                code: code.to_owned(),
+                node: names(&[1]).pop(),
+                expected: String::new(),
+                seen: "deleted externally".to_owned(),
+            });
+            sim.exited(1, asked);
+            sim.live = false;
+            sim.run(8000);
+            let findings = sim.tear_down().findings;
+            let codes: Vec<_> = findings.iter().map(|finding| finding.code.as_str()).collect();
+            assert_eq!(codes, [code], "fault: {has_fault}, requested exit: {asked}");
+        }
+    }
+}
+
+#[test]
 fn a_fault_that_strikes_another_node_is_found() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", FaultKind::Kill, &[0], Lasts::UntilHealed);

@@ -179,15 +179,25 @@ fn finish(command: &mut Command) -> (Option<i32>, String) {
 
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_then_on() {
+async fn an_external_rollout_is_reported_as_a_deleted_pod() {
+    let (verdict, _) = run_during_rollout("").await;
+    let finding = &verdict["findings"][0];
+    assert_eq!(verdict["verdict"], "infrastructure", "{verdict:#}");
+    assert!(
+        finding["code"] == "infra/pod-deleted" && finding["node"] == "full-0",
+        "{verdict:#}"
+    );
+}
+
+/// Runs a scenario with these `invariants` while the full node is rolled out; returns the verdict and the records.
+async fn run_during_rollout(invariants: &str) -> (Value, String) {
     let api = cluster().await;
     let network = Applied::up(&api).await;
-    let before = network.pods().await;
     let place = tempfile::tempdir().unwrap();
     let text = fs::read_to_string(fixture("attach.toml")).unwrap();
-    let head = text.split("[[steps]]").next().unwrap();
+    let head = text.split("[[steps]]").next().unwrap().to_owned() + invariants;
     let steps = "[[steps]]\nexpect.progress = { blocks = 60, within = \"120s\" }\n";
-    let scenario = (head.to_owned() + steps).replace("NAMESPACE", &network.namespace);
+    let scenario = (head + steps).replace("NAMESPACE", &network.namespace);
     let file = place.path().join("attach.toml");
     fs::write(&file, scenario).unwrap();
     let mut child = trialnet(place.path())
@@ -207,12 +217,15 @@ async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_t
     );
     until("the run ends", async || child.try_wait().unwrap().is_some()).await;
     let verdict = fs::read_to_string(place.path().join("run/verdict.json")).unwrap();
-    let verdict: Value = serde_json::from_str(&verdict).unwrap();
-    let findings = verdict["findings"].as_array().unwrap();
-    let found = |finding: &Value| finding["code"] == "liveness/exit" && finding["node"] == "full-0";
-    assert!(findings.iter().any(found), "{verdict:#}");
+    (serde_json::from_str(&verdict).unwrap(), records())
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn an_accepted_rollout_makes_the_new_pod_the_node() {
+    let (verdict, records) = run_during_rollout("[invariants]\noff = [\"restarts\"]\n").await;
+    assert!(!verdict.to_string().contains("infra/pod-deleted"), "{verdict:#}");
     // The second generation of the node is the new revision's pod, and it is the one that is observed.
-    let records = records();
     let (_, after) = records
         .split_once("\"generation\":2")
         .expect("a second generation of one node");
@@ -223,9 +236,6 @@ async fn a_rollout_that_nobody_declared_is_a_finding_and_its_pod_the_node_from_t
     );
     let observed = |line: &&str| line.contains("{\"sample\":{\"node\":\"full-0\"");
     assert!(after.lines().any(|line| observed(&line)), "nobody asks the new pod");
-    let now = network.pods().await;
-    let gone: Vec<_> = before.keys().filter(|name| !now.contains_key(*name)).collect();
-    assert!(gone.len() == 1 && gone[0].starts_with("watcher-"), "{before:?} {now:?}");
 }
 
 #[tokio::test]

@@ -80,8 +80,54 @@ async fn a_fault_that_somebody_undoes_with_its_pod() {
         .unwrap();
     assert_eq!(run.ended(LIMIT).await, Some(96), "{}", run.words());
     let finding = &run.verdict()["findings"][0];
-    assert_eq!(finding["class"], "infrastructure", "{finding}");
+    assert_eq!(finding["code"], "infra/pod-deleted", "{finding}");
     assert_eq!(finding["node"], "validator-3", "{finding}");
     assert_eq!(finding["faults"], serde_json::json!(["frozen"]), "{finding}");
     run.leaves_nothing().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn an_external_deletion_or_eviction_is_reported_as_that() {
+    let api = cluster().await;
+    let cut = "[[steps]]\nisolate = { nodes = [\"validator-0\"] }\n";
+    let observer = "[observe]\nfrom = \"cluster\"\n";
+    for (code, fault, more) in [
+        ("infra/pod-deleted", "", ""),
+        ("infra/pod-evicted", "", ""),
+        ("infra/namespace-gone", "", observer),
+        ("infra/namespace-gone", cut, ""),
+    ] {
+        let mut run = Run::start(&api, &four(&format!("{fault}[[steps]]\nwait = \"5m\"\n"), more));
+        run.says(if fault.is_empty() {
+            "\"phase\":\"running\""
+        } else {
+            "\"verified\""
+        })
+        .await;
+        let namespace = run.namespaces().await[0].name_any();
+        let (pod, params) = (pod_name("validator-3"), DeleteParams::default());
+        match code {
+            "infra/pod-deleted" => drop(api.delete::<Pod>(Some(&namespace), &pod, &params).await.unwrap()),
+            "infra/pod-evicted" => {
+                // The disruption budget allows it once it has counted the pods.
+                let evict = async || api.evict(&namespace, &pod, None, None).await.is_ok();
+                super::cluster::until("the eviction is accepted", evict).await;
+            }
+            _ => {
+                let deleted = api.delete::<k8s_openapi::api::core::v1::Namespace>(None, &namespace, &params);
+                deleted.await.unwrap();
+            }
+        }
+        assert_eq!(run.ended(LIMIT).await, Some(96), "{}", run.words());
+        let findings = &run.verdict()["findings"];
+        assert_eq!(findings[0]["code"], code, "{findings}");
+        assert!(findings[0].to_string().contains(" externally"), "{findings}");
+        let text = findings.to_string();
+        assert!(
+            !text.contains("infra/fault-") && !text.contains("liveness/"),
+            "{findings}"
+        );
+        run.leaves_nothing().await;
+    }
 }

@@ -1,6 +1,6 @@
 //! A cluster of several machines: they are drained, fail and are given back, and what passes between them is cut and lost as on one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -410,4 +410,59 @@ async fn sigkill_of_trialnet_switches_a_machine_on_again() {
         }
         run.leaves_nothing().await;
     }
+}
+
+/// Leaves one worker schedulable, and uncordons all of them when dropped.
+struct Workers(Vec<String>);
+
+impl Workers {
+    fn schedule_only_on(&self, index: usize) {
+        for (at, worker) in self.0.iter().enumerate() {
+            let verb = if at == index { "uncordon" } else { "cordon" };
+            assert!(tool("kubectl").args([verb, worker]).output().unwrap().status.success());
+        }
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        drop(tool("kubectl").arg("uncordon").args(&self.0).output());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with several workers"]
+async fn agents_run_only_where_pods_are_and_follow_a_pod_that_moves() {
+    let api = cluster().await;
+    let workers = api.list::<Node>(None, "!node-role.kubernetes.io/control-plane").await;
+    let workers = Workers(workers.unwrap().iter().map(ResourceExt::name_any).collect());
+    assert!(workers.0.len() >= 2, "this test needs a cluster with several workers");
+    let agents = async || -> BTreeMap<String, String> {
+        let pods = super::agent::agents(&api).await.into_iter();
+        pods.filter_map(|pod| Some((pod.spec?.node_name?, pod.metadata.uid?)))
+            .collect()
+    };
+    let steps = "[[steps]]\nid = \"rain\"\nloss = { percent = 10 }\n[[steps]]\nwait = \"10s\"\n\
+         [[steps]]\nid = \"gone\"\n\
+         kill = { nodes = [\"validator-0\"], how = \"delete\", wipe = true, unsafe_double_sign = true }\n\
+         [[steps]]\nheal = [\"gone\"]\n[[steps]]\nheal = [\"rain\"]\n";
+    let scenario = four(steps, "[limits]\nstart = \"3m\"\n");
+    let scenario = scenario.replace("[network]\n", "[network]\npersistence = \"ephemeral\"\n");
+    workers.schedule_only_on(0);
+    let mut run = Run::start(&api, &scenario);
+    run.says("\"verified\"").await;
+    let before = agents().await;
+    assert!(before.keys().eq(&workers.0[..1]), "{before:?}");
+    workers.schedule_only_on(1);
+    until("an agent follows the pod", async || agents().await.len() > 1).await;
+    let after = agents().await;
+    assert!(after.keys().eq(&workers.0[..2]), "{after:?}");
+    assert_eq!(
+        after[&workers.0[0]], before[&workers.0[0]],
+        "the first agent was restarted"
+    );
+    // The last probe before the revert measures the loss at the new pod too.
+    assert_eq!(run.ended(LIMIT).await, Some(0), "{}", run.words());
+    run.leaves_nothing().await;
+    leaves_the_agents(&api, &run).await;
 }

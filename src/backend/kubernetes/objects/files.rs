@@ -56,6 +56,7 @@ impl Mounted {
                 files: mounted.take_files(spec, component)?,
                 links: dialled(spec, index, addresses, links)?,
                 control: control_port(index),
+                token_digest: options.token_digest.clone(),
                 state: in_pod(&[pod::STATE, &component.name]),
                 started: spec.started,
                 lease: options.lease,

@@ -139,6 +139,7 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
         kept: Vec::new(),
         pinned_to: None,
         shapes: Vec::new(),
+        token_digest: "d1".repeat(32),
         expires: Some("2026-11-22T10:00:00Z".into()),
     }
 }
