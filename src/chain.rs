@@ -8,8 +8,10 @@ mod cosmos;
 mod custom;
 pub mod devnode;
 pub mod ethereum;
+mod genesis;
 mod keys;
 pub mod membership;
+mod path;
 pub mod rpc;
 mod topology;
 mod tx;
@@ -31,6 +33,7 @@ pub use crate::model::custom::Dialect;
 pub use balances::Balances;
 pub use keys::{ValidatorKey, validator_key};
 pub use membership::{ChangedBy, power_tx};
+pub use path::PathError;
 use rpc::{Rpc, RpcError};
 pub use tx::{SENDERS, load_tx, tx_bytes, tx_hash};
 
@@ -100,6 +103,17 @@ pub trait ChainAdapter: Send + Sync {
         _own: &BTreeMap<String, serde_json::Value>,
     ) -> Result<(), ConfigProblem> {
         Ok(())
+    }
+
+    /// Returns an error for each key, of the network or of a node's `own`, that is a path which cannot be applied to its
+    /// document. A path into a part that only a setup job produces is checked when the network is rendered.
+    fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
+        Vec::new()
+    }
+
+    /// The height of the first block of a network that trialnet creates; `None` if the adapter cannot know it.
+    fn initial_height(&self, _network: &Network) -> Option<u64> {
+        Some(1)
     }
 
     /// Whether a configuration key is the network's alone, as those of a genesis that all nodes share: no node can have a value of its own.
@@ -345,6 +359,15 @@ pub struct ChainError {
     pub why: String,
 }
 
+impl From<PathError> for ChainError {
+    fn from(error: PathError) -> Self {
+        Self {
+            what: "the configuration".into(),
+            why: error.to_string(),
+        }
+    }
+}
+
 /// The chain id of a run: the scenario's name and the seed, at most 50 characters (CometBFT's limit), so that nodes of two runs never
 /// take one another for peers.
 #[must_use]
@@ -451,7 +474,8 @@ fn named_by_version(node: &Node, program: Program) -> (String, Program) {
     (format!("version {}", node.version), program)
 }
 
-/// Puts a value at `section.key` (or deeper) of a TOML document.
+/// Puts a value at `section.key` (or deeper) of a TOML document. Only for keys that an adapter knows; a path from a
+/// scenario goes through [`path::entry`].
 pub(crate) fn insert(table: &mut toml::Table, key: &str, value: toml::Value) {
     let Some((section, rest)) = key.split_once('.') else {
         table.insert(key.to_owned(), value);

@@ -614,7 +614,7 @@ pub struct GcArgs {
     pub dry_run: bool,
 
     /// In clusters, remove only what expired at least so long ago, also of runs of this machine.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = crate::duration::parse)]
     pub older_than: Duration,
 
     /// Only forget this left over run, whose cluster is gone for good.

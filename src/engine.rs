@@ -43,6 +43,7 @@ pub use faults::{Held, HeldFault};
 pub use probe::until;
 pub use stay::{Hand, Made};
 pub(crate) use steps::{observer, wanted};
+pub(crate) use upgrade::later;
 
 /// What a run needs.
 pub struct Setup<'a> {
@@ -160,7 +161,6 @@ async fn carry(setup: Setup<'_>, stay: bool) -> (Finished, Option<Made>) {
         sink,
         waiting: Vec::new(),
         abort: abort.clone(),
-        plan: Arc::clone(&plan),
         leftovers: Vec::new(),
         backlog: Backlog::default(),
     };
@@ -384,7 +384,6 @@ struct Dispatcher<'a> {
     sink: &'a mut (dyn FnMut(Event) + Send),
     waiting: Vec<Waiter>,
     abort: CancellationToken,
-    plan: Arc<Plan>,
     leftovers: Vec<String>,
     backlog: Backlog,
 }
@@ -558,18 +557,10 @@ impl Dispatcher<'_> {
     }
 
     fn missing(&self) -> Missing {
-        let silent: Vec<_> = (self.plan.network.nodes.iter())
-            .filter(|node| node.start == crate::model::Start::Auto && self.judge.height(&node.name).is_none())
-            .map(|node| node.name.as_str())
-            .collect();
         let quorum_height = self.judge.quorum_height();
-        let ready = if silent.is_empty() {
-            format!("every node answers, but a quorum is at height {quorum_height}")
-        } else {
-            format!(
-                "a quorum is at height {quorum_height}, and no answer came from {}",
-                silent.join(", ")
-            )
+        let ready = match self.judge.startup_failures() {
+            None => format!("every node answers, but a quorum is at height {quorum_height}"),
+            Some(failures) => format!("{failures}; a quorum is at height {quorum_height}"),
         };
         let unheard = self
             .backlog
@@ -622,7 +613,6 @@ mod tests {
             sink: &mut sink,
             waiting: Vec::new(),
             abort: CancellationToken::new(),
-            plan,
             leftovers: Vec::new(),
             backlog: Backlog::default(),
         };

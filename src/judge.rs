@@ -9,6 +9,7 @@
 //! passed. Safety of sides without a quorum goes by those that are *certainly* on: from *verified* until anybody begins to end them.
 
 mod agreement;
+mod answers;
 pub mod codes;
 mod deletions;
 mod effects;
@@ -45,7 +46,7 @@ use self::upgrade::{Mixed, Moving};
 use crate::model::verdict::{Class, Finding, Report};
 use crate::model::{Action, Expect, Invariant, Ms, Plan, Start};
 use crate::quorum::Net;
-use crate::record::{Phase, ProposalState, Record, Stamped, StepState};
+use crate::record::{Phase, ProposalState, Query, Record, Stamped, StepState};
 
 pub use self::upgrade::GateSeen;
 
@@ -100,6 +101,8 @@ pub struct Judge {
     log_reads: Option<logs::Reads>,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
+    /// The last invalid response by node and query, until a valid one follows.
+    invalid_responses: BTreeMap<(usize, Query), String>,
     /// (when, by how much) polls came late.
     late: VecDeque<(Ms, Ms)>,
     // What was done.
@@ -183,6 +186,7 @@ impl Judge {
             log_reads: None,
             exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),
+            invalid_responses: BTreeMap::new(),
             late: VecDeque::new(),
             faults: Life::all(plan),
             view: View::default(),
@@ -362,6 +366,7 @@ impl Judge {
 
     /// Takes in what was observed.
     fn observe(&mut self, record: &Record) {
+        self.track_invalid_responses(record);
         match record {
             Record::Sample(sample) => self.sample(sample),
             Record::Silent {

@@ -223,6 +223,9 @@ pub struct Network {
     pub version: String,
     /// The interval between blocks that is asked of the chain.
     pub block_time: Ms,
+    /// The height of the first block. `None` if trialnet does not write the genesis, so that only the nodes know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_height: Option<u64>,
     /// Whether a node's data outlives its process being replaced.
     pub persistence: Persistence,
     /// The chain's own configuration keys, for every node.

@@ -46,6 +46,8 @@ pub struct Config {
     pub validators: BTreeMap<String, NodeName>,
     /// So many blocks below a node's tip may still be replaced: nothing is read of them but that there is a tip.
     pub depth: u64,
+    /// The height of the first block; `None`: each node is searched for the start of its recent history.
+    pub initial_height: Option<u64>,
 }
 
 /// In a network of so few nodes each is asked more often until its first answer, so that *ready* is not seen late.
@@ -130,6 +132,7 @@ async fn all(config: Config, client: &Client, output: Output, cancel: Cancellati
         timeout,
         validators,
         depth,
+        initial_height,
     } = config;
     let mut tasks = JoinSet::new();
     let late = Arc::new(AtomicU64::new(0));
@@ -148,6 +151,7 @@ async fn all(config: Config, client: &Client, output: Output, cancel: Cancellati
             rpc.clone(),
             validators.clone(),
             depth,
+            initial_height,
             output.clone(),
         );
         tasks.spawn(until(cancel.clone(), details.run(receiver, pause, offset)));

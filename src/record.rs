@@ -86,6 +86,16 @@ pub enum Record {
         /// The error in words.
         detail: String,
     },
+    /// A node gave an error or an invalid response to a request other than the status request. Repetitions are not
+    /// recorded until the request has succeeded again.
+    InvalidResponse {
+        /// Which node.
+        node: NodeName,
+        /// What was requested.
+        query: Query,
+        /// The response, and what is wrong with it.
+        detail: String,
+    },
     /// Headers that a node gave, each recorded once per node unless it changed.
     Headers {
         /// Which node.
@@ -298,6 +308,7 @@ impl Record {
             | Self::Phase(_)
             | Self::Ready
             | Self::Node { .. }
+            | Self::InvalidResponse { .. }
             | Self::Late { .. }
             | Self::Observer { .. }
             | Self::Log { .. }
@@ -386,6 +397,9 @@ pub enum NodeEvent {
         asked: bool,
         /// The last lines of its log, at most 20; empty when it was asked to end.
         tail: Vec<String>,
+        /// The line of its log that states why it exited, if there is one; see [`crate::crash`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<String>,
     },
     /// The node's data was removed on purpose: its height may begin anew.
     Wiped,
@@ -434,6 +448,20 @@ pub struct Header {
     pub parent: String,
     /// The block's own time, as the chain writes it.
     pub time: String,
+}
+
+/// The data that the observer requests from a node besides its status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Query {
+    /// Block headers.
+    Headers,
+    /// The application's state after a block.
+    AppState,
+    /// Its peers.
+    Peers,
+    /// The validator set.
+    Validators,
 }
 
 /// Why a node did not answer.

@@ -35,6 +35,7 @@ use super::table::{self, Member, Proc};
 use super::tamper::{self, Tamper};
 use super::{damage, node_trouble, snapshots, trouble};
 use crate::backend::{LinkId, LinkShape, Trouble};
+use crate::crash::ExitLog;
 use crate::model::Ms;
 use crate::record::NodeEvent;
 
@@ -815,6 +816,11 @@ impl Guard {
         let Some(node) = self.nodes.get_mut(name) else { return };
         node.ended(index, pid);
         let process = &node.processes[index];
+        let log = if process.asked {
+            ExitLog::default()
+        } else {
+            node.exit_log(index)
+        };
         let event = NodeEvent::Exited {
             component: node.def.components[index].name.clone(),
             pid,
@@ -822,7 +828,8 @@ impl Guard {
             code,
             signal,
             asked: process.asked,
-            tail: if process.asked { Vec::new() } else { node.tail(index) },
+            tail: log.tail(),
+            cause: log.cause_of_exit(signal),
         };
         self.voice.say(&Said::Node {
             node: name.to_owned(),

@@ -1,7 +1,7 @@
 //! The guard's nodes: starting their processes and signalling them.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -12,11 +12,7 @@ use tokio::process::Child;
 
 use super::protocol::{ComponentDef, NodeDef};
 use super::table::{self, Member};
-
-/// How much of a log is looked through for its last lines.
-pub(super) const TAIL_BYTES: u64 = 16 << 10;
-/// How many lines of a log an exit carries.
-const TAIL_LINES: usize = 20;
+use crate::crash::ExitLog;
 
 /// A node that the guard owns.
 #[derive(Debug)]
@@ -196,10 +192,10 @@ impl Node {
         }
     }
 
-    /// The last lines that a component wrote in this generation.
-    pub(super) fn tail(&self, index: usize) -> Vec<String> {
-        // An exit without its last words is better than none.
-        tail(&self.def.components[index].log, self.processes[index].log_from).unwrap_or_default()
+    /// The end of the output that a component wrote in this generation.
+    pub(super) fn exit_log(&self, index: usize) -> ExitLog {
+        // An exit without its output is better than none.
+        ExitLog::from_file(&self.def.components[index].log, self.processes[index].log_from).unwrap_or_default()
     }
 }
 
@@ -248,24 +244,6 @@ pub(super) fn marker(component: &str, version: &str, generation: u32) -> String 
     format!("=== trialnet: {component} {version}, generation {generation} ===")
 }
 
-fn tail(log: &Path, from: u64) -> io::Result<Vec<String>> {
-    let mut file = File::open(log)?;
-    let end = file.seek(SeekFrom::End(0))?;
-    let start = end.saturating_sub(TAIL_BYTES).max(from);
-    file.seek(SeekFrom::Start(start))?;
-    let mut bytes = Vec::new();
-    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-    Ok(last_lines(&bytes))
-}
-
-/// The last lines of an output, as an exit carries them.
-pub(super) fn last_lines(bytes: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(bytes);
-    let lines: Vec<&str> = text.lines().collect();
-    let skip = lines.len().saturating_sub(TAIL_LINES);
-    lines[skip..].iter().map(|line| (*line).to_owned()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -302,13 +280,16 @@ mod tests {
         let component = component("node", &dir.path().join("log"));
         let (mut log, first) = open_log(&component, 1).unwrap();
         write!(log, "old\nunfinished").unwrap();
-        assert_eq!(tail(&component.log, first).unwrap(), ["old", "unfinished"]);
+        assert_eq!(
+            ExitLog::from_file(&component.log, first).unwrap().tail(),
+            ["old", "unfinished"]
+        );
         let (mut log, second) = open_log(&component, 2).unwrap();
         for n in 0..30 {
             writeln!(log, "line {n}").unwrap();
         }
-        let lines = tail(&component.log, second).unwrap();
-        assert_eq!(lines.len(), TAIL_LINES);
+        let lines = ExitLog::from_file(&component.log, second).unwrap().tail();
+        assert_eq!(lines.len(), 20);
         assert_eq!(lines[0], "line 10");
         let whole = std::fs::read_to_string(&component.log).unwrap();
         assert!(

@@ -49,6 +49,7 @@ use super::reach::Way;
 use super::table::{self, Proc};
 use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, guard, launch, node_trouble, nodes, snapshots};
 use crate::backend::{Copying, Damage, LinkId, LinkLook, LinkShape, PROBER, RunState, Trouble};
+use crate::crash::ExitLog;
 use crate::model::{Ms, Stress};
 use crate::record::NodeEvent;
 
@@ -339,7 +340,9 @@ impl Supervisor {
         let shapes: Vec<LinkShape> = known.filter(stays).cloned().collect();
         self.set_links(&shapes);
         // A process that was there died with its container; how, only the platform knows.
-        let exited = self.state.exited(&self.spec.component, (None, None), Vec::new());
+        let exited = self
+            .state
+            .exited(&self.spec.component, (None, None), &ExitLog::default());
         self.happened(exited);
         if self.is_held_down() {
             self.hold_lease();
@@ -1021,9 +1024,9 @@ impl Supervisor {
         let left = self.end_rest().await;
         self.paused = false;
         let output = self.output.take();
-        let mut tail = match output {
-            Some(output) if self.state.running().is_some_and(|process| !process.asked) => output.tail().await,
-            _ => Vec::new(),
+        let mut log = match output {
+            Some(output) if self.state.running().is_some_and(|process| !process.asked) => output.finish().await,
+            _ => ExitLog::default(),
         };
         // Said first: why goes before what.
         let asked = self.state.running().is_none_or(|process| process.asked);
@@ -1035,9 +1038,9 @@ impl Supervisor {
                 seen,
             ));
             // Beside the last words of the program itself.
-            tail.push(seen.to_owned());
+            log.push(format!("\n{seen}").as_bytes());
         }
-        let exited = self.state.exited(&self.spec.component, how, tail);
+        let exited = self.state.exited(&self.spec.component, how, &log);
         self.happened(exited);
         for from in std::mem::take(&mut self.awaited_by) {
             let result = if left.is_empty() {

@@ -414,12 +414,12 @@ impl Local {
             stderr: stderr.clone(),
         };
         let reply = guard.ask(Ask::Job(def), limit.duration() + PROMPT).await?;
-        let words = || home::last_lines(&stderr);
+        let explanation = || home::explain_job_failure([&stderr, &stdout]);
         match reply {
             Reply::Job { late: true, .. } => Err(trouble(
                 "infra/job-timeout",
                 format!("the job {name} done within {limit}"),
-                words(),
+                format!("it was still running{}", explanation()),
             )),
             Reply::Job { code: Some(0), .. } => {
                 let printed = [stdout, stderr.clone()];
@@ -436,7 +436,7 @@ impl Local {
                 Err(trouble(
                     "infra/job-failed",
                     format!("the job {name} done"),
-                    format!("{how}: {}", words()),
+                    format!("{how}{}", explanation()),
                 ))
             }
             other => Err(client::nonsense(&other)),

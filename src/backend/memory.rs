@@ -166,6 +166,8 @@ struct World {
     routes: BTreeMap<(usize, usize), Route>,
     /// What was done to machines, by fault, and whose they were.
     machines: BTreeMap<String, (MachineStrike, Vec<NodeName>)>,
+    /// The height of the first block.
+    first: u64,
     /// Height of the chain, and the heights at which each node stands.
     height: u64,
     /// The chain goes on whatever is down or cut: it has no consensus worth the name.
@@ -238,6 +240,7 @@ impl Memory {
             filters: Vec::new(),
             routes: BTreeMap::new(),
             machines: BTreeMap::new(),
+            first: 1,
             height: 0,
             reckless: false,
             exhausted: None,
@@ -256,6 +259,12 @@ impl Memory {
             over: CancellationToken::new(),
         };
         (memory, records, receiver)
+    }
+
+    /// Makes `height` the height of the first block. Call it before the run. Nodes report it only if the plan has it.
+    pub fn start_at(&self, height: u64) {
+        let mut world = self.lock();
+        (world.first, world.height) = (height, height - 1);
     }
 
     /// Lets a node die by itself with an exit code.
@@ -669,6 +678,7 @@ impl MemoryNode {
             signal: if code.is_none() { Some(9) } else { None },
             asked,
             tail: Vec::new(),
+            cause: None,
         };
         drop(events.send(Record::Node {
             node: self.name.clone(),
@@ -1335,7 +1345,8 @@ impl Rpc {
             Wrong::Late(until) if height < *until => Some(height),
             _ => None,
         });
-        Ok(height.saturating_sub(back.sum()))
+        let height = height.saturating_sub(back.sum());
+        Ok(if height < self.memory.lock().first { 0 } else { height })
     }
 
     /// The hash of the block at a height, as this node gives it.
@@ -1380,11 +1391,12 @@ impl Inside for Rpc {
             let reports = known.and_then(|version| version.reports.clone());
             let (version, moniker) = (reports.unwrap_or_else(|| version.clone()), name.clone());
             let chain = world.plan.scenario.clone();
+            let earliest = world.plan.network.initial_height.unwrap_or(1);
             drop(world);
             Ok(Status {
                 height,
                 hash: self.hash(height),
-                earliest: 1,
+                earliest,
                 catching_up: false,
                 version,
                 chain,
@@ -1397,7 +1409,9 @@ impl Inside for Rpc {
     fn headers(&self, from: u64, to: u64) -> BoxFuture<'_, Result<Vec<Header>, RpcError>> {
         async move {
             let last = self.height().await?.min(to);
-            let first = from.max((last + 1).saturating_sub(MAX_HEADERS)).max(1);
+            let first = from
+                .max((last + 1).saturating_sub(MAX_HEADERS))
+                .max(self.memory.lock().first);
             let header = |height: u64| Header {
                 height,
                 hash: self.hash(height),

@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use super::keys::{Key, Purpose};
 use super::membership::kvstore_tx;
 use super::{
-    ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, GENESIS_TIME, HOME, P2P, RPC, Rendered,
-    ValidatorKey, addresses_of, chain_id, comet_ports, dialled, genesis_validators, home, insert, json_file, listen,
-    program_of, tolerated, topology, validator_key,
+    ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, GENESIS_TIME, HOME, P2P, PathError, RPC,
+    Rendered, ValidatorKey, addresses_of, chain_id, comet_ports, dialled, genesis, genesis_validators, home, insert,
+    json_file, listen, program_of, tolerated, topology, validator_key,
 };
 use crate::backend::{
     Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Place, Port, Program, SOCKETS, Write,
@@ -117,7 +117,22 @@ impl ChainAdapter for Cometbft {
     }
 
     fn check_config(&self, version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
+        if self.is_shared(key) {
+            return Ok(());
+        }
         config::check(Family::of(version), key, value).map(|_| ())
+    }
+
+    fn check_paths(&self, plan: &Plan, _own: &BTreeMap<String, Value>) -> Vec<PathError> {
+        genesis_document(plan, &ForeignKeys::new()).1
+    }
+
+    fn initial_height(&self, network: &Network) -> Option<u64> {
+        genesis::initial_height(&network.config)
+    }
+
+    fn is_shared(&self, key: &str) -> bool {
+        key.starts_with(genesis::PREFIX)
     }
 
     fn takes_app(&self) -> bool {
@@ -239,7 +254,11 @@ impl ChainAdapter for Cometbft {
         for node in validators_in_place(plan) {
             keys.insert(node.name.clone(), key_made(node, outputs)?);
         }
-        let genesis = json_file(&genesis(plan, &keys));
+        let (document, errors) = genesis_document(plan, &keys);
+        if let Some(error) = errors.into_iter().next() {
+            return Err(error.into());
+        }
+        let genesis = json_file(&document);
         let nodes = plan.network.nodes.iter().enumerate();
         let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
         Ok(Rendered {
@@ -343,6 +362,7 @@ fn node_spec(
 ) -> Result<NodeSpec, ChainError> {
     let reserved = addresses_of(addresses, node)?;
     let settings = plan.network.config.iter().chain(&node.config);
+    let settings = settings.filter(|(key, _)| !Cometbft.is_shared(key));
     let config = core_toml(plan, addresses, index, family_of(plan, &node.version), settings)?;
     let mut files = vec![
         file("config/config.toml", config.into_bytes(), false, Write::Always),
@@ -470,7 +490,8 @@ fn private(key: &Key) -> Value {
 }
 
 /// CometBFT's `types.GenesisDoc`: 64-bit integers are strings. What differs by version are consensus parameters, each at its default.
-fn genesis(plan: &Plan, keys: &ForeignKeys) -> Value {
+/// Returns it with the scenario's keys applied, and an error for each key that does not fit.
+fn genesis_document(plan: &Plan, keys: &ForeignKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
             let own = || Key::derive(plan.seed, Purpose::Validator, &node.name).validator();
@@ -497,14 +518,16 @@ fn genesis(plan: &Plan, keys: &ForeignKeys) -> Value {
             params["feature"] = json!({ "vote_extensions_enable_height": "0", "pbts_enable_height": "0" });
         }
     }
-    json!({
+    let mut document = json!({
         "genesis_time": GENESIS_TIME,
         "chain_id": chain_id(plan),
         "initial_height": "1",
         "consensus_params": params,
         "validators": validators,
         "app_hash": "",
-    })
+    });
+    let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config);
+    (document, errors)
 }
 
 /// Checks a key of `config.toml` for any family.

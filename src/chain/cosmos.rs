@@ -13,11 +13,14 @@ mod proto;
 mod tx;
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
 
 use super::cometbft::{self, Cometbft, Family};
+use super::genesis::PREFIX as GENESIS;
 use super::membership::asks;
+use super::path::{self, PathError};
 use super::rpc::{Rpc, RpcError};
 use super::{
     Answer, Balances, ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, Governance, HOME,
@@ -43,9 +46,7 @@ const DEFAULT_VERSION: &str = "0.46.16";
 const INIT: &str = "genesis";
 const INIT_LIMIT: Ms = Ms::secs(60);
 
-/// What keys of the genesis begin with in a scenario.
-const GENESIS: &str = "genesis.";
-/// And keys of `app.toml`.
+/// What keys of `app.toml` begin with in a scenario.
 const APP: &str = "app.";
 /// After how many blocks each a node offers the application's state, where some begin with it.
 const SNAPSHOTS: i64 = 5;
@@ -85,10 +86,11 @@ impl ChainAdapter for CosmosSdk {
     }
 
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
-        let lower = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase());
+        // Bech32 allows 83 characters, including the suffix `valoper`.
+        let lower = |text: &str| (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase());
         if key == PREFIX && !value.as_str().is_some_and(lower) {
             return Err(ConfigProblem {
-                message: format!("`{key}` takes lower-case letters such as \"cosmos\", not {value}"),
+                message: format!("`{key}` takes up to 76 lower-case letters such as \"cosmos\", not {value}"),
                 help: None,
                 key: false,
             });
@@ -104,6 +106,18 @@ impl ChainAdapter for CosmosSdk {
             }
             problem
         })
+    }
+
+    fn check_paths(&self, plan: &Plan, own: &BTreeMap<String, Value>) -> Vec<PathError> {
+        let mut errors = genesis::check_paths(plan);
+        let mut app = app_defaults(plan, Ipv4Addr::LOCALHOST.into());
+        let keys = plan.network.config.iter().chain(own);
+        errors.extend(keys.filter_map(|(key, value)| set_app_key(&mut app, key, value).err()));
+        errors
+    }
+
+    fn initial_height(&self, network: &Network) -> Option<u64> {
+        super::genesis::initial_height(&network.config)
     }
 
     fn is_shared(&self, key: &str) -> bool {
@@ -185,7 +199,7 @@ impl ChainAdapter for CosmosSdk {
 
     /// Of a program with the few modules that everybody has.
     fn stand_ins(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
-        let printed = json!({ "app_message": { "auth": {}, "bank": {}, "genutil": {} } });
+        let printed = json!({ "app_message": genesis::placeholder_state() });
         let stdout = printed.to_string().into_bytes();
         BTreeMap::from([(INIT.to_owned(), JobOutput { stdout })])
     }
@@ -331,8 +345,7 @@ fn node_spec(
 }
 
 /// What the application has to be told; for all else the program has its defaults.
-fn app_toml(plan: &Plan, node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
-    let ip = reserved.ip;
+fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
     let mut document = toml::Table::new();
     let settings: [(&str, toml::Value); 7] = [
         ("minimum-gas-prices", format!("0{STAKE}").into()),
@@ -352,13 +365,23 @@ fn app_toml(plan: &Plan, node: &Node, reserved: &NodeAddresses) -> Result<String
         insert(&mut document, "state-sync.snapshot-interval", SNAPSHOTS.into());
         insert(&mut document, "state-sync.snapshot-keep-recent", 0.into());
     }
+    json!(document)
+}
+
+/// Applies a configuration key to `app.toml`, unless it belongs to another file.
+fn set_app_key(document: &mut Value, key: &str, value: &Value) -> Result<(), PathError> {
+    if key.starts_with(APP) {
+        toml::Value::try_from(value)
+            .map_err(|error| PathError::invalid(key, format!("it is not a TOML value: {error}")))?;
+        *path::entry(document, APP, key)? = value.clone();
+    }
+    Ok(())
+}
+
+fn app_toml(plan: &Plan, node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
+    let mut document = app_defaults(plan, reserved.ip);
     for (key, value) in plan.network.config.iter().chain(&node.config) {
-        let Some(key) = key.strip_prefix(APP) else { continue };
-        let value = toml::Value::try_from(value).map_err(|error| ChainError {
-            what: format!("the configuration of {}", node.name),
-            why: format!("`{APP}{key}`: {error}"),
-        })?;
-        insert(&mut document, key, value);
+        set_app_key(&mut document, key, value)?;
     }
     toml::to_string(&document).map_err(|error| ChainError {
         what: format!("the configuration of {}", node.name),
@@ -523,6 +546,45 @@ mod tests {
                 .check_config("0.46.16", "bech32_prefix", &json!("Osmo"))
                 .is_err()
         );
+    }
+
+    /// The genesis with these keys, for a binary that has the module `gov`.
+    fn genesis_with(keys: &[(&str, Value)]) -> Result<Value, ChainError> {
+        let mut plan = plan(ChainKind::CosmosSdk, 2, 0);
+        for (key, value) in keys {
+            plan.network.config.insert(format!("genesis.{key}"), value.clone());
+        }
+        let mut state = genesis::placeholder_state();
+        state["gov"] = json!({ "deposit_params": { "min_deposit": [] } });
+        let stdout = json!({ "app_message": state }).to_string().into_bytes();
+        genesis::document(&plan, &JobOutput { stdout })
+    }
+
+    #[test]
+    fn genesis_keys_may_have_list_indices() {
+        let document = genesis_with(&[("app_state.gov.deposit_params.min_deposit.0.amount", json!(7))]).unwrap();
+        let deposit = &document["app_state"]["gov"]["deposit_params"]["min_deposit"];
+        assert_eq!(*deposit, json!([{ "denom": STAKE, "amount": "7" }]));
+        for key in [
+            "app_state.gov.deposit_params.min_deposit.1.amount",
+            "app_state.gov.deposit_params.max_deposit.0",
+            "app_state.gouv.params",
+            "chain_id.0",
+            "consensus_params.block.max_gaz",
+        ] {
+            let error = genesis_with(&[(key, json!("7"))]).unwrap_err();
+            assert!(error.why.contains(&format!("`genesis.{key}`")), "{error}");
+        }
+    }
+
+    #[test]
+    fn genesis_transactions_sign_the_account_number_if_the_initial_height_is_above_1() {
+        let second_signature = |height: u64| {
+            let document = genesis_with(&[("initial_height", json!(height))]).unwrap();
+            assert_eq!(document["initial_height"], height.to_string());
+            document["app_state"]["genutil"]["gen_txs"][1]["signatures"].clone()
+        };
+        assert_ne!(second_signature(1), second_signature(2));
     }
 
     fn power(id: &str, validator: &str, power: u64) -> Tx {

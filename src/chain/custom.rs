@@ -63,6 +63,10 @@ impl ChainAdapter for Custom {
         Ok(())
     }
 
+    fn initial_height(&self, _network: &Network) -> Option<u64> {
+        None
+    }
+
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         topology::both_ways(nodes, SMALL)
     }

@@ -332,7 +332,7 @@ fn specs(value: &Value) -> Result<(), String> {
 }
 
 fn duration(text: &str) -> Option<Duration> {
-    humantime::parse_duration(text).ok()
+    crate::duration::parse(text).ok()
 }
 
 #[cfg(test)]

@@ -460,16 +460,33 @@ impl Rpc {
 
     /// The result of one request.
     async fn limited<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T, RpcError> {
-        parse(&self.body(request, MAX_BODY).await?)
+        self.exchange(request, MAX_BODY, parse).await
     }
 
-    /// The body of the answer to one request, within the limit and of at most so many bytes.
-    async fn body(&self, request: reqwest::RequestBuilder, most: usize) -> Result<Vec<u8>, RpcError> {
+    /// Sends a request and decodes the body of its response, which may have at most `most` bytes. If the response is
+    /// invalid, the error quotes it.
+    async fn exchange<T>(
+        &self,
+        request: reqwest::RequestBuilder,
+        most: usize,
+        decode: impl FnOnce(&[u8]) -> Result<T, RpcError>,
+    ) -> Result<T, RpcError> {
         if self.inside.is_some() {
             return Err(no_such("answer to that"));
         }
         let fetched = self.within(fetch(request, most)).await;
-        fetched.map_err(|error| self.blame(error))
+        let (response, body) = fetched.map_err(|error| self.blame(error))?;
+        decode(&body).map_err(|error| match error {
+            RpcError::Silent { detail, .. } => {
+                let (status, path) = (response.status(), response.url().path());
+                RpcError::garbage(format!(
+                    "HTTP {status} for {path}: {}; received {}",
+                    short(detail),
+                    quote(&body)
+                ))
+            }
+            RpcError::Refused { .. } => error,
+        })
     }
 
     /// An answer, if it comes within the limit.
@@ -500,8 +517,8 @@ impl Rpc {
     }
 }
 
-/// The body of an answer, whatever its HTTP status: CometBFT sends its own errors with status 500.
-async fn fetch(request: reqwest::RequestBuilder, most: usize) -> Result<Vec<u8>, RpcError> {
+/// A response and its body, whatever its HTTP status: CometBFT sends its own errors with status 500.
+async fn fetch(request: reqwest::RequestBuilder, most: usize) -> Result<(reqwest::Response, Vec<u8>), RpcError> {
     let mut response = request.send().await.map_err(|error| transport(&error))?;
     if response.status().is_redirection() {
         return Err(RpcError::garbage(format!("a redirect ({})", response.status())));
@@ -513,20 +530,30 @@ async fn fetch(request: reqwest::RequestBuilder, most: usize) -> Result<Vec<u8>,
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(body)
+    Ok((response, body))
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    let envelope: Envelope<T> = serde_json::from_slice(body).map_err(|error| unreadable(body, &error))?;
-    envelope.open()
+    from_json::<Envelope<T>>(body)?.open()
 }
 
-fn unreadable(body: &[u8], error: &serde_json::Error) -> RpcError {
-    let start = String::from_utf8_lossy(&body[..body.len().min(80)]).into_owned();
-    RpcError::garbage(format!(
-        "{error}, in an answer that starts with `{}`",
-        start.escape_debug()
-    ))
+fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
+    serde_json::from_slice(body).map_err(|error| match error.is_data() {
+        true => RpcError::garbage(error),
+        false => RpcError::garbage("not valid JSON"),
+    })
+}
+
+/// The start of a response body on one line, for an error message.
+fn quote(body: &[u8]) -> String {
+    const BYTES: usize = 200;
+    let text = String::from_utf8_lossy(&body[..body.len().min(BYTES)]).replace(char::is_control, " ");
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    match body.len() {
+        0 => "an empty body".to_owned(),
+        1..=BYTES => format!("`{text}`"),
+        _ => format!("`{text}…`"),
+    }
 }
 
 /// What is asked of a node whose dialect has no words for it.

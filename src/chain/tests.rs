@@ -62,6 +62,7 @@ pub(crate) fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
             jails: false,
             custom: None,
             block_time: adapter.default_block_time(),
+            initial_height: Some(1),
             persistence: Persistence::Volume,
             config: BTreeMap::new(),
             nodes,

@@ -59,7 +59,7 @@ pub struct UpArgs {
 }
 
 fn lasting(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match crate::duration::parse(text) {
         Ok(time) if time >= Duration::from_secs(1) => Ok(time),
         Ok(_) => Err("at least 1s".to_owned()),
         Err(error) => Err(error.to_string()),

@@ -101,6 +101,9 @@ fn facts(plan: &Plan) -> Vec<[String; 2]> {
 /// What not every network has.
 fn more_facts(network: &Network) -> Vec<[String; 2]> {
     let mut facts = Vec::new();
+    if let Some(height @ 2..) = network.initial_height {
+        facts.push(fact("first block", format!("height {height}")));
+    }
     if let Some(attach) = &network.attach {
         let port = attach
             .rpc_port

@@ -1,17 +1,18 @@
 //! `trialnet render`: the objects of a network, without a cluster.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{RenderArgs, runs};
 use crate::agent::trouble;
-use crate::backend::Trouble;
 use crate::backend::kubernetes::api::Manifest;
 use crate::backend::kubernetes::credentials::Credentials;
 use crate::backend::kubernetes::objects::images::Images;
-use crate::backend::kubernetes::objects::{self, Object, Options};
+use crate::backend::kubernetes::objects::{self, Image, Object, Options};
 use crate::backend::kubernetes::packets;
-use crate::chain::adapter;
-use crate::model::{BackendKind, Ms, Plan, Provider};
+use crate::backend::{NodeSpec, Trouble};
+use crate::chain::{ChainError, adapter};
+use crate::model::{BackendKind, Ms, NodeName, Plan, Provider};
 use crate::scenario::Loaded;
 use crate::ui::Ui;
 use crate::{engine, exit, run};
@@ -55,23 +56,51 @@ pub fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> u8 {
 
 /// The objects of a plan as a run of it would apply them, except that nobody owns the namespace and it never expires; with what they depend on.
 fn objects_of(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<Object>, Options), Trouble> {
+    objects_with_images(plan, namespace, |specs| {
+        let settings = &plan.kubernetes;
+        let made = Images::of(specs, settings, settings.provider != Some(Provider::Existing), exe)?;
+        Ok(PodImages {
+            own_command: made.own.command,
+            own: made.own_image,
+            components: made.images,
+        })
+    })
+}
+
+/// The images that the pods of a network use.
+#[derive(Clone, Debug)]
+pub struct PodImages {
+    /// The command that runs trialnet in its own image.
+    pub own_command: Vec<String>,
+    /// Trialnet's own image.
+    pub own: Image,
+    /// The image of each other component, by node and component.
+    pub components: BTreeMap<(NodeName, String), Image>,
+}
+
+/// Renders the objects of a plan with the images that `images` chooses for its nodes. Does no I/O of its own.
+///
+/// # Errors
+/// If a node, an upgrade of a node or an object cannot be rendered, or if `images` fails.
+pub fn objects_with_images(
+    plan: &Plan,
+    namespace: Option<&str>,
+    images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, Trouble>,
+) -> Result<(Vec<Object>, Options), Trouble> {
     let adapter = adapter(plan.network.chain);
     let links = engine::all_links(plan);
     let addresses = objects::addresses(&engine::wanted(plan, adapter), &links)?;
-    let rendered = adapter
-        // What jobs would make is there only in a run.
-        .render(plan, &addresses, &adapter.stand_ins(plan))
-        .map_err(|error| trouble("infra/render", "the network can be rendered", error.to_string()))?;
+    // What jobs would make is there only in a run.
+    let render = |plan: &Plan| adapter.render(plan, &addresses, &adapter.stand_ins(plan));
+    let failed = |error: ChainError| trouble("infra/render", "the network can be rendered", error.to_string());
+    let rendered = render(plan).map_err(failed)?;
+    // Like a run, fail if an upgrade cannot be rendered.
+    engine::later(plan, &rendered, adapter.halt_key(), render).map_err(failed)?;
     // A run draws its id; here the same file and seed give the same text.
     let run = format!("{:08x}", plan.seed & 0xffff_ffff);
     let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.scenario, &run), str::to_owned);
     let settings = &plan.kubernetes;
-    let made = Images::of(
-        &rendered.nodes,
-        settings,
-        settings.provider != Some(Provider::Existing),
-        exe,
-    )?;
+    let images = images(&rendered.nodes)?;
     let (voting, min_available) = run::min_available(plan).unzip();
     let options = Options {
         run,
@@ -81,9 +110,9 @@ fn objects_of(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<O
         settings: settings.clone(),
         persistence: plan.network.persistence,
         lease: Ms::secs(10),
-        own: made.own.command.clone(),
-        own_image: made.own_image,
-        images: made.images,
+        own: images.own_command,
+        own_image: images.own,
+        images: images.components,
         // No cluster is asked.
         credentials: Credentials::new(),
         voting: voting.unwrap_or_default(),

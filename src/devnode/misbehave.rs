@@ -290,7 +290,7 @@ pub struct SpecError {
 impl Value {
     /// Reads a value of the same kind.
     fn read(&self, text: &str) -> Option<Self> {
-        let time = |text: &str| humantime::parse_duration(text).ok().filter(|time| !time.is_zero());
+        let time = |text: &str| crate::duration::parse(text).ok().filter(|time| !time.is_zero());
         match self {
             Self::None => None,
             Self::Count(_) => text.parse().ok().filter(|count| *count > 0).map(Self::Count),

@@ -307,7 +307,8 @@ impl Turns {
 
 /// The time between two transactions.
 fn interval(rate: f64) -> std::time::Duration {
-    std::time::Duration::try_from_secs_f64(1.0 / rate).unwrap_or(Ms::secs(1).duration())
+    // No run lasts a year, and a longer interval could overflow the clock.
+    std::time::Duration::try_from_secs_f64((1.0 / rate).min(365.0 * 86_400.0)).unwrap_or(Ms::secs(1).duration())
 }
 
 /// What became of the transactions of a load.

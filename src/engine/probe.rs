@@ -561,9 +561,7 @@ impl Prober {
             {
                 return Err(format!("{} of {node} is still generation {}", old.name, old.generation));
             }
-            self.answers(node, PATIENT)
-                .await
-                .map_err(|(_, seen)| format!("its RPC does not answer: {seen}"))?;
+            self.answers(node, PATIENT).await.map_err(describe_rpc_failure)?;
             Ok(format!("{} runs, RPC answers", pids(&state)))
         })
         .await
@@ -589,7 +587,7 @@ impl Prober {
             }
             match rpc.anew(PATIENT).status().await {
                 Ok(status) => Ok(Ok((format!("{} runs, RPC answers", pids(&state)), status.version))),
-                Err(error) => Err(format!("its RPC does not answer: {}", error.silence().1)),
+                Err(error) => Err(describe_rpc_failure(error.silence())),
             }
         });
         match seen.await {
@@ -607,9 +605,7 @@ impl Prober {
                 raise(node);
                 return Err(format!("{} of {node} is down", down.name));
             }
-            self.answers(node, PATIENT)
-                .await
-                .map_err(|(_, seen)| format!("its RPC does not answer: {seen}"))?;
+            self.answers(node, PATIENT).await.map_err(describe_rpc_failure)?;
             Ok(format!("{} runs, RPC answers", pids(&state)))
         })
         .await
@@ -998,6 +994,14 @@ impl Prober {
         // Where a way leads to the node, the client knows whether that was open.
         let answer = rpc.anew(patience).status().await;
         answer.map(drop).map_err(|error| error.silence())
+    }
+}
+
+/// Describes a failed status request, distinguishing an invalid response from no response.
+fn describe_rpc_failure((cause, detail): (Silence, String)) -> String {
+    match cause {
+        Silence::Garbage => format!("its RPC response is invalid: {detail}"),
+        _ => format!("its RPC does not answer: {detail}"),
     }
 }
 

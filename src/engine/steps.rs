@@ -966,6 +966,7 @@ pub(crate) fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rende
         timeout,
         validators,
         depth,
+        initial_height,
         targets: _,
     } = observing(plan, &rendered.keys, Vec::new());
     let settings = Settings {
@@ -975,6 +976,7 @@ pub(crate) fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rende
         timeout,
         validators,
         depth,
+        initial_height,
     };
     let target = |spec: &NodeSpec| (spec.name.clone(), RPC.to_owned());
     Some(Observer {
@@ -992,6 +994,7 @@ fn observing(plan: &Plan, keys: &ForeignKeys, targets: Vec<observe::Target>) -> 
         timeout: Ms::secs(2),
         validators: validators(plan, keys),
         depth: effects::depth(plan),
+        initial_height: plan.network.initial_height,
     }
 }
 

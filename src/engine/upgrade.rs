@@ -21,7 +21,7 @@ use crate::record::{FaultState, Record, UpgradeState};
 const HEARD: Ms = Ms(2000);
 
 /// What nodes are after each upgrade that moves them, by its id; by [`AT_FIRST`] what they are before any.
-pub(super) type Later = BTreeMap<(NodeName, String), NodeSpec>;
+pub(crate) type Later = BTreeMap<(NodeName, String), NodeSpec>;
 
 /// What stands for the id of an upgrade where there was none.
 const AT_FIRST: &str = "";
@@ -39,7 +39,7 @@ pub(super) struct Revision {
 ///
 /// # Errors
 /// What cannot be rendered.
-pub(super) fn later(
+pub(crate) fn later(
     plan: &Plan,
     rendered: &Rendered,
     halt_key: Option<&str>,

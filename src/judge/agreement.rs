@@ -91,7 +91,7 @@ pub(super) struct Agreement {
     pub(super) conflicts: BTreeMap<u64, Conflict>,
     /// Conflicting statements beyond those that are kept.
     pub(super) beyond: u64,
-    /// Every height from 1 to below this one was given by two nodes.
+    /// Every height below this one was given by two nodes, or does not have to be.
     solid: u64,
 }
 
@@ -104,6 +104,17 @@ impl Agreement {
             beyond: 0,
             solid: 1,
         }
+    }
+
+    /// Heights below `first` are compared if nodes give them, but are no holes.
+    pub(super) fn require_from(&mut self, first: u64) {
+        self.solid = self.solid.max(first);
+        self.compared_to(self.solid);
+    }
+
+    /// The lowest height that any node has given.
+    pub(super) fn lowest(&self) -> Option<u64> {
+        self.rows.keys().next().copied()
     }
 
     /// Takes in that `node` gave `hash` for `height`.
@@ -176,7 +187,7 @@ impl Agreement {
     /// Moves the end of what was compared, if this height was there.
     fn compared_to(&mut self, height: u64) {
         if height == self.solid {
-            while self.rows.get(&self.solid).is_some_and(|row| row.who.len() >= 2) {
+            while self.solid < u64::MAX && self.rows.get(&self.solid).is_some_and(|row| row.who.len() >= 2) {
                 self.solid += 1;
             }
         }
@@ -201,16 +212,18 @@ impl Agreement {
         self.rows.is_empty()
     }
 
-    /// How many heights two nodes or more have given.
-    pub(super) fn compared(&self) -> u64 {
-        let both = self.rows.values().filter(|row| row.who.len() >= 2);
+    /// How many heights up to `to` two nodes or more have given.
+    pub(super) fn compared(&self, to: u64) -> u64 {
+        let both = self.rows.range(..=to).filter(|(_, row)| row.who.len() >= 2);
         u64::try_from(both.count()).unwrap_or(u64::MAX)
     }
 
-    /// How many heights from 1 to `to` fewer than two nodes have given, and the first of them.
+    /// How many required heights up to `to` fewer than two nodes have given, and the first of them.
     pub(super) fn holes(&self, to: u64) -> Option<(u64, u64)> {
         if self.solid > to {
-            return None;
+            // Even if no height is required, agreement needs evidence.
+            let none_compared = to > 0 && self.rows.values().all(|row| row.who.len() < 2);
+            return none_compared.then_some((1, to));
         }
         let compared = self
             .rows

@@ -56,7 +56,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "liveness/silent",
-        "a node does not answer",
+        "a node does not answer, or its responses are invalid",
         "Its RPC refused or broke connections, or gave something else than an answer, for longer than three seconds, and no declared fault is on it.",
     ),
     (
@@ -72,7 +72,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "liveness/exit",
         "a process ended that no step ended",
-        "The exit code or signal and the last lines of its log stand in the finding; the whole log is in the run folder.",
+        "The finding has the exit code or signal, and the log line that states the cause (or else the last lines); the whole log is in the run folder.",
     ),
     (
         "liveness/restart",
@@ -318,12 +318,12 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/start-timeout",
         "the network was not ready in time",
-        "Within `limits.start` the quorum did not reach height 1 or some node did not answer; the finding says which. Look at the node's log.",
+        "Within `limits.start` the quorum did not commit a first block, or some node gave no valid response; the finding says which, and quotes an invalid response. Look at the node's log.",
     ),
     (
         "infra/exit-at-start",
         "a process ended while the network started",
-        "Its exit code and the last lines of its log stand in the finding: usually a configuration that the program refuses, or an address that is taken.",
+        "The finding has its exit code and the log line that states the cause (or else the last lines): usually a configuration that the program refuses, or an address that is taken.",
     ),
     (
         "infra/fault-no-effect",

@@ -41,8 +41,11 @@ impl Judge {
             } => self.note_error(Some(node), line, written.unwrap_or(now)),
             Record::Node {
                 node,
-                event: NodeEvent::Exited { tail, .. },
-            } => self.note_error(Some(node), &tail.join("\n"), now),
+                event: NodeEvent::Exited { tail, cause, .. },
+            } => {
+                let lines: Vec<&str> = cause.iter().chain(tail).map(String::as_str).collect();
+                self.note_error(Some(node), &lines.join("\n"), now);
+            }
             _ => {}
         }
     }

@@ -670,7 +670,7 @@ impl Judge {
         match &expect.what {
             What::Height(bounds) => told(fresh.map(|seen| within(*bounds, seen.height))),
             What::Lag(bounds) => {
-                told(fresh.map(|seen| within(*bounds, self.heights.q_at(seen.sent).saturating_sub(seen.height))))
+                told(fresh.map(|seen| within(*bounds, self.blocks_behind(self.heights.q_at(seen.sent), seen.height))))
             }
             What::Version { is } => told(fresh.map(|seen| self.is_version(is, &seen.version))),
             What::Peers(bounds) => {
@@ -950,7 +950,7 @@ impl Judge {
                 let lag = node
                     .last
                     .as_ref()
-                    .map(|seen| self.heights.q_at(seen.sent).saturating_sub(seen.height));
+                    .map(|seen| self.blocks_behind(self.heights.q_at(seen.sent), seen.height));
                 format!("{}: {} behind", node.name, or_unknown(lag))
             }),
             What::Version { .. } => each(&|node, _| {

@@ -4,6 +4,7 @@ use super::effects::{is_quorum, weight};
 use super::nodes::{Damaged, Found, Quiet, cause_words};
 use super::notes::Draft;
 use super::{Judge, short};
+use crate::crash;
 use crate::model::verdict::Class;
 use crate::model::{Action, Invariant, Ms};
 use crate::quorum::Forecast;
@@ -248,7 +249,7 @@ impl Judge {
     /// Counts a sample of a node that is too far behind.
     pub(super) fn lag(&mut self, i: usize, height: u64, sent: Ms) {
         // An answer that took long is compared with what the others had when it was asked for.
-        let behind = self.heights.q_at(sent).saturating_sub(height);
+        let behind = self.blocks_behind(self.heights.q_at(sent), height);
         let max = self.plan.invariants.max_lag;
         let judged = self.ready.is_some_and(|ready| sent >= ready) && !self.ground_gone && !self.off(Invariant::MaxLag);
         let excused = !judged || behind <= max || self.lag_excused(i);
@@ -298,10 +299,11 @@ impl Judge {
                 code,
                 signal,
                 tail,
+                cause,
                 ..
             } => {
                 self.nodes[i].alive = Some(false);
-                let how = ending(component, (*code, *signal), tail);
+                let how = ending(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
                 self.nodes[i].exit = Some(how.clone());
                 self.nodes[i].code = *code;
                 self.halts(i);
@@ -488,21 +490,13 @@ impl Judge {
     }
 }
 
-/// What stands before the last lines of a log.
-pub(super) const LAST_LINES: &str = "; its last lines: ";
-
-/// How a process ended, with the last lines of its log.
-fn ending(component: &str, (code, signal): (Option<i32>, Option<i32>), tail: &[String]) -> String {
-    let how = match (code, signal) {
-        (_, Some(signal)) => format!("ended by signal {signal}"),
-        (Some(code), None) => format!("exited with code {code}"),
-        (None, None) => "ended".to_owned(),
-    };
-    let lines: Vec<&str> = tail.iter().rev().take(5).rev().map(String::as_str).collect();
-    if lines.is_empty() {
-        return format!("{component} {how}");
+/// How a process ended.
+fn ending(component: &str, code: Option<i32>, signal: Option<i32>) -> String {
+    match (code, signal) {
+        (_, Some(signal)) => format!("{component} ended by signal {signal}"),
+        (Some(code), None) => format!("{component} exited with code {code}"),
+        (None, None) => format!("{component} ended"),
     }
-    format!("{component} {how}{LAST_LINES}{}", lines.join(" | "))
 }
 
 /// How late a poll may come at most, where a time of `limit` is judged.

@@ -159,6 +159,9 @@ impl Track {
     /// Its state in a few words.
     pub(super) fn words(&self) -> String {
         match (&self.last, &self.silence) {
+            (_, Some(quiet)) if quiet.cause == Silence::Garbage => {
+                format!("{} invalid response ({})", self.name, quiet.detail)
+            }
             (_, Some(quiet)) => format!("{} silent ({})", self.name, cause_words(quiet.cause)),
             (Some(seen), None) => format!("{} {}", self.name, seen.height),
             (None, None) => format!("{} not observed", self.name),
@@ -172,7 +175,7 @@ pub(super) const fn cause_words(cause: Silence) -> &'static str {
         Silence::Refused => "connection refused",
         Silence::Timeout => "no answer in time",
         Silence::Broken => "connection broken",
-        Silence::Garbage => "not a valid answer",
+        Silence::Garbage => "invalid responses",
         Silence::Tunnel => "trialnet's tunnel is down",
         Silence::Opening => "trialnet's tunnel is not open yet",
     }
@@ -198,6 +201,8 @@ pub(super) struct BrokenLink {
 pub(super) struct Heights {
     /// The height that nodes holding a quorum have reached.
     pub(super) q: u64,
+    /// The first value of Q above 0.
+    first_q: u64,
     /// When Q last grew.
     pub(super) q_grew: Ms,
     /// The growth of Q of late: (when, Q then), for samples that took long.
@@ -266,6 +271,16 @@ impl Judge {
         self.recovering(i, sample.height, sample.sent);
         self.lag(i, sample.height, sample.sent);
         self.powerless(i, sample.sent);
+    }
+
+    /// How many blocks a node at `height` lacks to reach `target`. Nodes report height 0 before their first block,
+    /// whatever the chain's initial height is.
+    pub(super) fn blocks_behind(&self, target: u64, height: u64) -> u64 {
+        if height > 0 {
+            return target.saturating_sub(height);
+        }
+        let first = self.plan.network.initial_height.or_else(|| self.blocks.lowest());
+        target.saturating_sub(first.unwrap_or(self.heights.first_q).saturating_sub(1))
     }
 
     fn chain_id(&mut self, i: usize, chain: &str) {
@@ -356,6 +371,12 @@ impl Judge {
         for (best, power) in reached {
             part += power;
             if is_quorum(engine, part, total) {
+                if self.heights.q == 0 {
+                    self.heights.first_q = best;
+                    // Without a known initial height, the history before the run may be long, pruned or absent.
+                    let first = self.plan.network.initial_height.unwrap_or(best.saturating_add(1));
+                    self.blocks.require_from(first);
+                }
                 self.heights.q = best;
                 self.heights.q_grew = at;
                 self.heights.recent.push_back((at, best));

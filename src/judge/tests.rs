@@ -1,5 +1,6 @@
 //! Small scripted networks: every finding both ways, and properties that hold for all of them.
 
+mod causes;
 mod cuts;
 mod decisions;
 mod evidence;
@@ -7,6 +8,7 @@ mod exhaustion;
 mod expectations;
 mod fault_scope;
 mod found;
+mod initial_height;
 mod invariants;
 mod laws;
 mod lives;
@@ -91,6 +93,7 @@ fn plan(nodes: usize) -> Plan {
             custom: None,
             version: "1".to_owned(),
             block_time: Ms(BLOCK),
+            initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
             keys: crate::model::Keys::Seed,
@@ -411,6 +414,7 @@ impl Sim {
                 signal: asked.then_some(9),
                 asked,
                 tail: vec!["first words".to_owned(), "last words".to_owned()],
+                cause: None,
             },
         );
     }

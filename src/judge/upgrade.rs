@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::faults::Life;
-use super::liveness::LAST_LINES;
 use super::nodes::Track;
 use super::notes::Draft;
 use super::{Judge, list};
+use crate::crash::TAIL_LABEL;
 use crate::model::upgrade::{KeyMove, Upgrade};
 use crate::model::verdict::{Class, MixedReport, MoveReport, UpgradeReport};
 use crate::model::{Action, FaultKind, Ms, NodeName, Step};
@@ -231,7 +231,7 @@ impl Judge {
         // One that was with the others once may stand still since.
         let with_others = |i: &usize| {
             let node = &self.nodes[*i];
-            let near = |height: u64| q.saturating_sub(height) <= lag;
+            let near = |height: u64| self.blocks_behind(q, height) <= lag;
             node.silence.is_none() && node.last.as_ref().is_some_and(|seen| near(seen.height))
         };
         let away = if life.recovered.is_some() {
@@ -396,7 +396,10 @@ impl Judge {
         let Some((_, _, line)) = line else {
             return seen.to_owned();
         };
-        let head = seen.split_once(LAST_LINES).map_or(seen, |(head, _)| head);
+        let head = seen.split_once(TAIL_LABEL).map_or(seen, |(head, _)| head);
+        if head.contains(line.trim()) {
+            return head.to_owned();
+        }
         format!("{head}; its log says: {line}")
     }
 

@@ -15,7 +15,7 @@ use crate::model::{Action, FORMAT, FaultKind, Invariant, Lasts, Ms, Snapshot, St
 use crate::quorum::Forecast;
 use crate::record::Header;
 
-/// From this height on, states of the application have to have been seen: they are asked for once a second only.
+/// After this many blocks, states of the application have to have been seen: they are asked for once a second only.
 const STATES_FROM: u64 = 10;
 
 /// Findings that say that the chain, or a node of it, does not go on: it may be for a fault that is stronger than asked.
@@ -120,6 +120,7 @@ impl Judge {
     fn finding(&self, note: &Note) -> Finding {
         let draft = &note.draft;
         let mut seen = self.with_complaint(draft);
+        seen.extend(self.invalid_response_for(draft));
         if note.more > 0 {
             let times = if note.more == 1 {
                 "once".to_owned()
@@ -371,12 +372,13 @@ impl Judge {
     }
 
     fn coverage(&self) -> Coverage {
-        let of = self.goal().unwrap_or(0);
-        let holes = self.blocks.holes(of).map_or(0, |(count, _)| count);
+        let goal = self.goal().unwrap_or(0);
+        let holes = self.blocks.holes(goal).map_or(0, |(count, _)| count);
+        let compared = self.blocks.compared(goal);
         Coverage {
-            compared: of - holes.min(of),
-            of,
-            app_states: self.states.compared(),
+            compared,
+            of: compared.saturating_add(holes),
+            app_states: self.states.compared(u64::MAX),
         }
     }
 
@@ -455,7 +457,7 @@ impl Judge {
     /// asked for: some programs give the state of the moment only.
     fn states_seen(&mut self, ready: Ms) {
         let answered = self.nodes.iter().filter(|node| node.last.is_some()).count();
-        let long = self.heights.q >= STATES_FROM && self.now.since(ready) >= GAP;
+        let long = self.blocks_behind(self.heights.q, 0) >= STATES_FROM && self.now.since(ready) >= GAP;
         if self.off(Invariant::AppState) || answered < 2 || !long || !self.states.is_empty() {
             return;
         }

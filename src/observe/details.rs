@@ -1,6 +1,6 @@
 //! Headers, application states, peers and validators of one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::given::Given;
 use super::{Closed, Output, Seen};
 use crate::chain::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
 use crate::model::{Ms, NodeName};
-use crate::record::Record;
+use crate::record::{Query, Record, Silence};
 
 /// How often peers, validators and application states are asked for.
 const SLOW: Duration = Duration::from_secs(1);
@@ -26,6 +26,8 @@ const BATCHES: usize = 25;
 const TRIES: u32 = 3;
 /// How often `/abci_info` is asked where it is all there is.
 const INFO: Duration = Duration::from_millis(500);
+/// How many blocks from before the run are read if the chain's initial height is unknown.
+const HISTORY: u64 = 1000;
 
 pub(super) struct Details {
     node: NodeName,
@@ -33,6 +35,10 @@ pub(super) struct Details {
     validators: Arc<BTreeMap<String, NodeName>>,
     /// So many blocks below the tip are not read yet.
     depth: u64,
+    /// The lowest height to read; `None` until it has been found.
+    first: Option<u64>,
+    /// The queries whose invalid response is recorded, and which have not succeeded since.
+    failing: BTreeSet<Query>,
     output: Output,
     epoch: u32,
     /// The lowest height whose header has not been read.
@@ -57,6 +63,7 @@ impl Details {
         rpc: Rpc,
         validators: Arc<BTreeMap<String, NodeName>>,
         depth: u64,
+        initial_height: Option<u64>,
         output: Output,
     ) -> Self {
         Self {
@@ -64,6 +71,8 @@ impl Details {
             rpc,
             validators,
             depth,
+            first: initial_height,
+            failing: BTreeSet::new(),
             output,
             epoch: 0,
             next: 1,
@@ -116,8 +125,17 @@ impl Details {
             self.rewind(seen.height);
             self.older = self.given.older(self.next, LAST);
         }
-        // Whatever fails here the status task notices too; the next round tries again.
-        self.headers(seen).await?;
+        // Whatever fails here, the next round tries again.
+        if self.first.is_none() && seen.height > 0 {
+            self.first = self.find_first(seen).await?;
+        }
+        let seen = Seen {
+            earliest: seen.earliest.max(self.first.unwrap_or(seen.height)),
+            ..seen
+        };
+        if self.first.is_some() {
+            self.headers(seen).await?;
+        }
         self.info_state(seen).await?;
         if slowly {
             self.states(seen).await?;
@@ -125,6 +143,48 @@ impl Details {
             self.validators().await?;
         }
         Ok(())
+    }
+
+    /// Finds the lowest of the last [`HISTORY`] heights whose header the node has, by bisection: most dialects do not
+    /// report it. `None` if the node does not give its latest header.
+    async fn find_first(&mut self, seen: Seen) -> Result<Option<u64>, Closed> {
+        let (mut low, mut high) = (
+            seen.height.saturating_sub(HISTORY).max(seen.earliest).max(1),
+            seen.height,
+        );
+        let latest = self.rpc.headers(high, high).await;
+        if self
+            .check(Query::Headers, latest)
+            .await?
+            .is_none_or(|headers| headers.is_empty())
+        {
+            return Ok(None);
+        }
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.rpc.headers(middle, middle).await {
+                Ok(headers) if !headers.is_empty() => high = middle,
+                Err(error) if error.silence().0 != Silence::Garbage => return Ok(None),
+                Ok(_) | Err(_) => low = middle + 1,
+            }
+        }
+        Ok(Some(high))
+    }
+
+    /// Returns a valid response, and records the first of a series of invalid ones. A node that does not respond at
+    /// all is recorded by the status task.
+    async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
+        match response.as_ref().err().map(RpcError::silence) {
+            None => drop(self.failing.remove(&query)),
+            Some((Silence::Garbage, detail)) if self.failing.insert(query) => {
+                let node = self.node.clone();
+                self.output
+                    .write(Record::InvalidResponse { node, query, detail })
+                    .await?;
+            }
+            Some(_) => {}
+        }
+        Ok(response.ok())
     }
 
     /// The node may have another disk or program than before.
@@ -165,7 +225,8 @@ impl Details {
     /// Records the headers of these heights that were not given before. Returns the height of the last; `None`: the node gave none.
     async fn batch(&mut self, from: u64, to: u64) -> Result<Option<u64>, Closed> {
         let sent = self.output.now();
-        let Ok(mut headers) = self.rpc.headers(from, to).await else {
+        let response = self.rpc.headers(from, to).await;
+        let Some(mut headers) = self.check(Query::Headers, response).await? else {
             return Ok(None);
         };
         let last = headers.last().map(|header| header.height);
@@ -184,11 +245,16 @@ impl Details {
         if self.info.is_some() {
             return Ok(());
         }
-        let stride = stride(seen.height.saturating_sub(self.state));
-        let mut next = (self.state.max(seen.earliest.saturating_sub(1)) / stride * stride).checked_add(stride);
+        let done = self.state.max(seen.earliest.saturating_sub(1));
+        let stride = stride(seen.height.saturating_sub(done));
+        let mut next = (done / stride * stride).checked_add(stride);
         while let Some(height) = next.filter(|height| *height <= seen.height) {
             let sent = self.output.now();
-            match self.rpc.app_state(height).await {
+            let response = self.rpc.app_state(height).await;
+            if self.refusals + 1 == TRIES || !matches!(response, Err(RpcError::Refused { .. })) {
+                self.check(Query::AppState, response.clone()).await?;
+            }
+            match response {
                 Ok(Some(hash)) => {
                     self.refusals = 0;
                     self.write_state(sent, height, hash).await?;
@@ -247,7 +313,8 @@ impl Details {
 
     async fn peers(&mut self) -> Result<(), Closed> {
         let sent = self.output.now();
-        let Ok(peers) = self.rpc.peers().await else {
+        let response = self.rpc.peers().await;
+        let Some(peers) = self.check(Query::Peers, response).await? else {
             return Ok(());
         };
         if self.last_peers.as_ref() == Some(&peers) {
@@ -268,7 +335,8 @@ impl Details {
 
     async fn validators(&mut self) -> Result<(), Closed> {
         let sent = self.output.now();
-        let Ok(set) = self.rpc.validators(None).await else {
+        let response = self.rpc.validators(None).await;
+        let Some(set) = self.check(Query::Validators, response).await? else {
             return Ok(());
         };
         let named = set.validators.into_iter().map(|validator| {

@@ -368,6 +368,7 @@ mod tests {
                 timeout: HANG_GUARD,
                 validators: BTreeMap::new(),
                 depth: 0,
+                initial_height: Some(1),
             };
             let stop = CancellationToken::new();
             let (pod, keeping) = Pod::start(config, folder, stop.clone()).unwrap();

@@ -70,6 +70,9 @@ pub struct Settings {
     /// [`Config::depth`].
     #[serde(default)]
     pub depth: u64,
+    /// [`Config::initial_height`].
+    #[serde(default)]
+    pub initial_height: Option<u64>,
 }
 
 /// Trialnet asks.
@@ -330,6 +333,7 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
         timeout: settings.timeout,
         validators: settings.validators,
         depth: settings.depth,
+        initial_height: settings.initial_height,
     };
     let (pod, mut keeping) = Pod::start(config, &spool, CancellationToken::new())?;
     loop {

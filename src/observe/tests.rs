@@ -207,6 +207,7 @@ impl Net {
             timeout: if hangs { Ms(500) } else { HANG_GUARD },
             validators: BTreeMap::from([("AA".to_owned(), "n0".to_owned())]),
             depth,
+            initial_height: Some(1),
         };
         let observer = observe(config, Clock::start(), out, cancel.clone());
         Self {

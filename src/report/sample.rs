@@ -48,6 +48,7 @@ pub(crate) fn plan() -> Plan {
             custom: None,
             version: "1".into(),
             block_time: Ms(200),
+            initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
             keys: crate::model::Keys::Seed,
@@ -241,6 +242,7 @@ pub(crate) fn exited(node: &str, asked: bool) -> Record {
             signal: asked.then_some(9),
             asked,
             tail: if asked { Vec::new() } else { tail },
+            cause: None,
         },
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::crash::CAUSE_LABEL;
 use crate::model::exhaustion::is_exhaustion;
 use crate::model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, StepReport, UpgradeReport, Verdict};
 use crate::model::{Action, BackendKind, FaultKind, Plan};
@@ -257,8 +258,13 @@ fn failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
     lines.push(String::new());
     steps(lines, &report.steps);
     lines.push(String::new());
+    // After a crash the log ends in a stack trace, which would only distract from the cause.
+    let explained = first.is_some_and(|finding| finding.seen.contains(CAUSE_LABEL));
     for log in context.logs.iter().take(LOG_FILES) {
         path(lines, "log", Some(log.path.display().to_string()));
+        if explained {
+            continue;
+        }
         let left = TAIL / context.logs.len().clamp(1, LOG_FILES);
         let skip = log.lines.len().saturating_sub(left);
         let tail = log.lines.iter().skip(skip).map(|line| cut(line, TEXT - 2));
@@ -279,7 +285,13 @@ fn failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
 
 fn evidence(lines: &mut Vec<String>, report: &Report, finding: &Finding) {
     row(lines, "expected", &finding.expected, 3);
-    row(lines, "seen", &finding.seen, 4);
+    // A cause takes the lines that the end of the log has otherwise.
+    let extra = if finding.seen.contains(CAUSE_LABEL) {
+        TAIL - 1
+    } else {
+        0
+    };
+    row(lines, "seen", &finding.seen, 4 + extra);
     row(lines, "since", &from_ready(finding.since_ms), 1);
     row(lines, "faults on", &fault_names(report, &finding.faults), 2);
     if let Some(step) = finding

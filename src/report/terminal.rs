@@ -173,6 +173,7 @@ fn of_record(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
         Record::Observer { connected: true, detail } => format!("observed from within the cluster; {detail}"),
         Record::Sample(_)
         | Record::Silent { .. }
+        | Record::InvalidResponse { .. }
         | Record::Headers { .. }
         | Record::AppState { .. }
         | Record::Peers { .. }
@@ -208,6 +209,7 @@ fn of_node(node: &str, event: &NodeEvent) -> Vec<String> {
             signal,
             asked: false,
             tail,
+            cause,
             ..
         } => {
             let how = match (code, signal) {
@@ -216,6 +218,9 @@ fn of_node(node: &str, event: &NodeEvent) -> Vec<String> {
                 (None, None) => "for an unknown reason".to_owned(),
             };
             let ended = format!("{} {node} ended by itself {how}", paint::bad("exit:"));
+            if let Some(cause) = cause {
+                return vec![ended, format!("  | {}", cut(cause, 4 * DETAIL))];
+            }
             let skip = tail.len().saturating_sub(3);
             let tail = tail.iter().skip(skip).map(|line| format!("  | {}", cut(line, DETAIL)));
             std::iter::once(ended).chain(tail).collect()

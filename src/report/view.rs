@@ -176,6 +176,7 @@ impl View {
             }
             Record::Begin { .. }
             | Record::Headers { .. }
+            | Record::InvalidResponse { .. }
             | Record::AppState { .. }
             | Record::Peers { .. }
             | Record::Validators { .. }

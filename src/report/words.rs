@@ -163,7 +163,8 @@ pub fn table<const N: usize>(indent: &str, rows: &[[String; N]]) -> String {
             let cells: Vec<String> = row
                 .iter()
                 .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}"))
+                // `format!` panics at a width above 65,535.
+                .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count()))
                 .collect();
             format!("{indent}{}", cells.join("  ")).trim_end().to_owned()
         })

@@ -103,6 +103,10 @@ impl Diagnostics {
         let source = NamedSource::new(&self.file, self.source.clone());
         let mut text = String::new();
         for problem in &self.problems {
+            if self.labels_long_line(problem) {
+                text.push_str(&self.render_without_source(problem));
+                continue;
+            }
             let shown = Shown {
                 problem,
                 source: &source,
@@ -116,6 +120,24 @@ impl Diagnostics {
         text.push_str(&self.summary());
         text.push('\n');
         text
+    }
+
+    /// Whether a label of `problem` is on a line that is too long to show: miette panics beyond column 65,535.
+    fn labels_long_line(&self, problem: &Problem) -> bool {
+        const MAX_COLUMN: usize = 10_000;
+        let spans = problem.related.iter().map(|(span, _)| span).chain([&problem.span]);
+        let mut ends = spans.flat_map(|span| [span.start, span.end]);
+        ends.any(|at| place(&self.source, at).1 > MAX_COLUMN)
+    }
+
+    fn render_without_source(&self, problem: &Problem) -> String {
+        let (line, column) = place(&self.source, problem.span.start);
+        let help = problem.help.as_ref().map(|help| format!("  help: {help}\n"));
+        let (code, file, message) = (problem.code, &self.file, &problem.message);
+        format!(
+            "{code}\n\n  {file}:{line}:{column}: {message}\n{}\n",
+            help.unwrap_or_default()
+        )
     }
 
     /// How many problems there are, in one line.

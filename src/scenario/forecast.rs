@@ -73,7 +73,7 @@ pub fn forecast(plan: &Plan, engine: Engine) -> Forecasted {
         counts: engine != Engine::Unknown,
         problems: Vec::new(),
         undetermined_said: false,
-        known_height: 1,
+        known_height: plan.network.initial_height.unwrap_or(1),
     };
     let start = check.timeline.outlook(View::start(), 0);
     let sums = (0..plan.steps.len()).map(|step| check.sum(step)).collect();
@@ -323,7 +323,9 @@ impl Check<'_> {
     /// A plan has to count before its height, and the vote takes its time.
     fn decided_in_time(&mut self, step: &Step, id: &str, Proposal { height, voting, .. }: &Proposal) {
         // The proposal and the votes are in blocks of their own.
-        let decided = self.known_height + voting.0 / self.plan.network.block_time.0.max(1) + 2;
+        let decided = self
+            .known_height
+            .saturating_add(voting.0 / self.plan.network.block_time.0.max(1) + 2);
         if self.known_height <= *height && decided >= *height {
             let message = format!(
                 "`{id}` cannot pass its plan before height {height}: the vote takes {voting}, so that the chain is at height {decided} then"
@@ -342,7 +344,7 @@ impl Check<'_> {
             );
             let help = format!(
                 "give a height of {} or more, or expect less before",
-                self.known_height + 1
+                self.known_height.saturating_add(1)
             );
             self.refuse(step.index, CONTRADICTION, message, help);
         }
@@ -627,7 +629,7 @@ impl Check<'_> {
         );
         let help = format!(
             "allow {} or more, or expect fewer",
-            Ms(block.0.saturating_mul(blocks + 1))
+            Ms(block.0.saturating_mul(blocks.saturating_add(1)))
         );
         self.refuse(step.index, CONTRADICTION, message, help);
         true
@@ -643,7 +645,8 @@ impl Check<'_> {
         else {
             return false;
         };
-        if !self.paced() || highest <= 2 + 2 * run.0 / block.0.max(1) {
+        let reachable = |first: u64| highest <= first + 1 + 2 * run.0 / block.0.max(1);
+        if !self.paced() || self.plan.network.initial_height.is_none_or(reachable) {
             return false;
         }
         let message = format!(

@@ -188,6 +188,7 @@ impl<'a> Check<'a> {
                 custom: None,
                 version: String::new(),
                 block_time: Ms::default(),
+                initial_height: Some(1),
                 persistence: Persistence::Volume,
                 config: BTreeMap::new(),
                 nodes: Vec::new(),

@@ -213,6 +213,7 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
             custom: None,
             version: version.into(),
             block_time,
+            initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
             keys: trialnet::model::Keys::Seed,
@@ -404,6 +405,7 @@ async fn devnodes_under_observation() {
         timeout: Ms::secs(2),
         validators: names.iter().map(key).collect(),
         depth: 0,
+        initial_height: Some(1),
     };
     let (out, mut records) = tokio::sync::mpsc::channel(64);
     let cancel = CancellationToken::new();

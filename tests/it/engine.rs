@@ -69,6 +69,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             custom: None,
             version: "0.1.0".to_owned(),
             block_time: Ms(50),
+            initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
             keys: trialnet::model::Keys::Seed,

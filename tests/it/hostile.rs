@@ -7,6 +7,8 @@
 //! bolero cannot seed its random inputs, so it generates them only in the full suite. Everywhere else it replays the
 //! corpus, and the noise comes from [`rng`].
 
+mod rendering;
+
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -201,9 +203,13 @@ fn read_scenario(text: &[u8]) {
             capabilities,
             adapter: trialnet::chain::adapter,
         };
-        if let Err(problems) = scenario::load_all_text("broken.toml", text, &options) {
-            assert!(!problems.problems().is_empty(), "refused without a reason");
-            assert!(!problems.render(Look::PLAIN).is_empty());
+        match scenario::load_all_text("broken.toml", text, &options) {
+            // The runs of a matrix differ little, and there may be hundreds.
+            Ok(plans) => plans.iter().take(2).for_each(rendering::render),
+            Err(problems) => {
+                assert!(!problems.problems().is_empty(), "refused without a reason");
+                assert!(!problems.render(Look::PLAIN).is_empty());
+            }
         }
     }
 }

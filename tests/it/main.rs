@@ -10,6 +10,7 @@ mod caught;
 mod chain;
 mod cli;
 mod codes;
+mod crash;
 mod desk;
 mod devnode;
 mod engine;

@@ -5,6 +5,7 @@
 //! `cargo xtask full seeded` runs ten thousand of them. `TRIALNET_TRIAL=SEED` repeats one and prints its file.
 
 mod bypass;
+mod initial_height;
 mod script;
 
 use std::collections::BTreeSet;
@@ -271,12 +272,14 @@ async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped
     if let Defect::Bypassed(bypass) = defect {
         bypass.configure(&mut plan);
     }
+    let first_height = initial_height::draw(&mut plan);
     let plan = Arc::new(plan);
     let tamper = match defect {
         Defect::Tampered(tamper) => tamper,
         _ => Tamper::None,
     };
     let (memory, records, events) = Memory::new(Arc::clone(&plan), tamper);
+    memory.start_at(first_height);
     let keys = plan.network.nodes.iter().map(|node| {
         let key = validator_key(&plan, &ForeignKeys::default(), &node.name).unwrap();
         (key.public, key.address)

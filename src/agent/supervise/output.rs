@@ -1,6 +1,5 @@
 //! The way of a program's output: through the supervisor to its own standard output, which is the container's log.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
@@ -12,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::protocol::CONTINUED;
 use crate::agent::lock;
-use crate::agent::nodes::{TAIL_BYTES, last_lines};
+use crate::crash::ExitLog;
 
 /// How long the last words of a program that ended may take to come.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
@@ -83,7 +82,7 @@ impl Log {
 /// The output of one generation.
 #[derive(Debug)]
 pub(super) struct Output {
-    last: Arc<Mutex<VecDeque<u8>>>,
+    last: Arc<Mutex<ExitLog>>,
     ended: oneshot::Receiver<()>,
 }
 
@@ -95,7 +94,7 @@ impl Output {
     /// When the system has no more pipes or threads.
     pub(super) fn open(log: &Log, marker: String) -> io::Result<(PipeWriter, Self)> {
         let (reader, writer) = io::pipe()?;
-        let last = Arc::new(Mutex::new(VecDeque::new()));
+        let last = Arc::new(Mutex::new(ExitLog::default()));
         let (tell, ended) = oneshot::channel();
         let (log, keep) = (log.clone(), last.clone());
         std::thread::Builder::new().name("output".to_owned()).spawn(move || {
@@ -107,15 +106,14 @@ impl Output {
         Ok((writer, Self { last, ended }))
     }
 
-    /// The last lines, once all processes that hold the pipe have ended, or after a moment.
-    pub(super) async fn tail(self) -> Vec<String> {
+    /// The end of the output, once all processes that hold the pipe have ended, or after a moment.
+    pub(super) async fn finish(self) -> ExitLog {
         drop(tokio::time::timeout(DRAIN_LIMIT, self.ended).await);
-        last_lines(lock(&self.last).make_contiguous())
+        lock(&self.last).clone()
     }
 }
 
-fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<VecDeque<u8>>) {
-    let limit = usize::try_from(TAIL_BYTES).unwrap_or(usize::MAX);
+fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<ExitLog>) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         let count = match from.read(&mut buffer) {
@@ -125,12 +123,7 @@ fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<VecDeque<u8>>) {
             Err(_) => return,
         };
         let bytes = &buffer[..count];
-        {
-            let mut kept = lock(keep);
-            kept.extend(bytes);
-            let over = kept.len().saturating_sub(limit);
-            kept.drain(..over);
-        }
+        lock(keep).push(bytes);
         log.pass(bytes);
         log.flush_if_idle(&from);
     }
@@ -149,13 +142,13 @@ mod tests {
         let (mut writer, output) = Output::open(&log, "=== one ===".to_owned()).unwrap();
         writer.write_all(b"\xff\r\nunfinished").unwrap();
         drop(writer);
-        assert_eq!(output.tail().await, ["\u{fffd}", "unfinished"]);
+        assert_eq!(output.finish().await.tail(), ["\u{fffd}", "unfinished"]);
         let (mut writer, output) = Output::open(&log, "=== two ===".to_owned()).unwrap();
         for n in 0..5000 {
             writeln!(writer, "line {n}").unwrap();
         }
         drop(writer);
-        let tail = output.tail().await;
+        let tail = output.finish().await.tail();
         assert_eq!((tail.len(), tail[19].as_str()), (20, "line 4999"));
         let whole = std::fs::read(file.path()).unwrap();
         let begins = b"=== one ===\n\xff\r\nunfinished\n=== two ===\nline 0\n";
@@ -185,11 +178,11 @@ mod tests {
         let held = writer.try_clone().unwrap();
         drop(writer);
         let deadline = std::time::Instant::now() + HANG_GUARD.duration();
-        while lock(&output.last).is_empty() {
+        while lock(&output.last).tail().is_empty() {
             assert!(std::time::Instant::now() < deadline, "the pipe was not read");
             std::thread::sleep(Duration::from_millis(1));
         }
-        assert_eq!(output.tail().await, ["words"]);
+        assert_eq!(output.finish().await.tail(), ["words"]);
         drop(held);
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::table::Proc;
 use crate::backend::LinkShape;
+use crate::crash::ExitLog;
 use crate::record::NodeEvent;
 
 /// How many events are kept for those who ask later.
@@ -168,7 +169,7 @@ impl State {
         &mut self,
         component: &str,
         (code, signal): (Option<i32>, Option<i32>),
-        tail: Vec<String>,
+        log: &ExitLog,
     ) -> Option<(u64, NodeEvent, io::Result<()>)> {
         let process = self.kept.process.as_mut().filter(|process| process.runs)?;
         process.runs = false;
@@ -180,7 +181,8 @@ impl State {
             code,
             signal,
             asked,
-            tail: if asked { Vec::new() } else { tail },
+            tail: if asked { Vec::new() } else { log.tail() },
+            cause: log.cause_of_exit(signal).filter(|_| !asked),
         }))
     }
 
@@ -221,7 +223,7 @@ mod tests {
         let mut state = open(folder.path());
         assert!(state.held());
         assert_eq!(state.running().map(|process| process.asked), Some(true));
-        let (number, event, saved) = state.exited("node", (None, None), vec!["x".to_owned()]).unwrap();
+        let (number, event, saved) = state.exited("node", (None, None), &ExitLog::from_bytes(b"x")).unwrap();
         saved.unwrap();
         let NodeEvent::Exited {
             pid,
@@ -234,7 +236,7 @@ mod tests {
             panic!("{event:?}")
         };
         assert_eq!((number, pid, generation, asked, tail.len()), (2, 7, 1, true, 0));
-        assert!(state.exited("node", (None, None), Vec::new()).is_none());
+        assert!(state.exited("node", (None, None), &ExitLog::default()).is_none());
 
         let mut state = open(folder.path());
         assert!(state.running().is_none() && state.process().is_some());
@@ -280,7 +282,11 @@ mod tests {
         let mut state = open(folder.path());
         for _ in 0..EVENTS {
             state.started(PROC, "node", "1").2.unwrap();
-            state.exited("node", (Some(0), None), Vec::new()).unwrap().2.unwrap();
+            state
+                .exited("node", (Some(0), None), &ExitLog::default())
+                .unwrap()
+                .2
+                .unwrap();
         }
         let state = open(folder.path());
         assert_eq!(state.after(0).count(), EVENTS);

@@ -29,7 +29,7 @@ use super::packet_links::{AgentProbe, PacketRules};
 use super::packets::{Packets, odd};
 use super::provider;
 use super::tunnel::{self, Forward};
-use super::watch::{self, Container, Crashed, Pods, State, TAIL, Terminated, View};
+use super::watch::{self, Container, Crashed, Pods, State, Terminated, View};
 use super::{Kubernetes, KubernetesOptions, LAST_WORDS, LOST, PROMPT, RENEW, access, capabilities, lock};
 use crate::agent::packets::protocol::{Ask, Reply};
 use crate::agent::{node_trouble, trouble};
@@ -710,8 +710,15 @@ impl Shared {
             mut event,
             crashed,
         } = change;
-        if let (NodeEvent::Exited { tail, .. }, Some(crashed)) = (&mut event, crashed) {
-            *tail = logs::tail(&site.client, &self.attach.namespace, &crashed, TAIL).await;
+        if let (
+            NodeEvent::Exited {
+                tail, cause, signal, ..
+            },
+            Some(crashed),
+        ) = (&mut event, crashed)
+        {
+            let log = logs::exit_log(&site.client, &self.attach.namespace, &crashed).await;
+            (*tail, *cause) = (log.tail(), log.cause_of_exit(*signal));
         }
         self.record(Record::Node { node, event });
     }
@@ -900,6 +907,7 @@ fn changes(
                     signal: ended.and_then(|ended| ended.signal),
                     asked,
                     tail: Vec::new(),
+                    cause: None,
                 },
                 crashed,
             });

@@ -361,6 +361,7 @@ impl Line {
                 signal: Some(SIGKILL),
                 asked,
                 tail,
+                cause: None,
             });
         }
         self.view.send_modify(|view| {
@@ -678,6 +679,7 @@ mod tests {
             signal: None,
             asked: true,
             tail: Vec::new(),
+            cause: None,
         };
         far.say(Said::Event {
             number: 1,

@@ -17,10 +17,11 @@ use super::image::add_entry_point;
 use super::objects::job::{self as object, CONTAINER, JOB};
 use super::objects::{self, Image};
 use super::provider::patiently;
-use super::watch::{Container, Pods, State, TAIL, Terminated};
+use super::watch::{Container, Pods, State, Terminated};
 use super::{Kubernetes, Shared, Site};
 use crate::agent::trouble;
 use crate::backend::{Job, JobOutput, Program, Trouble};
+use crate::crash::ExitLog;
 use crate::model::Ms;
 
 /// How long a new namespace may be without what its controllers put there.
@@ -126,13 +127,14 @@ impl Shared {
             }
         }
         if ended.code != 0 {
-            let words = read.unwrap_or_else(|why| format!("its log cannot be read: {why}"));
-            let lines: Vec<&str> = words.lines().collect();
-            let last = lines[lines.len().saturating_sub(TAIL)..].join("\n");
+            let explanation = match read {
+                Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
+                Err(why) => format!("; its log cannot be read: {why}"),
+            };
             return Err(trouble(
                 "infra/job-failed",
                 format!("the job {} done", job.name),
-                format!("{}: {last}", ended.words()),
+                format!("{}{explanation}", ended.words()),
             ));
         }
         match read {

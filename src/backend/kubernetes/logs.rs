@@ -32,6 +32,7 @@ use self::sync::{Followers, Progress};
 use super::watch::{Container, Crashed, Event, Pods, State};
 use crate::agent::lock;
 use crate::agent::supervise::protocol::CONTINUED;
+use crate::crash::ExitLog;
 
 /// The folder of the objects, below the run's.
 const OBJECTS: &str = "objects";
@@ -132,8 +133,10 @@ impl Logs {
     }
 }
 
-/// The last lines of a container that ended; empty where they cannot be had.
-pub async fn tail(client: &Client, namespace: &str, crashed: &Crashed, lines: usize) -> Vec<String> {
+/// The end of a terminated container's output; empty if it cannot be fetched.
+pub async fn exit_log(client: &Client, namespace: &str, crashed: &Crashed) -> ExitLog {
+    /// Enough to reach the cause of a crash behind a dump of thousands of goroutines.
+    const LINES: i64 = 100_000;
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let Crashed { pod, container, again } = crashed;
     // What ended may have been started again just now.
@@ -141,16 +144,16 @@ pub async fn tail(client: &Client, namespace: &str, crashed: &Crashed, lines: us
         let params = LogParams {
             container: Some(container.clone()),
             previous,
-            tail_lines: i64::try_from(lines).ok(),
+            tail_lines: Some(LINES),
             ..LogParams::default()
         };
         if let Ok(Ok(text)) = timeout(OPEN, Box::pin(api.logs(pod, &params))).await
             && !text.is_empty()
         {
-            return text.lines().map(str::to_owned).collect();
+            return ExitLog::from_bytes(text.as_bytes());
         }
     }
-    Vec::new()
+    ExitLog::default()
 }
 
 /// Writes every object of a namespace that says something of a run into `objects/<kind>.<name>.yaml` below `folder`; of Secrets only

@@ -31,8 +31,6 @@ pub const UNSCHEDULABLE: Duration = Duration::from_secs(5);
 const UNBOUND: Duration = Duration::from_secs(30);
 /// How long what the kubelet tries again by itself (a volume, a sandbox) may fail.
 pub const STUCK: Duration = Duration::from_secs(5);
-/// Lines of a crashed container that are shown.
-pub const TAIL: usize = 20;
 /// Events that are kept.
 const EVENTS: usize = 20_000;
 /// A condition is looked at this often even when nothing changes, since some depend on time.
@@ -330,10 +328,7 @@ impl Pods {
         let Found { mut trouble, crashed } = self.look(|view| view.trouble(nodes, Instant::now()))?;
         if let Some(crashed) = crashed {
             let namespace = self.look(|view| view.namespace.clone());
-            let lines = logs::tail(client, &namespace, &crashed, TAIL).await;
-            if !lines.is_empty() {
-                trouble.seen = format!("{}; its last lines:\n{}", trouble.seen, lines.join("\n"));
-            }
+            trouble.seen += &logs::exit_log(client, &namespace, &crashed).await.explanation();
         }
         Some(trouble)
     }

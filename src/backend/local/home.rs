@@ -9,6 +9,7 @@ use std::path::{Component as Part, Path, PathBuf};
 use super::executable;
 use crate::agent::{NODE_VARIABLE, RUN_VARIABLE, node_trouble, snapshots, trouble};
 use crate::backend::{File, NodeSpec, Program, Trouble, Write};
+use crate::crash::{self, ExitLog};
 
 /// The path of a program: as it stands where it holds a slash, else looked for on PATH. `None`: there is none that can be run.
 #[must_use]
@@ -222,13 +223,14 @@ fn write_file(path: &Path, file: &File) -> io::Result<()> {
         .write_all(&file.content)
 }
 
-/// The last lines of a file, for a message.
-pub(super) fn last_lines(path: &Path) -> String {
-    let text = std::fs::read(path)
-        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-        .unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(5)..].join(" | ")
+/// Explains the failure of a job from its output files, as a suffix for a message. The first file takes precedence.
+pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
+    let logs = outputs.map(|path| ExitLog::from_file(path, 0).unwrap_or_default());
+    let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());
+    crash::explanation(
+        logs.iter().find_map(ExitLog::cause).as_deref(),
+        &tail.unwrap_or_default(),
+    )
 }
 
 #[cfg(test)]

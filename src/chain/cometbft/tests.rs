@@ -142,3 +142,26 @@ fn invariants_follow_the_time_outs() {
         Ms(2 * 10_500 + 600 + 5_000)
     );
 }
+
+#[test]
+fn genesis_keys_go_into_the_genesis() {
+    let mut plan = plan(ChainKind::Cometbft, 1, 0);
+    plan.network.config = BTreeMap::from([
+        ("genesis.initial_height".to_owned(), json!(1000)),
+        (
+            "genesis.consensus_params.validator.pub_key_types.0".to_owned(),
+            json!("secp256k1"),
+        ),
+        ("genesis.app_state.owner".to_owned(), json!("me")),
+    ]);
+    assert_eq!(Cometbft.initial_height(&plan.network), Some(1000));
+    let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
+    let genesis = parsed(&rendered.nodes[0], "config/genesis.json");
+    assert_eq!(genesis["initial_height"], "1000");
+    assert_eq!(
+        genesis["consensus_params"]["validator"]["pub_key_types"],
+        json!(["secp256k1"])
+    );
+    assert_eq!(genesis["app_state"], json!({ "owner": "me" }));
+    assert!(!config(&rendered.nodes[0]).contains_key("genesis"));
+}

@@ -6,7 +6,7 @@ use super::governance::VOTING;
 use super::tx::{Account, Candidate, OF_POWER, STAKE};
 use super::{GENESIS, accounts, bech32_prefix, operator};
 use crate::backend::JobOutput;
-use crate::chain::{ChainError, GENESIS_TIME, chain_id, genesis_validators, validator_key};
+use crate::chain::{ChainError, GENESIS_TIME, PathError, chain_id, genesis, genesis_validators, path, validator_key};
 use crate::model::{Node, Plan};
 
 /// Of so many blocks a validator has to sign some, or it is jailed.
@@ -17,10 +17,42 @@ const BALANCE: u128 = 1_000_000_000_000;
 
 /// The `genesis.json` of a plan, from what the chain's program printed of itself.
 pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
-    let defaults = app_state(&printed.stdout).ok_or_else(|| ChainError {
+    let mut state = app_state(&printed.stdout).ok_or_else(|| ChainError {
         what: "the genesis".into(),
         why: "the chain's program printed none: `init` of Cosmos SDK programs ends with it, as `app_message`".into(),
     })?;
+    let placeholder = state == placeholder_state();
+    own(plan, &mut state)?;
+    let (document, errors) = assemble(plan, state, placeholder);
+    errors
+        .into_iter()
+        .next()
+        .map_or(Ok(document), |error| Err(error.into()))
+}
+
+/// Stands in for the application state until the chain's binary has printed it.
+pub(super) fn placeholder_state() -> Value {
+    json!({ "auth": {}, "bank": {}, "genutil": {} })
+}
+
+/// Returns an error for each `genesis.*` key that is wrong whatever the chain's binary prints.
+pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
+    assemble(plan, placeholder_state(), true).1
+}
+
+/// Builds the genesis around an application state, and returns it with an error for each key that does not fit. A
+/// `placeholder` state is incomplete, so a key may address something that it lacks.
+fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathError>) {
+    let mut errors = Vec::new();
+    for key in plan.network.config.keys().filter(|_| !placeholder) {
+        // The SDK ignores the state of a module that it does not have.
+        let module = key
+            .strip_prefix(GENESIS)
+            .and_then(|at| at.strip_prefix("app_state.")?.split('.').next());
+        if let Some(module) = module.filter(|module| state.get(module).is_none()) {
+            errors.push(PathError::invalid(key, format!("the chain has no module `{module}`")));
+        }
+    }
     let mut document = json!({
         "genesis_time": GENESIS_TIME,
         "chain_id": chain_id(plan),
@@ -33,18 +65,25 @@ pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainE
             "version": {},
         },
         "app_hash": "",
-        "app_state": defaults,
+        "app_state": state,
     });
-    own(plan, &mut document["app_state"])?;
     for (at, value) in suited(plan) {
-        set(&mut document, at, value, false);
-    }
-    for (key, value) in &plan.network.config {
-        if let Some(at) = key.strip_prefix(GENESIS) {
-            set(&mut document, at, value.clone(), true);
+        if (placeholder || path::get(&document, at).is_some())
+            && let Ok(place) = path::entry(&mut document, "", at)
+        {
+            *place = value;
         }
     }
-    Ok(document)
+    // Only some versions of the SDK have these.
+    let optional = json!({ "consensus_params": {
+        "version": { "app": "0", "app_version": "0" },
+        "abci": { "vote_extensions_enable_height": "0" },
+        "synchrony": { "precision": "0", "message_delay": "0" },
+        "feature": { "vote_extensions_enable_height": "0", "pbts_enable_height": "0" },
+    } });
+    errors.extend(genesis::apply(&mut document, &optional, &plan.network.config));
+    errors.retain(|error| !(placeholder && error.missing));
+    (document, errors)
 }
 
 /// The state of an application before its first block in what `init` has printed, among whatever else.
@@ -53,7 +92,7 @@ fn app_state(printed: &[u8]) -> Option<Value> {
     starts.into_iter().find_map(|at| {
         let mut values = serde_json::Deserializer::from_slice(&printed[at..]).into_iter::<Value>();
         let mut value = values.next()?.ok()?;
-        Some(value["app_message"].take()).filter(Value::is_object)
+        value.get_mut("app_message").map(Value::take).filter(Value::is_object)
     })
 }
 
@@ -86,6 +125,8 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
         balances.push(json!({ "address": address, "coins": [{ "denom": STAKE, "amount": amount }] }));
     }
     let chain = chain_id(plan);
+    // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
+    let numbered = genesis::initial_height(&plan.network.config) > Some(1);
     let joins = genesis_validators(plan).map(|node| {
         let key = validator_key(plan, &crate::chain::ForeignKeys::new(), &node.name)?;
         let candidate = Candidate {
@@ -93,7 +134,17 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
             key: &key.public,
             power: node.power,
         };
-        Some(candidate.in_genesis(&Account::derive(plan.seed, &operator(&node.name), prefix), &chain))
+        // The operators are the first accounts, in the order of their nodes.
+        let number = if numbered {
+            plan.node_index(&node.name)? as u64
+        } else {
+            0
+        };
+        Some(candidate.in_genesis(
+            &Account::derive(plan.seed, &operator(&node.name), prefix),
+            number,
+            &chain,
+        ))
     });
     let joins: Vec<Value> = joins.flatten().collect();
     for (module, key, value) in [
@@ -152,20 +203,6 @@ fn suited(plan: &Plan) -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// Sets what is at a path of names; unless `new`, only what is there.
-fn set(value: &mut Value, at: &str, to: Value, new: bool) {
-    let (first, rest) = at
-        .split_once('.')
-        .map_or((at, None), |(first, rest)| (first, Some(rest)));
-    if !new && value.get(first).is_none() {
-        return;
-    }
-    match rest {
-        Some(rest) => set(&mut value[first], rest, to, new),
-        None => value[first] = to,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -179,15 +216,5 @@ mod tests {
             Some(json!({ "a": 1 }))
         );
         assert_eq!(app_state(b"error: no\n{\"a\":1}\n"), None);
-    }
-
-    #[test]
-    fn only_what_is_there_is_suited() {
-        let mut value = json!({ "gov": { "params": { "a": 1 } } });
-        set(&mut value, "gov.params.a", json!(2), false);
-        set(&mut value, "gov.params.b", json!(2), false);
-        set(&mut value, "mint.params.b", json!(2), false);
-        set(&mut value, "gov.more.b", json!(3), true);
-        assert_eq!(value, json!({ "gov": { "params": { "a": 2 }, "more": { "b": 3 } } }));
     }
 }

@@ -46,7 +46,7 @@ impl Governance for Gov {
 fn voting(network: &Network) -> Ms {
     let given = VOTING_KEYS.iter().find_map(|key| {
         let value = network.config.get(&format!("{GENESIS}{key}"))?;
-        humantime::parse_duration(value.as_str()?).ok()
+        crate::duration::parse(value.as_str()?).ok()
     });
     given.map_or(VOTING, Ms::from)
 }

@@ -149,10 +149,11 @@ impl Candidate<'_> {
     }
 
     /// The same, signed, as it stands in a genesis: in JSON, of which the chain makes the bytes again that were signed.
-    pub(super) fn in_genesis(&self, account: &Account, chain_id: &str) -> Value {
+    /// `number` is the account number that the signature covers.
+    pub(super) fn in_genesis(&self, account: &Account, number: u64, chain_id: &str) -> Value {
         let of = For {
             chain_id,
-            number: 0,
+            number,
             sequence: 0,
         };
         let (_, _, signature) = parts(&self.message(account), "", account, &of);
@@ -243,7 +244,7 @@ mod tests {
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
             power: 10,
         };
-        let genesis = candidate.in_genesis(&account, "a-chain");
+        let genesis = candidate.in_genesis(&account, 0, "a-chain");
         let of = For {
             chain_id: "a-chain",
             number: 0,

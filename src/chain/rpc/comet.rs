@@ -22,7 +22,9 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
     let StatusResult {
         node_info,
         sync_info: sync,
-    } = parse(&rpc.body(rpc.client.get(rpc.status.clone()), MAX_STATUS).await?)?;
+    } = rpc
+        .exchange(rpc.client.get(rpc.status.clone()), MAX_STATUS, parse)
+        .await?;
     Ok(Status {
         height: sync.latest_block_height,
         hash: upper(sync.latest_block_hash)?,

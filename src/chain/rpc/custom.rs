@@ -1,10 +1,12 @@
 //! A dialect that the file describes: each thing that is known of a node has a question of its own.
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{MAX_BODY, MAX_HEADERS, NodeError, Peers, Rpc, RpcError, Status, no_such, short, unreadable, upper};
+use super::{
+    MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, from_json, no_such, short, upper,
+};
 use crate::model::custom::{Ask, Block, Numbers, Question, Questions, fill};
 use crate::record::Header;
 
@@ -12,21 +14,19 @@ use crate::record::Header;
 const AT_ONCE: usize = 4;
 
 pub(super) async fn status(rpc: &Rpc, questions: &Questions) -> Result<Status, RpcError> {
-    let height = async { number(&ask(rpc, questions, &questions.height).await?) };
+    let height = ask(rpc, questions, &questions.height, number);
     let version = async {
         match &questions.version {
-            Some(version) => text(&ask(rpc, questions, version).await?),
+            Some(version) => ask(rpc, questions, version, text).await,
             None => Ok(String::new()),
         }
     };
+    // Some say how far they are instead of `true`.
+    let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
     let syncing = async {
         match &questions.syncing {
-            // Some say how far they are instead of `true`.
-            Some(syncing) => Ok(!matches!(
-                ask(rpc, questions, syncing).await?,
-                Value::Null | Value::Bool(false)
-            )),
-            None => Ok::<_, RpcError>(false),
+            Some(syncing) => ask(rpc, questions, syncing, is_set).await,
+            None => Ok(false),
         }
     };
     let (height, version, catching_up) = tokio::try_join!(height, version, syncing)?;
@@ -45,21 +45,23 @@ pub(super) async fn headers(rpc: &Rpc, questions: &Questions, from: u64, to: u64
     let Some(block) = &questions.block else {
         return Ok(Vec::new());
     };
-    let from = from.max((to + 1).saturating_sub(MAX_HEADERS));
-    let look = |height| async move {
-        match request(rpc, questions, &block.ask, Some(height)).await {
-            Ok(Value::Null) | Err(RpcError::Refused { .. }) => Ok(None),
-            Ok(answer) => header(block, height, &answer).map(Some),
-            Err(error) => Err(error),
-        }
+    let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
+    let fetch = |height| {
+        request(rpc, questions, &block.ask, Some(height), move |answer| {
+            (!answer.is_null()).then(|| header(block, height, answer)).transpose()
+        })
     };
-    let headers: Vec<Option<Header>> = stream::iter(from..=to)
-        .map(look)
-        .buffered(AT_ONCE)
-        .try_collect()
-        .await?;
-    // What comes after a gap is asked for again.
-    Ok(headers.into_iter().map_while(|header| header).collect())
+    let mut responses = stream::iter(from..=to).map(fetch).buffered(AT_ONCE);
+    let mut headers = Vec::new();
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(Some(header)) => headers.push(header),
+            Err(error) if headers.is_empty() => return Err(error),
+            // What comes after a gap is asked for again.
+            Ok(None) | Err(_) => break,
+        }
+    }
+    Ok(headers)
 }
 
 fn header(block: &Block, height: u64, answer: &Value) -> Result<Header, RpcError> {
@@ -82,35 +84,51 @@ pub(super) async fn app_state(rpc: &Rpc, questions: &Questions, height: u64) -> 
     else {
         return Ok(None);
     };
-    let answer = request(rpc, questions, ask, Some(height)).await?;
-    if answer.is_null() {
-        return Err(RpcError::Refused {
+    let state = |answer: &Value| match answer {
+        Value::Null => Err(RpcError::Refused {
             code: 0,
             words: format!("it has no block {height}"),
-        });
-    }
-    hash(find(&answer, at)?).map(Some)
+        }),
+        _ => hash(find(answer, at)?).map(Some),
+    };
+    request(rpc, questions, ask, Some(height), state).await
 }
 
 pub(super) async fn peers(rpc: &Rpc, questions: &Questions) -> Result<Peers, RpcError> {
     let peers = questions.peers.as_ref().ok_or_else(|| no_such("peers"))?;
-    let count = match ask(rpc, questions, peers).await? {
-        Value::Array(list) => list.len() as u64,
-        Value::Object(table) => table.len() as u64,
-        one => number(&one)?,
+    let count = |value: &Value| match value {
+        Value::Array(list) => Ok(list.len() as u64),
+        Value::Object(table) => Ok(table.len() as u64),
+        one => number(one),
     };
+    let count = ask(rpc, questions, peers, count).await?;
     Ok(Peers {
         count,
         names: Vec::new(),
     })
 }
 
-async fn ask(rpc: &Rpc, questions: &Questions, question: &Question) -> Result<Value, RpcError> {
-    let answer = request(rpc, questions, &question.ask, None).await?;
-    find(&answer, &question.at).cloned()
+/// Sends a question and decodes the value at its JSON pointer.
+async fn ask<T>(
+    rpc: &Rpc,
+    questions: &Questions,
+    question: &Question,
+    decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+) -> Result<T, RpcError> {
+    request(rpc, questions, &question.ask, None, |answer| {
+        decode(find(answer, &question.at)?)
+    })
+    .await
 }
 
-async fn request(rpc: &Rpc, questions: &Questions, ask: &Ask, height: Option<u64>) -> Result<Value, RpcError> {
+/// Sends a request and decodes the result of a method, or the whole body for a path.
+async fn request<T>(
+    rpc: &Rpc,
+    questions: &Questions,
+    ask: &Ask,
+    height: Option<u64>,
+    decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+) -> Result<T, RpcError> {
     let numbers = questions.numbers;
     let request = match ask {
         Ask::Get(path) => {
@@ -127,15 +145,14 @@ async fn request(rpc: &Rpc, questions: &Questions, ask: &Ask, height: Option<u64
     };
     let headers = questions.headers.iter();
     let request = headers.fold(request, |request, (name, value)| request.header(name, value));
-    let body = rpc.body(request, MAX_BODY).await?;
-    let unreadable = |error| unreadable(&body, &error);
-    match ask {
-        Ask::Get(_) => serde_json::from_slice(&body).map_err(unreadable),
+    let decode_body = |body: &[u8]| match ask {
+        Ask::Get(_) => decode(&from_json(body)?),
         Ask::Call { .. } => {
-            let Answer { result, error } = serde_json::from_slice(&body).map_err(unreadable)?;
-            error.map_or(Ok(result), |error| Err(error.into()))
+            let Answer { result, error } = from_json(body)?;
+            error.map_or_else(|| decode(&result), |error| Err(error.into()))
         }
-    }
+    };
+    rpc.exchange(request, MAX_BODY, decode_body).await
 }
 
 #[derive(Deserialize)]
@@ -168,10 +185,7 @@ fn with_height(params: &Value, height: Option<u64>, numbers: Numbers) -> Value {
 }
 
 fn find<'a>(answer: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
-    let missing = || {
-        let answer = short(answer.to_string()).chars().take(80).collect::<String>();
-        RpcError::garbage(format!("there is nothing at `{at}` in `{answer}`"))
-    };
+    let missing = || RpcError::garbage(format!("there is nothing at `{at}`"));
     answer.pointer(at).ok_or_else(missing)
 }
 
@@ -184,7 +198,9 @@ fn number(value: &Value) -> Result<u64, RpcError> {
         },
         other => other.as_u64(),
     };
-    number.ok_or_else(|| RpcError::garbage(format!("`{}` is no number", short(value.to_string()))))
+    number
+        .filter(|number| *number <= MAX_NUMBER)
+        .ok_or_else(|| RpcError::garbage(format!("`{}` is no number", short(value.to_string()))))
 }
 
 fn text(value: &Value) -> Result<String, RpcError> {
@@ -337,6 +353,43 @@ mod tests {
                     .contains(if at.is_empty() { "unheard-of" } else { "`" }),
                 "{error}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn invalid_responses_are_quoted_with_their_status() {
+        for (status, body, expected) in [
+            (
+                500,
+                "database is\nlocked",
+                "HTTP 500 Internal Server Error for /tip: not valid JSON; received `database is locked`",
+            ),
+            (
+                404,
+                "",
+                "HTTP 404 Not Found for /tip: not valid JSON; received an empty body",
+            ),
+            (
+                200,
+                r#"{"tip":3}"#,
+                r#"HTTP 200 OK for /tip: there is nothing at `/height`; received `{"tip":3}`"#,
+            ),
+            (
+                200,
+                r#"{"height":"soon"}"#,
+                r#"HTTP 200 OK for /tip: `"soon"` is no number; received `{"height":"soon"}`"#,
+            ),
+        ] {
+            let status = axum::http::StatusCode::from_u16(status).unwrap();
+            let address = crate::chain::rpc::serve(move || async move { (status, body) }).await;
+            let dialect = Dialect::Own(height_only(question("/tip", "/height")));
+            let error = Client::new()
+                .unwrap()
+                .node(address, dialect, HANG_GUARD)
+                .status()
+                .await
+                .unwrap_err();
+            assert!(error.to_string().starts_with(expected), "{error}");
         }
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     Committed, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, Validator,
-    ValidatorSet, short, unreadable, upper,
+    ValidatorSet, from_json, quote, short, upper,
 };
 use crate::record::Header;
 
@@ -185,9 +185,9 @@ pub(super) async fn held(rpc: &Rpc, accounts: &[String], height: u64) -> Result<
 /// Each unit of gas burns the base fee of its block (EIP-1559); before London there is none.
 pub(super) async fn burnt(rpc: &Rpc, height: u64) -> Result<u128, RpcError> {
     let mut sum = 0;
-    let heights: Vec<u64> = (1..=height).collect();
     // A block names all of its transactions.
-    for some in heights.chunks(MAX_HEADERS as usize) {
+    for first in (1..=height).step_by(MAX_HEADERS as usize) {
+        let some: Vec<u64> = (first..=height).take(MAX_HEADERS as usize).collect();
         let call = |height: &u64| ("eth_getBlockByNumber", json!([hex(*height), false]));
         let answers = batch_of(rpc, some.iter().map(call).collect()).await?;
         for (height, answer) in some.iter().zip(answers) {
@@ -232,8 +232,11 @@ async fn latest_signers(rpc: &Rpc) -> Result<(u64, Vec<String>), RpcError> {
 }
 
 async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str, params: Value) -> Result<T, RpcError> {
-    let body = rpc.body(post(rpc, &request(0, method, params)), MAX_BODY).await?;
-    read(answer(&body)?.open()?)
+    let decode = |body: &[u8]| from_json::<Answer>(body)?.open();
+    read(
+        rpc.exchange(post(rpc, &request(0, method, params)), MAX_BODY, decode)
+            .await?,
+    )
 }
 
 /// What each call of a batch gave, in their order.
@@ -252,15 +255,19 @@ async fn batch_of(rpc: &Rpc, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Val
     let requests: Vec<Value> = numbered
         .map(|(id, (method, params))| request(id, method, params))
         .collect();
-    let body = rpc.body(post(rpc, &Value::Array(requests)), MAX_BODY).await?;
+    let request = post(rpc, &Value::Array(requests));
+    rpc.exchange(request, MAX_BODY, |body| decode_batch(body, count)).await
+}
+
+fn decode_batch(body: &[u8], count: usize) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
     // A node that takes no batch answers with a single error.
     if body.trim_ascii_start().starts_with(b"{") {
-        return match answer(&body)?.open() {
+        return match from_json::<Answer>(body)?.open() {
             Err(error) => Err(error),
             Ok(_) => Err(RpcError::garbage("one answer to a batch")),
         };
     }
-    let answers: Vec<Answer> = serde_json::from_slice(&body).map_err(|error| unreadable(&body, &error))?;
+    let answers: Vec<Answer> = from_json(body)?;
     let mut by_id: BTreeMap<usize, Answer> = answers
         .into_iter()
         .filter_map(|answer| Some((answer.id?, answer)))
@@ -294,13 +301,15 @@ impl Answer {
     }
 }
 
-fn answer(body: &[u8]) -> Result<Answer, RpcError> {
-    serde_json::from_slice(body).map_err(|error| unreadable(body, &error))
-}
-
 /// A result in the form that its method promises.
 fn read<T: DeserializeOwned>(value: Value) -> Result<T, RpcError> {
-    serde_json::from_value(value).map_err(RpcError::garbage)
+    T::deserialize(&value).map_err(|error| {
+        RpcError::garbage(format!(
+            "the result {}: {}",
+            quote(value.to_string().as_bytes()),
+            short(error.to_string())
+        ))
+    })
 }
 
 #[derive(Deserialize)]

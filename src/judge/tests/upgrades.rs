@@ -106,6 +106,7 @@ impl Sim {
             signal: None,
             asked: false,
             tail: Vec::new(),
+            cause: None,
         };
         self.node(i, event);
         self.mode[i] = Mode::Mute(Silence::Refused);

@@ -591,6 +591,7 @@ impl Track {
                 code,
                 signal,
                 asked,
+                cause,
                 ..
             } => {
                 let how = match (code, signal) {
@@ -599,7 +600,10 @@ impl Track {
                     (None, None) => "in an unknown way".to_owned(),
                 };
                 let who = if *asked { "ended by trialnet" } else { "ended by itself" };
-                format!("{component} {who}, {how}")
+                format!(
+                    "{component} {who}, {how}{}",
+                    crate::crash::explanation(cause.as_deref(), &[])
+                )
             }
             NodeEvent::Wiped => "its data were removed".to_owned(),
             NodeEvent::Damaged { file, .. } => format!("{file} was damaged"),

@@ -88,6 +88,8 @@
   const stepEnd = (step) => step.ended_ms ?? data.removal ?? data.end;
   const lasts = (fault) => Math.max(over(fault), fault.revert_verified_ms ?? 0, recovered(fault) ?? 0);
 
+  // The height at which a node without a block is drawn.
+  let floor = 0;
   // Takes data in, the first time or as they are now.
   function take(next) {
     data = next;
@@ -101,6 +103,9 @@
     for (const node of data.nodes) for (const piece of node.heights)
       for (let i = 0; i < piece.length; i += 2) points.push([piece[i], piece[i + 1]]);
     points.sort((a, b) => a[0] - b[0]);
+    // Nodes report 0 before their first block, whatever the chain's initial height is.
+    floor = points.reduce((least, [, height]) => height > 0 ? Math.min(least, height) : least, Infinity);
+    floor = floor === Infinity ? 0 : floor - 1;
     highest = [];
     let most = -1;
     for (const [time, height] of points) if (height > most) { most = height; highest.push(time, height); }
@@ -409,7 +414,8 @@
       const points = [];
       let before = null;
       for (let i = 0; i < piece.length; i += 2) {
-        const point = [piece[i], view.lag ? lag(piece[i], piece[i + 1]) : piece[i + 1]];
+        const height = piece[i + 1] || floor;
+        const point = [piece[i], view.lag ? lag(piece[i], height) : height];
         if (point[0] < view.from) { before = [view.from, point[1]]; continue; }
         if (before) { points.push(before); before = null; }
         if (point[0] > view.to) { if (points.length) points.push([view.to, points[points.length - 1][1]]); break; }
@@ -686,7 +692,7 @@
       for (const piece of node.heights) band("seen", piece[0], piece[piece.length - 2], `answers, height ${piece[1]} to ${piece[piece.length - 1]}, ${moment(piece[0])} to ${moment(piece[piece.length - 2])}`);
       // Over what it answered: where it fell silent more often than can be drawn, the upper half shows that it came back.
       for (const [from, to, why, times] of node.silent) band(why === "refused" ? "refused" : why === "tunnel" || why === "opening" ? "tunnel" : "timeout", from, to,
-        `${times > 1 ? `fell silent ${times} times` : "no answer"} (${why}), ${moment(from)} to ${moment(to)}`, times > 1 ? 5 : 10);
+        `${why === "garbage" ? "invalid responses" : `${times > 1 ? `fell silent ${times} times` : "no answer"} (${why})`}, ${moment(from)} to ${moment(to)}`, times > 1 ? 5 : 10);
       for (const [time, last, times] of node.events) {
         if (time < view.from || time > view.to) continue;
         const words = times > 1 ? `${last}, the last of ${count(times, "event")} close together` : last;

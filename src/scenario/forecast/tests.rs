@@ -34,6 +34,7 @@ pub(super) fn mesh(powers: &[u64]) -> Draft {
             custom: None,
             version: "1".into(),
             block_time: Ms(500),
+            initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
             keys: crate::model::Keys::Seed,

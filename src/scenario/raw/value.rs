@@ -167,7 +167,7 @@ impl Read for Time {
 }
 
 fn duration(text: &str) -> Result<Ms, String> {
-    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let duration = crate::duration::parse(text).map_err(|error| error.to_string())?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
         return Err("it is not a whole number of milliseconds".into());
     }

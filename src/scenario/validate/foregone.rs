@@ -15,6 +15,7 @@ impl Check<'_> {
         }
         // What later steps do may count too.
         let later = here.background || expect.window == Window::Never;
+        let first = self.plan.network.initial_height.unwrap_or(1);
         match &expect.what {
             What::Peers(Bounds {
                 at_least: Some(least), ..
@@ -40,11 +41,11 @@ impl Check<'_> {
             }
             // The network is ready with its first block.
             What::Height(Bounds {
-                at_least: Some(1),
+                at_least: Some(least),
                 at_most: None,
-            }) if expect.nodes.is_none() => Some((
-                "every network that gets ready has height 1".to_owned(),
-                "give a height of 2 or more, or expect `progress`".to_owned(),
+            }) if expect.nodes.is_none() && (1..=first).contains(least) => Some((
+                format!("every network that gets ready has height {first}"),
+                format!("give a height of {} or more, or expect `progress`", first + 1),
             )),
             What::Lag(bounds) | What::Restarts(bounds) if expect.window == Window::Never => {
                 (bounds.at_least.unwrap_or(0) == 0).then(|| {

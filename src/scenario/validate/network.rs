@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Check;
+use crate::chain::PathError;
 use crate::model::{App, BackendKind, ChainKind, Keys, Ms, Node, Persistence, Role, Start, SyncBy, Version};
 use crate::scenario::diag::{Problem, list, nearest};
 use crate::scenario::explain as code;
@@ -65,6 +66,8 @@ impl Check<'_> {
         let config = config.as_ref();
         let version = self.plan.network.version.clone();
         self.plan.network.config = self.config(config, &version);
+        let created = self.adapter.filter(|_| attach.is_none());
+        self.plan.network.initial_height = created.and_then(|adapter| adapter.initial_height(&self.plan.network));
         self.configs.extend(config.map(|config| (None, config.clone())));
         self.together(config, &[Settings::new()]);
         if let Some(custom) = custom {
@@ -624,6 +627,14 @@ impl Check<'_> {
             let mut problem = Problem::new(code::CONFIG, &config.key, wrong.message).label("with these keys");
             problem.help = wrong.help;
             self.problems.push(problem);
+        }
+        let distinct = nodes.chunk_by(PartialEq::eq).map(|equal| &equal[0]);
+        let errors: Vec<PathError> = distinct.flat_map(|own| adapter.check_paths(&self.plan, own)).collect();
+        for (key, _) in &config.value.0 {
+            if let Some(error) = errors.iter().find(|error| error.key == key.value) {
+                let problem = Problem::new(code::CONFIG, &key.at, format!("`{}` cannot be set", error.key));
+                self.problems.push(problem.label("this key").help(error.reason.clone()));
+            }
         }
     }
 

@@ -59,6 +59,7 @@ impl Beside {
                 timeout: settings.timeout,
                 validators: settings.validators.clone(),
                 depth: settings.depth,
+                initial_height: settings.initial_height,
             };
             let folder = tempfile::tempdir().unwrap();
             let (pod, _keeping) = Pod::start(config, folder.path(), CancellationToken::new()).unwrap();

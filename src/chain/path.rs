@@ -1,0 +1,134 @@
+//! Dotted paths into genesis and configuration documents, such as `gov.min_deposit.0.amount`.
+
+use serde_json::{Map, Value};
+
+/// The most segments in a path. Documents are serialized and dropped recursively, so their depth needs a bound.
+const MAX_SEGMENTS: usize = 32;
+
+/// A configuration key that cannot be applied to its document.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{key}` cannot be set: {reason}")]
+pub struct PathError {
+    /// The key as the scenario has it, including its prefix.
+    pub key: String,
+    /// Why it cannot be set, and what would be valid.
+    pub reason: String,
+    /// Whether the path only needs something that the document lacks, so that it may fit a more complete document.
+    pub missing: bool,
+}
+
+impl PathError {
+    /// An error that no other document would avoid.
+    pub(super) fn invalid(key: &str, reason: impl Into<String>) -> Self {
+        Self {
+            key: key.to_owned(),
+            reason: reason.into(),
+            missing: false,
+        }
+    }
+}
+
+/// The value at `path`, if there is one.
+pub(super) fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
+    path.split('.').try_fold(document, |value, segment| match value {
+        Value::Array(list) => list.get(index(segment)?),
+        _ => value.get(segment),
+    })
+}
+
+/// The place in `document` that `key` addresses after its `prefix`. Missing tables are created, list elements are not;
+/// a new place holds `null`.
+///
+/// # Errors
+/// If the path is malformed, has an index that its list lacks, or continues into a string, number or boolean.
+pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Result<&'a mut Value, PathError> {
+    let invalid = |reason: String| PathError::invalid(key, reason);
+    let segments: Vec<&str> = key.strip_prefix(prefix).unwrap_or(key).split('.').collect();
+    if segments.len() > MAX_SEGMENTS {
+        return Err(invalid(format!("a path has at most {MAX_SEGMENTS} segments")));
+    }
+    if segments
+        .iter()
+        .any(|segment| segment.is_empty() || segment.contains(['[', ']']))
+    {
+        return Err(invalid(
+            "write names and list indices with one dot between them, as in `coins.0.amount`".into(),
+        ));
+    }
+    let mut place = document;
+    for (depth, segment) in segments.iter().enumerate() {
+        let parent = format!("{prefix}{}", segments[..depth].join("."));
+        if place.is_null() {
+            if index(segment).is_some() {
+                return Err(PathError {
+                    missing: true,
+                    ..invalid(format!(
+                        "there is no list `{parent}`; check the spelling, or set the whole list"
+                    ))
+                });
+            }
+            *place = Map::new().into();
+        }
+        place = match place {
+            Value::Object(table) => table.entry(*segment).or_insert(Value::Null),
+            Value::Array(list) => {
+                let length = list.len();
+                index(segment).and_then(|at| list.get_mut(at)).ok_or_else(|| {
+                    invalid(format!(
+                        "`{parent}` is a list of length {length} and has no element `{segment}`; \
+                         indices start at 0, and to add an element set the whole list"
+                    ))
+                })?
+            }
+            scalar => return Err(invalid(format!("`{parent}` is {scalar}, not a table or a list"))),
+        };
+    }
+    Ok(place)
+}
+
+fn index(segment: &str) -> Option<usize> {
+    let digits = segment.bytes().all(|byte| byte.is_ascii_digit());
+    digits.then(|| segment.parse().unwrap_or(usize::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn paths_lead_through_tables_and_lists() {
+        let mut document = json!({ "coins": [{ "amount": "1" }, [0]], "ids": {} });
+        for key in ["x.coins.0.amount", "x.coins.1.0", "x.ids.5", "x.new.table"] {
+            *entry(&mut document, "x.", key).unwrap() = json!(7);
+            assert_eq!(get(&document, &key[2..]), Some(&json!(7)));
+        }
+        assert_eq!(
+            document,
+            json!({ "coins": [{ "amount": 7 }, [7]], "ids": { "5": 7 }, "new": { "table": 7 } })
+        );
+    }
+
+    #[test]
+    fn paths_that_lead_nowhere_are_rejected_by_name() {
+        let deep = "a.".repeat(100_000) + "a";
+        for (key, reason) in [
+            ("coins.1.amount", "`coins` is a list of length 1"),
+            ("coins.99999999999999999999999", "list of length 1"),
+            ("coins.-1", "no element `-1`"),
+            ("coins.amount", "no element `amount`"),
+            ("coins.0.amount.x", "`coins.0.amount` is \"1\""),
+            ("height.0", "`height` is 5"),
+            ("coin.0", "there is no list `coin`"),
+            ("coins[0].amount", "as in `coins.0.amount`"),
+            ("coins..amount", "one dot"),
+            ("", "one dot"),
+            (&deep, "at most 32"),
+        ] {
+            let mut document = json!({ "coins": [{ "amount": "1" }], "height": 5 });
+            let error = entry(&mut document, "", key).unwrap_err();
+            assert!(error.key == key && error.reason.contains(reason), "{error}");
+        }
+    }
+}

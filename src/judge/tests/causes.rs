@@ -1,0 +1,57 @@
+//! Findings quote the cause of an exit and the invalid responses of nodes.
+
+use super::*;
+use crate::record::Query;
+
+#[test]
+fn an_exit_is_reported_with_its_cause_instead_of_the_stack_trace() {
+    let mut sim = Sim::begin(&plan(4));
+    let event = NodeEvent::Exited {
+        component: "node".to_owned(),
+        pid: 101,
+        generation: 1,
+        code: Some(2),
+        signal: None,
+        asked: false,
+        tail: vec!["\tserver/start.go:147 +0x76".to_owned()],
+        cause: Some("panic: bad duration".to_owned()),
+    };
+    sim.node(1, event);
+    let report = sim.tear_down();
+    let finding = only(&report, "infra/exit-at-start", Class::Infrastructure, Some(1));
+    assert_eq!(finding.seen, "node exited with code 2; cause: panic: bad duration");
+}
+
+#[test]
+fn startup_failures_distinguish_invalid_responses_from_silence() {
+    let mut sim = Sim::begin(&plan(4));
+    sim.mode[0] = Mode::Mute(Silence::Refused);
+    sim.mode[1..3].fill(Mode::Mute(Silence::Garbage));
+    sim.run(2000);
+    assert_eq!(
+        sim.judge.startup_failures().unwrap(),
+        "invalid response from validator-1, validator-2: words; no answer came from validator-0 (words)"
+    );
+    sim.mode.fill(Mode::Follows);
+    sim.run(400);
+    assert_eq!(sim.judge.startup_failures(), None);
+}
+
+#[test]
+fn missing_evidence_quotes_the_invalid_response() {
+    let mut sim = Sim::begin(&plan(4));
+    sim.states = false;
+    sim.ready();
+    sim.push(Record::InvalidResponse {
+        node: "validator-2".to_owned(),
+        query: Query::AppState,
+        detail: "HTTP 404".to_owned(),
+    });
+    sim.run(5000);
+    let report = sim.finish();
+    let finding = only(&report, "evidence/app-state", Class::Inconclusive, None);
+    assert!(
+        finding.seen.ends_with("; invalid response from validator-2: HTTP 404"),
+        "{finding:?}"
+    );
+}
