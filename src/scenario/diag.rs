@@ -221,6 +221,10 @@ pub(super) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a s
 
 /// The known word that somebody may have meant.
 pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    // No known word is that long, and comparing would take minutes.
+    if word.len() > 200 {
+        return None;
+    }
     let lower = word.to_lowercase().replace('_', "-");
     known
         .iter()
