@@ -1467,7 +1467,7 @@ impl Inside for Rpc {
     fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>> {
         async {
             let ValidatorSet { height, validators } = self.validators().await?;
-            let turn = validators.iter().cycle().nth(usize::try_from(height).unwrap_or(0));
+            let turn = validators.get(usize::try_from(height).unwrap_or(0) % validators.len().max(1));
             let address = turn.ok_or_else(|| refused("nobody validates"))?.address.clone();
             let round = 0;
             Ok(Leader { height, round, address })
