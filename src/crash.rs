@@ -240,7 +240,15 @@ pub const TAIL_LABEL: &str = "; its last lines: ";
 /// Formats `cause`, or else the last five lines of `tail`, as a suffix for a message about an exit.
 #[must_use]
 pub fn explanation(cause: Option<&str>, tail: &[String]) -> String {
+    // A process may survive an error and exit for another reason, which its last line then tends to state.
+    let may_be_unrelated = |cause: &str, last: &str| {
+        let kind = MATCHER.matches(cause.as_bytes()).iter().next().map(|at| PATTERNS[at].1);
+        kind == Some(Error) && !last.starts_with([' ', '\t']) && !cause.contains(last.trim())
+    };
     match (cause, tail) {
+        (Some(cause), [.., last]) if may_be_unrelated(cause, last) => {
+            format!("{CAUSE_LABEL}{cause} | last line: {last}")
+        }
         (Some(cause), _) => format!("{CAUSE_LABEL}{cause}"),
         (None, []) => String::new(),
         (None, _) => format!("{TAIL_LABEL}{}", tail[tail.len().saturating_sub(5)..].join(" | ")),
@@ -365,6 +373,12 @@ mod tests {
             }
             assert_eq!(log.cause().as_deref(), Some(*expected), "{name}");
         }
+    }
+
+    #[test]
+    fn an_earlier_error_does_not_hide_the_last_line() {
+        let log = ExitLog::from_bytes(b"error: dial failed, retrying\nconnected\nERR wrong app hash\n");
+        assert!(log.explanation().ends_with("ERR wrong app hash"));
     }
 
     #[test]

@@ -19,7 +19,7 @@ const DETECTION_DELAY: Ms = Ms::secs(5);
 pub(super) struct Exhaustion {
     /// When the first resource that no step injected was exhausted, and the cause.
     first: Option<(Ms, String)>,
-    /// The first error message of each node and resource, until a failure makes it a finding.
+    /// The latest error message of each node and resource, until a failure makes it a finding or the node recovers.
     reported: Vec<Draft>,
 }
 
@@ -56,10 +56,10 @@ impl Judge {
         };
         let node = name.and_then(|name| self.index(name));
         let same = |draft: &Draft| draft.code == resource.code() && draft.node == node;
-        let mut drafts = (self.exhaustion.reported.iter()).chain(self.notes.list.iter().map(|note| &note.draft));
-        if drafts.any(same) || self.is_injected(resource, node) {
+        if self.notes.list.iter().any(|note| same(&note.draft)) || self.is_injected(resource, node) {
             return;
         }
+        self.exhaustion.reported.retain(|draft| !same(draft));
         let on = name.map(|name| format!(" on {name}")).unwrap_or_default();
         self.exhaustion.reported.push(Draft {
             node,
@@ -98,10 +98,17 @@ impl Judge {
             if self.notes.list.iter().any(|note| follows(&note.draft)) {
                 self.exhausted(draft.since, &draft.seen);
                 self.find(draft);
-            } else {
+            } else if !self.has_recovered_from(&draft) {
                 self.exhaustion.reported.push(draft);
             }
         }
+    }
+
+    /// Whether the node that printed an error message has a block that was committed well after it.
+    fn has_recovered_from(&self, error: &Draft) -> bool {
+        let later = error.since + DETECTION_DELAY;
+        let last = error.node.and_then(|node| self.nodes[node].fresh(later));
+        last.is_some_and(|sample| sample.height > self.heights.q_at(later))
     }
 
     /// The exhaustion that a liveness or expectation failure is attributed to, if any.

@@ -46,7 +46,9 @@ impl Judge {
         // An exhausted resource is the cause of the other findings of its class; one of the whole host names it best.
         findings.sort_by_key(|finding| {
             let cause = is_exhaustion(&finding.code);
-            (finding.class, !cause, cause && finding.node.is_some())
+            // A finding about the chain that was reclassified as infrastructure follows the error that explains it.
+            let reclassified = finding.class == Class::Infrastructure && !finding.code.starts_with("infra/");
+            (finding.class, !cause, cause && finding.node.is_some(), reclassified)
         });
         let verdict = findings.first().map_or(Verdict::Passed, |worst| worst.class);
         Report {

@@ -16,15 +16,13 @@ pub const EVICTED: &str = "infra/evicted";
 
 /// Parts of the error messages that the C library and language runtimes print when a resource is exhausted. The first
 /// letter of a `strerror` message is omitted, because Go prints it in lower case.
-pub const ERRORS: [(&str, Resource); 8] = [
+pub const ERRORS: [(&str, Resource); 6] = [
     ("o space left on device", Resource::Disk),
     ("isk quota exceeded", Resource::Disk),
     ("oo many open files", Resource::FileDescriptors),
     ("No file descriptors available", Resource::FileDescriptors),
     ("annot allocate memory", Resource::Memory),
     ("runtime: out of memory", Resource::Memory),
-    ("memory allocation of", Resource::Memory),
-    ("MemoryError", Resource::Memory),
 ];
 
 impl Resource {

@@ -63,6 +63,15 @@ fn an_error_in_a_log_counts_only_if_the_run_fails() {
 }
 
 #[test]
+fn an_error_that_the_node_has_recovered_from_excuses_nothing() {
+    let mut sim = Sim::up(&plan(4));
+    log_line(&mut sim, 1, "o space left on device", DISK_FULL);
+    sim.run(8000);
+    sim.exited(1, false);
+    only(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
+}
+
+#[test]
 fn a_disk_that_a_step_filled_excuses_nothing() {
     let mut plan = plan(4);
     let fill = FaultKind::Fill(Fill { percent: 100, size: 1 });

@@ -328,7 +328,8 @@ fn doctor_reports_an_unreachable_cluster() {
     let mut command = support::trialnet(dir.path());
     // It must not find docker or kind.
     command.env("PATH", dir.path());
-    let (code, said) = doctor(&mut command, &["--kubeconfig", path.to_str().unwrap()]);
+    let kubeconfig = format!("--kubeconfig={}", path.display());
+    let (code, said) = doctor(&mut command, &[&kubeconfig, "--context=kind-gone", "--allow-remote"]);
     assert_eq!(code, Some(96), "{said}");
     assert!(
         said.contains("infra/cluster-unreachable") && said.contains("onnection refused"),
