@@ -307,6 +307,8 @@ const FILTERS: &[(&str, &str)] = &[
     ),
     (r"(start|run|settle|teardown) \d+(\.\d+)?s", "$1 TIME"),
     (r"pid \d+", "pid PID"),
+    // The width of the numbers decides where this line wraps.
+    (r"\d+\s+blocks?\s+committed,\s+", "N blocks committed, "),
     (r"seen( +)validator-1 \d+", "seen${1}validator-1 N"),
     (r"\d+ of \d+ heights \(\d+ %\)", "N of N heights (N %)"),
     (r"(at height|height|quorum at) \d+\b", "$1 N"),
