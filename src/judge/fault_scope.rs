@@ -44,7 +44,7 @@ impl Commits {
 /// The faults that an expectation started under, and the blocks committed while all of them were active.
 #[derive(Clone, Debug)]
 pub(super) struct FaultScope {
-    /// Step IDs. The ID of a repeated fault stands for all of its repetitions.
+    /// Step IDs. The ID of a repeated fault stands for whichever repetition is active.
     faults: Vec<String>,
     /// Heights up to this one are already counted or discarded.
     cursor: u64,
@@ -89,7 +89,7 @@ impl Judge {
         let faults: Vec<String> = from_steps
             .filter(|life| life.verified.is_some() && !awaits_target(life))
             // Kubernetes may restart a target before the step starts. Losing that race must not turn into a pass.
-            .filter(|life| life.comes_back && life.declared() || !self.has_ended(&life.fault.id))
+            .filter(|life| life.comes_back && life.declared() || !self.has_ended(&life.fault.id, &expect.what))
             .map(|life| life.fault.id.clone())
             .collect();
         (!faults.is_empty()).then_some(FaultScope {
@@ -106,9 +106,13 @@ impl Judge {
             .find(|life| life.is_of(id) && life.is_active(self.now))
     }
 
-    /// Whether a fault is inactive and will not be repeated.
-    fn has_ended(&self, id: &str) -> bool {
-        self.active_repetition(id).is_none() && !self.faults.iter().any(|life| life.is_of(id) && life.comes_again())
+    /// Whether it is too late to meet `condition` under a fault.
+    ///
+    /// Progress adds up over repetitions, because each block is attributed when it is seen. Any other condition could
+    /// become true between two repetitions and still hold in the next one, so it gets only one repetition.
+    fn has_ended(&self, id: &str, condition: &What) -> bool {
+        let repeats = || self.faults.iter().any(|life| life.is_of(id) && life.comes_again());
+        self.active_repetition(id).is_none() && !(matches!(condition, What::Progress { .. }) && repeats())
     }
 
     /// Whether all faults that the step started under are active; true for a step without any.
@@ -164,7 +168,7 @@ impl Judge {
     /// Decides an unmet expectation if one of the faults that it started under has ended. Returns whether it did.
     pub(super) fn decide_if_fault_ended(&mut self, step: usize, expect: &Expect) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
-        let Some(id) = faults.find(|id| self.has_ended(id)).cloned() else {
+        let Some(id) = faults.find(|id| self.has_ended(id, &expect.what)).cloned() else {
             return false;
         };
         // The infrastructure error that ended the fault also ends the run, and is the cause to report.

@@ -155,22 +155,49 @@ fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
     assert!(matches!(sim.judge.answer(progress), Answer::Inconclusive(_)));
 }
 
+/// A network of four under the first of two one-second pauses of validator-3. Step 1, the expectation, has started.
+fn flapping(what: What) -> Sim {
+    let mut plan = plan(4);
+    let step = plan.with_fault("flap", FaultKind::Pause, &[3], Lasts::For(Ms(1000)));
+    plan.with_expect(what, None, WITHIN);
+    let mut fault = plan.fault("flap").unwrap().clone();
+    fault.id = "flap-2".to_owned();
+    plan.repeats.push(Repeat {
+        step,
+        after: Ms(3000),
+        fault,
+    });
+    let mut sim = Sim::up(&plan);
+    sim.inject(step);
+    sim.began(1);
+    sim
+}
+
+#[test]
+fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
+    for (fragile, met) in [(false, true), (true, false)] {
+        let height = Sim::up(&plan(4)).judge.heights.q + 3;
+        let mut sim = flapping(What::Height(at_least(height)));
+        sim.live = !fragile;
+        sim.run(1000);
+        sim.revert("flap");
+        sim.live = true;
+        sim.run(2000);
+        for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
+            sim.fault("flap-2", state);
+        }
+        sim.live = !fragile;
+        sim.run(500);
+        let answer = sim.judge.answer(1);
+        assert_eq!(matches!(answer, Answer::Met(_)), met, "{answer:?}");
+        assert_eq!(matches!(answer, Answer::Inconclusive(_)), !met, "{answer:?}");
+    }
+}
+
 #[test]
 fn only_blocks_during_the_repetitions_of_a_fault_count() {
     for (fragile, met) in [(false, true), (true, false)] {
-        let mut plan = plan(4);
-        let step = plan.with_fault("flap", FaultKind::Pause, &[3], Lasts::For(Ms(1000)));
-        let progress = plan.with_expect(What::Progress { blocks: 6 }, None, WITHIN);
-        let mut fault = plan.fault("flap").unwrap().clone();
-        fault.id = "flap-2".to_owned();
-        plan.repeats.push(Repeat {
-            step,
-            after: Ms(3000),
-            fault,
-        });
-        let mut sim = Sim::up(&plan);
-        sim.inject(step);
-        sim.began(progress);
+        let (mut sim, progress) = (flapping(What::Progress { blocks: 6 }), 1);
         sim.live = !fragile;
         sim.run(1000);
         sim.revert("flap");
