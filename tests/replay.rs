@@ -14,13 +14,13 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use fs_err as fs;
 use libtest_mimic::{Arguments, Failed, Trial};
-use trialnet::judge::Judge;
-use trialnet::model::BackendKind;
-use trialnet::model::verdict::Report;
-use trialnet::record::{Record, Stamped};
-use trialnet::report::folder::RECORDS;
-use trialnet::scenario::Look;
-use trialnet::{env, run};
+use trialnet_cli::run;
+use trialnet_judge::Judge;
+use trialnet_model::record::{Record, Stamped};
+use trialnet_model::verdict::Report;
+use trialnet_model::{BackendKind, env};
+use trialnet_report::folder::RECORDS;
+use trialnet_scenario::Look;
 
 const SCENARIOS: &str = "scenarios";
 const RECORDINGS: &str = "fixtures/recordings";
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
 /// One test for each scenario of a chain other than the devnode, named like the file without its extension.
 fn trials() -> Result<Vec<Trial>, Failed> {
     let mut trials = Vec::new();
-    for file in trialnet::cli::files::expand(&[SCENARIOS.into()])? {
+    for file in trialnet_cli::commands::files::expand(&[SCENARIOS.into()])? {
         let scenario: toml::Value = toml::from_str(&fs::read_to_string(&file)?)?;
         if scenario["network"]["chain"].as_str() != Some("devnode") {
             let name = file.with_extension("").display().to_string();
@@ -80,7 +80,7 @@ fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
         judge.feed(record);
     }
     let report = judge.report();
-    match trialnet::check_outcome(&loaded.plan, &report) {
+    match trialnet_cli::check_outcome(&loaded.plan, &report) {
         Ok(()) => Ok(report),
         Err(mismatch) => Err(format!("{mismatch}\n{:#?}", report.findings).into()),
     }

@@ -1,12 +1,12 @@
 //! One test for each shipped scenario; `TRIALNET_SCENARIOS` names other files and folders, with colons between them.
 
-use trialnet::backend::kubernetes::provider::{self, Flags};
-use trialnet::env;
-use trialnet::model::{BackendKind, Kubernetes};
+use trialnet_kubernetes::provider;
+use trialnet_kubernetes::provider::Flags;
+use trialnet_model::{BackendKind, Kubernetes, env};
 
 fn main() -> std::process::ExitCode {
     // The helper processes of a run are started from this binary too.
-    if let Some(code) = trialnet::hidden::answer() {
+    if let Some(code) = trialnet_cli::hidden::answer() {
         return code;
     }
     if env::backend() == Ok(BackendKind::Kubernetes) {

@@ -6,9 +6,9 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::process::Command;
 use std::time::Instant;
 
-use crate::command::{cargo, run};
+use crate::command::{self, cargo, run};
 use crate::nextest::{self, Nextest};
-use crate::{bench, mutants, tiers};
+use crate::{bench, tiers};
 
 /// A part of the suite.
 struct Part {
@@ -22,10 +22,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "seeded",
         about: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
-        run: |seed| {
-            let overflow_checks = "--config=profile.release.package.trialnet.overflow-checks=true";
-            run_tests(seeded(seed).args(&["--release", overflow_checks]))
-        },
+        run: |seed| run_tests(seeded(seed).args(&["--cargo-profile=checked"])),
     },
     Part {
         name: "local",
@@ -75,7 +72,10 @@ const PARTS: &[Part] = &[
     Part {
         name: "mutants",
         about: "mutation testing of the judge and the quorum calculation",
-        run: |_| mutants::run(&[]).map(|()| String::new()),
+        run: |_| {
+            command::require_subcommand("mutants")?;
+            run(&mut cargo(&["mutants", "--workspace", "--output", "target"])).map(|()| String::new())
+        },
     },
     Part {
         name: "benchmarks",

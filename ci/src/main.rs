@@ -1,4 +1,4 @@
-//! Development tasks, run as `cargo xtask TASK`: the test tiers, recordings, benchmarks and mutation testing.
+//! Development tasks, run as `cargo xtask TASK`: the test tiers, recordings and benchmarks.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -8,7 +8,6 @@
 mod bench;
 mod command;
 mod full;
-mod mutants;
 mod nextest;
 mod tiers;
 
@@ -32,8 +31,6 @@ Other tasks:
   liars                  print the finding for each misbehavior of a devnode
   bench [--quick] [--write] [NAME…]
                          local-start, cometbft-start, observe, devnode, logs, judge, report, kubernetes-start, faults
-  mutants [--only TEXT] [--sample COUNT [--seed NUMBER]]
-                         mutation testing of the judge and the quorum calculation
 ";
 
 fn main() -> ExitCode {
@@ -53,7 +50,6 @@ fn main() -> ExitCode {
         ["record", filters @ ..] => record(filters),
         ["liars"] => print_liars(),
         ["bench", rest @ ..] => bench::run(rest),
-        ["mutants", rest @ ..] => mutants::run(rest),
         _ => {
             eprintln!("{USAGE}\n{}", full::list_parts());
             return ExitCode::from(2);

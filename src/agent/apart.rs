@@ -20,7 +20,7 @@ fn signals() -> SigSet {
 ///
 /// # Errors
 /// When the system says no.
-pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
+pub fn spawn(command: &mut Command) -> io::Result<Child> {
     // A new process has the mask of the thread that makes it.
     let before = signals().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let child = command.process_group(0).spawn();
@@ -29,7 +29,7 @@ pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
 }
 
 /// The whole life of a process that [`spawn`] has started, on one thread.
-pub(crate) fn run(life: impl Future<Output = io::Result<()>>) -> ExitCode {
+pub fn run(life: impl Future<Output = io::Result<()>>) -> ExitCode {
     let lived = arrived().and_then(|()| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = runtime.block_on(life);

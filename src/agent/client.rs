@@ -4,20 +4,19 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
+use trialnet_model::Ms;
+use trialnet_model::error::{Trouble, trouble};
 
 use super::table;
-use super::trouble;
-use crate::backend::Trouble;
-use crate::model::Ms;
 
 /// Questions on their way to a guard, each with where the answer goes.
-pub(crate) type Questions<Ask, Reply> = mpsc::UnboundedSender<(Ask, oneshot::Sender<Result<Reply, Trouble>>)>;
+pub type Questions<Ask, Reply> = mpsc::UnboundedSender<(Ask, oneshot::Sender<Result<Reply, Trouble>>)>;
 
 /// Asks the guard that is process `pid`, and waits for the answer at most `limit`. `gone` is what it means that the guard is no more.
 ///
 /// # Errors
 /// `infra/guard-died`, `infra/guard-silent`, and what the guard answers.
-pub(crate) async fn ask<Ask, Reply>(
+pub async fn ask<Ask, Reply>(
     questions: &Questions<Ask, Reply>,
     ask: Ask,
     pid: u32,
@@ -43,7 +42,7 @@ pub(crate) async fn ask<Ask, Reply>(
 }
 
 /// Waits until the guard is gone. It is ended when that takes longer than `patience`; at once where there is none.
-pub(crate) async fn see_end(pid: u32, gone: &watch::Receiver<bool>, patience: Option<Duration>) {
+pub async fn see_end(pid: u32, gone: &watch::Receiver<bool>, patience: Option<Duration>) {
     let mut gone = gone.clone();
     let is_gone = |flag: &bool| *flag;
     if let Some(patience) = patience

@@ -4,17 +4,17 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
+use trialnet_model::Corrupt;
+use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::volume::{Damage, Digest};
 
-use super::node_trouble;
 use super::snapshots::NOT_DATA;
-use crate::backend::{Damage, Digest, Trouble};
-use crate::model::Corrupt;
 
 /// The files below `root` that a pattern names, with what stands in them.
 ///
 /// # Errors
 /// `infra/home` names the pattern and the system's reason.
-pub(crate) fn digests(node: &str, root: &Path, pattern: &str) -> Result<Vec<Digest>, Trouble> {
+pub fn digests(node: &str, root: &Path, pattern: &str) -> Result<Vec<Digest>, Trouble> {
     let read = || -> io::Result<Vec<Digest>> {
         let mut found = Vec::new();
         for file in matching(root, pattern)? {

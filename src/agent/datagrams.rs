@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
 use tokio::net::UdpSocket;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::agent::lock;
-use crate::backend::Volley;
-use crate::model::Ms;
+use trialnet_model::Ms;
+use trialnet_model::link::Volley;
+use trialnet_model::sync::lock;
 
 /// What each datagram begins with; the sender follows.
 const MAGIC: &[u8; 8] = b"trialnet";
@@ -175,8 +174,9 @@ fn overrun(port: u16) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_testutil::HANG_GUARD;
+
     use super::*;
-    use crate::testing::HANG_GUARD;
 
     async fn sent(to: &[SocketAddr], sender: u16, volley: Volley) {
         send(sockets(volley).unwrap(), to, sender, volley).await.unwrap();

@@ -23,9 +23,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{Trouble, node_trouble, trouble};
+use trialnet_model::link::{LinkId, LinkShape};
+use trialnet_model::record::NodeEvent;
 
 use self::guests::{Guests, Voice};
-use super::apart;
 use super::lease::Lease;
 use super::nodes::{self, Node};
 use super::protocol::{Ask, Bound, Call, JobDef, LinkDef, NodeDef, PROTOCOL, ProcessNow, Reply, Said, Setup};
@@ -33,11 +37,7 @@ use super::proxy::{Links, Shape};
 use super::registry::{self, RunEntry, Slot};
 use super::table::{self, Member, Proc};
 use super::tamper::{self, Tamper};
-use super::{damage, node_trouble, snapshots, trouble};
-use crate::backend::{LinkId, LinkShape, Trouble};
-use crate::crash::ExitLog;
-use crate::model::Ms;
-use crate::record::NodeEvent;
+use super::{apart, damage, snapshots};
 
 /// Arguments of the hidden subcommand `guard`.
 #[derive(Clone, Debug, clap::Args)]
@@ -191,7 +191,7 @@ async fn guard(proxies: Handle) -> io::Result<()> {
 }
 
 /// Standard input and output as a conversation: the questions, where answers are put, and the task that writes them.
-pub(crate) fn converse() -> io::Result<(Questions, mpsc::UnboundedSender<String>, JoinHandle<()>)> {
+pub fn converse() -> io::Result<(Questions, mpsc::UnboundedSender<String>, JoinHandle<()>)> {
     let stdin = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let answers = pipe::Sender::from_owned_fd(io::stdout().as_fd().try_clone_to_owned()?)?;
     let (say, sayings) = mpsc::unbounded_channel();
@@ -203,7 +203,7 @@ pub(crate) fn converse() -> io::Result<(Questions, mpsc::UnboundedSender<String>
 }
 
 /// The signals that mean nothing to a guard. Handlers rather than "ignore", which its children would inherit.
-pub(crate) fn ignored_signals() -> [Option<tokio::signal::unix::Signal>; 3] {
+pub fn ignored_signals() -> [Option<tokio::signal::unix::Signal>; 3] {
     [SignalKind::interrupt(), SignalKind::hangup(), SignalKind::quit()].map(|kind| signal(kind).ok())
 }
 
@@ -239,7 +239,7 @@ async fn first_question(questions: &mut Questions) -> io::Result<Option<(u64, Se
 }
 
 /// Waits for a moment; for ever where there is none.
-pub(crate) async fn sleep_until(moment: Option<Instant>) {
+pub async fn sleep_until(moment: Option<Instant>) {
     match moment {
         Some(moment) => tokio::time::sleep_until(moment).await,
         None => pending().await,
@@ -247,7 +247,7 @@ pub(crate) async fn sleep_until(moment: Option<Instant>) {
 }
 
 /// Returns when a signal came that means nothing here.
-pub(crate) async fn swallow(ignored: &mut [Option<tokio::signal::unix::Signal>; 3]) {
+pub async fn swallow(ignored: &mut [Option<tokio::signal::unix::Signal>; 3]) {
     let [interrupt, hangup, quit] = ignored;
     let one = async |signal: &mut Option<tokio::signal::unix::Signal>| match signal {
         Some(signal) => drop(signal.recv().await),
@@ -271,14 +271,14 @@ async fn write(mut answers: pipe::Sender, mut sayings: mpsc::UnboundedReceiver<S
 }
 
 /// Waits a moment for the last words to get out.
-pub(crate) async fn flush(writer: JoinHandle<()>) -> io::Result<()> {
+pub async fn flush(writer: JoinHandle<()>) -> io::Result<()> {
     tokio::time::timeout(FLUSH_LIMIT, writer)
         .await?
         .map_err(io::Error::other)
 }
 
 /// Says something, on a line of its own.
-pub(crate) fn tell(say: &mpsc::UnboundedSender<String>, said: &impl serde::Serialize) {
+pub fn tell(say: &mpsc::UnboundedSender<String>, said: &impl serde::Serialize) {
     if let Ok(mut line) = serde_json::to_string(said) {
         line.push('\n');
         // The other end may be gone.

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-
-use crate::model::Ms;
+use trialnet_model::Ms;
 
 /// What whoever renews it is given when it ran out while the machine stood still: more than the time between two renewals.
 const ONE_MORE: Duration = Duration::from_secs(3);
 /// Who is woken so much too late had no processor, and nor had whoever renews.
 const STOOD_STILL: Duration = Duration::from_millis(100);
 
+/// A deadline that is extended by each renewal.
 #[derive(Debug, Default)]
-pub(crate) struct Lease {
+pub struct Lease {
     /// When it runs out; `None`: it has, or was never held.
     ends: Option<Instant>,
     /// It ran out while the machine stood still, and was prolonged once.
@@ -21,18 +21,18 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// Holds it from now on for so long.
-    pub(crate) fn hold(&mut self, lasts: Ms) {
+    pub fn hold(&mut self, lasts: Ms) {
         self.ends = Some(Instant::now() + lasts.duration());
         self.prolonged = false;
     }
 
     /// When to ask whether it is over, if it is held.
-    pub(crate) const fn ends(&self) -> Option<Instant> {
+    pub const fn ends(&self) -> Option<Instant> {
         self.ends
     }
 
     /// Its time has come: whether the faults are to end.
-    pub(crate) fn is_over(&mut self) -> bool {
+    pub fn is_over(&mut self) -> bool {
         let late = self.ends.take().is_some_and(|due| due.elapsed() > STOOD_STILL);
         if late && !self.prolonged {
             self.ends = Some(Instant::now() + ONE_MORE);

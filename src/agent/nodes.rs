@@ -9,10 +9,10 @@ use std::process::{ExitStatus, Stdio};
 
 use nix::sys::signal::Signal;
 use tokio::process::Child;
+use trialnet_model::crash::ExitLog;
 
 use super::protocol::{ComponentDef, NodeDef};
 use super::table::{self, Member};
-use crate::crash::ExitLog;
 
 /// A node that the guard owns.
 #[derive(Debug)]

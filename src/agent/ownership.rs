@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::traffic::Socket;
+
 use super::table;
-use crate::backend::traffic::Socket;
 
 /// All TCP and UDP sockets, closed connections included; `None` if the operating system does not list them. Blocks.
-pub(crate) fn socket_table() -> Option<Vec<Socket>> {
+pub fn socket_table() -> Option<Vec<Socket>> {
     #[cfg(target_os = "linux")]
     {
         (super::sockets::all().inspect_err(|error| tracing::debug!("cannot list sockets: {error}"))).ok()
@@ -18,7 +19,7 @@ pub(crate) fn socket_table() -> Option<Vec<Socket>> {
 }
 
 /// For each of the processes `roots`, the `sockets` that it, its process group or its descendants hold. Blocks.
-pub(crate) fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<Socket>> {
+pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<Socket>> {
     let processes = processes();
     let by_inode: BTreeMap<u32, &Socket> = sockets.iter().map(|socket| (socket.inode, socket)).collect();
     let mut held: BTreeMap<u32, Vec<Socket>> = BTreeMap::new();

@@ -93,6 +93,9 @@ mod server {
     use tokio::runtime::Builder;
     use tokio::signal::unix::{SignalKind, signal};
     use tokio_util::codec::{FramedRead, LinesCodec};
+    use trialnet_model::Ms;
+    use trialnet_model::error::trouble;
+    use trialnet_model::record::json_line;
 
     use super::delays::{self, Delays};
     use super::halts::{self, Halts};
@@ -100,10 +103,7 @@ mod server {
     use super::protocol::{Answer, Ask, PORT, PROTOCOL, PodRules, Reply, token};
     use super::stresses::{self, Stresses};
     use super::{AgentArgs, mounts, nft, pods, tc};
-    use crate::agent::tamper::Tamper;
-    use crate::agent::trouble;
-    use crate::model::Ms;
-    use crate::record::json_line;
+    use crate::tamper::Tamper;
 
     /// How long a connection may take to say who it is.
     const GREETING: Duration = Duration::from_secs(5);
@@ -434,7 +434,7 @@ mod server {
         loop {
             let mut left = Vec::new();
             for container in containers {
-                let alive = |pid: &u32| crate::agent::table::Proc::now(*pid).is_some_and(|process| process.alive());
+                let alive = |pid: &u32| crate::table::Proc::now(*pid).is_some_and(|process| process.alive());
                 left.extend(pods::of_container(container)?.into_iter().filter(alive));
             }
             if left.is_empty() {
@@ -506,9 +506,9 @@ mod server {
     #[cfg(test)]
     mod tests {
         use serde_json::{Value, json};
+        use trialnet_testutil::freeze_clock;
 
         use super::*;
-        use crate::testing::freeze_clock;
 
         /// The last answer on a connection that sends these lines.
         async fn told(first: &str) -> Answer {

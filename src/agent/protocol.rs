@@ -5,11 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{LinkId, LinkShape};
+use trialnet_model::record::NodeEvent;
+use trialnet_model::volume::{Copying, Damage};
+use trialnet_model::{Ms, NodeName};
 
 use super::tamper::Tamper;
-use crate::backend::{Copying, Damage, LinkId, LinkShape, Trouble};
-use crate::model::{Ms, NodeName};
-use crate::record::NodeEvent;
 
 /// The version of what is said. Both ends are the same executable, except when it was replaced in the middle of a run.
 pub const PROTOCOL: u32 = 4;
@@ -243,7 +245,7 @@ mod tests {
 
     #[test]
     fn answers_survive_the_way_through_json() {
-        let trouble = crate::agent::node_trouble("infra/x", "a", "one", "two");
+        let trouble = trialnet_model::error::node_trouble("infra/x", "a", "one", "two");
         for said in [
             Said::Answer {
                 id: 7,

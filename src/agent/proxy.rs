@@ -23,12 +23,12 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
+use trialnet_model::link::{FULL_PACKET, LinkId, LinkShape, STREAM_HEADERS, in_packets, rate_burst, rate_queue};
+use trialnet_model::sync::lock;
+use trialnet_model::{Ms, NodeName};
 
-use super::lock;
 use super::protocol::{LinkDef, Meter};
 use super::supervise::protocol::SpecLink;
-use crate::backend::{FULL_PACKET, LinkId, LinkShape, STREAM_HEADERS, in_packets, rate_burst, rate_queue};
-use crate::model::{Ms, NodeName};
 
 /// How many bytes a delayed direction of a connection may hold: at 100 ms still 40 MB a second.
 const DELAYED_LIMIT: usize = 4 << 20;
@@ -652,9 +652,10 @@ impl Held {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::testing::{HANG_GUARD, reserve_port, step_clock};
     use tokio::io::AsyncReadExt;
+    use trialnet_testutil::{HANG_GUARD, reserve_port, step_clock};
+
+    use super::*;
 
     const LIMIT: Duration = HANG_GUARD.duration();
 

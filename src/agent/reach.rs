@@ -8,12 +8,12 @@ use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::link::{LinkEvidence, LinkId};
+use trialnet_model::traffic::Socket;
 
 use super::proxy::connect;
-use super::trouble;
-use crate::backend::traffic::Socket;
-use crate::backend::{LinkEvidence, LinkId, Trouble};
-use crate::model::Ms;
 
 /// How many connections are tried at the same time, so that a large network does not need as many files.
 const AT_ONCE: usize = 200;
@@ -24,17 +24,17 @@ pub(crate) type Source = fn(SocketAddr) -> Option<IpAddr>;
 
 /// A link that is looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Way {
+pub struct Way {
     /// Which link.
-    pub(crate) link: LinkId,
+    pub link: LinkId,
     /// The address at which the dialling node reaches it.
-    pub(crate) address: SocketAddr,
+    pub address: SocketAddr,
     /// Where the dialled node itself listens, as `host:port`, if the way past the injector is looked at too.
-    pub(crate) past: Option<String>,
+    pub past: Option<String>,
     /// What the dialled node has to be told before it says anything.
-    pub(crate) knock: Vec<u8>,
+    pub knock: Vec<u8>,
     /// Where the dialled node's end can be seen too: the address at which it listens, and that from which the dialling one comes there.
-    pub(crate) accepts: Option<(SocketAddr, IpAddr)>,
+    pub accepts: Option<(SocketAddr, IpAddr)>,
 }
 
 /// Looks at links. What the operating system has counted is read first, so that the two looks of a comparison are at least `limit`
@@ -42,7 +42,7 @@ pub(crate) struct Way {
 ///
 /// # Errors
 /// Only when this program fails: a link over which nothing comes is an answer.
-pub(crate) async fn links(ways: Vec<Way>, source: Source, limit: Ms) -> Result<Vec<LinkEvidence>, Trouble> {
+pub async fn links(ways: Vec<Way>, source: Source, limit: Ms) -> Result<Vec<LinkEvidence>, Trouble> {
     let connections = tokio::task::spawn_blocking(move || connections(source))
         .await
         .map_err(|error| trouble("infra/internal", "the connections counted", error.to_string()))?;
@@ -125,9 +125,10 @@ fn connections(source: Source) -> Option<Vec<Socket>> {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
-    use super::*;
-    use crate::testing::HANG_GUARD;
     use tokio::net::TcpSocket;
+    use trialnet_testutil::HANG_GUARD;
+
+    use super::*;
 
     #[tokio::test]
     async fn first_bytes_and_counted_bytes_are_seen() {

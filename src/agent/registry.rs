@@ -217,11 +217,6 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> Swept {
 /// When it cannot be made, or belongs to somebody else.
 pub fn state_dir() -> io::Result<PathBuf> {
     let named = |variable: &str| {
-        // Unit tests cannot set a variable for their own process, and must not use the user's directory.
-        #[cfg(test)]
-        if variable == STATE_VARIABLE {
-            return Some(crate::testing::state_dir());
-        }
         std::env::var_os(variable)
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)

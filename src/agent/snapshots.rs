@@ -5,10 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
-
-use super::node_trouble;
-use crate::backend::{Copying, Trouble};
-use crate::model::Corrupt;
+use trialnet_model::Corrupt;
+use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::volume::Copying;
 
 /// What stands at the top of a volume and is none of the node's data: the copies, and what belongs to a file system of its own.
 pub(super) const NOT_DATA: [&str; 2] = [SNAPSHOTS, "lost+found"];
@@ -31,7 +30,7 @@ pub(crate) fn copy(node: &str, volume: &Path, copying: &Copying) -> Result<(), T
 ///
 /// # Errors
 /// `infra/home` names the file and the system's reason.
-pub(crate) fn read(node: &str, volume: &Path, file: &str) -> Result<String, Trouble> {
+pub fn read(node: &str, volume: &Path, file: &str) -> Result<String, Trouble> {
     let read = below(volume, file).and_then(fs_err::read_to_string);
     read.map_err(|error| node_trouble("infra/home", node, format!("{file} read"), error.to_string()))
 }
@@ -40,7 +39,7 @@ pub(crate) fn read(node: &str, volume: &Path, file: &str) -> Result<String, Trou
 ///
 /// # Errors
 /// The system's reason.
-pub(crate) fn empty(volume: &Path) -> io::Result<()> {
+pub fn empty(volume: &Path) -> io::Result<()> {
     for entry in data(volume)? {
         if entry.file_type()?.is_dir() {
             fs_err::remove_dir_all(entry.path())?;

@@ -9,8 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-
-use crate::model::Fill;
+use trialnet_model::Fill;
 
 /// How often it is looked whether there is room again in a volume that is to be full.
 const AGAIN: Duration = Duration::from_millis(100);

@@ -36,6 +36,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::codec::{FramedRead, LinesCodec};
+use trialnet_model::crash::ExitLog;
+use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::link::{LinkId, LinkLook, LinkShape, PROBER};
+use trialnet_model::process::RunState;
+use trialnet_model::record::NodeEvent;
+use trialnet_model::volume::{Copying, Damage};
+use trialnet_model::{Ms, Stress};
 
 use self::output::{Log, Output};
 use self::probe::{Answer, Prober, Question};
@@ -47,11 +54,7 @@ use super::lease::Lease;
 use super::proxy::{Links, Shape};
 use super::reach::Way;
 use super::table::{self, Proc};
-use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, guard, launch, node_trouble, nodes, snapshots};
-use crate::backend::{Copying, Damage, LinkId, LinkLook, LinkShape, PROBER, RunState, Trouble};
-use crate::crash::ExitLog;
-use crate::model::{Ms, Stress};
-use crate::record::NodeEvent;
+use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, guard, launch, nodes, snapshots};
 
 /// Arguments of the hidden subcommand `supervise`.
 #[derive(Clone, Debug, clap::Args)]

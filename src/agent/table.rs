@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use trialnet_model::process::RunState;
 
 use super::{NODE_VARIABLE, RUN_VARIABLE};
-use crate::backend::RunState;
 
 /// What the operating system says of a process id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,12 @@ mod config;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use trialnet_model::membership::PowerChange;
+use trialnet_model::quorum::Engine;
+use trialnet_model::spec::{
+    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Place, Port, Program, SOCKETS, Write,
+};
+use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Start, Version};
 
 use super::keys::{Key, Purpose};
 use super::membership::kvstore_tx;
@@ -22,12 +28,6 @@ use super::{
     Rendered, ValidatorKey, addresses_of, chain_id, comet_ports, dialled, genesis, genesis_validators, home, insert,
     json_file, listen, program_of, tolerated, topology, validator_key,
 };
-use crate::backend::{
-    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Place, Port, Program, SOCKETS, Write,
-};
-use crate::model::membership::PowerChange;
-use crate::model::{App, Keys, Ms, Network, Node, Plan, Role, Start, Version};
-use crate::quorum::Engine;
 
 /// The adapter.
 #[derive(Clone, Copy, Debug)]

@@ -16,6 +16,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
+use trialnet_model::membership::{By, PowerChange};
+use trialnet_model::quorum::Engine;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, Write};
+use trialnet_model::upgrade::KeyMove;
+use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncBy, Version};
+use tx::{Account, Candidate, For, STAKE, restake, send, signed, unjail};
 
 use super::cometbft::{self, Cometbft, Family};
 use super::genesis::PREFIX as GENESIS;
@@ -27,12 +33,6 @@ use super::{
     Rendered, SENDERS, StateSync, ValidatorKey, addresses_of, chain_id, comet_ports, home, insert, json_file,
     program_of, single, validator_key,
 };
-use crate::backend::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, Write};
-use crate::model::membership::{By, PowerChange};
-use crate::model::upgrade::KeyMove;
-use crate::model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncBy, Version};
-use crate::quorum::Engine;
-use tx::{Account, Candidate, For, STAKE, restake, send, signed, unjail};
 
 /// The adapter.
 #[derive(Clone, Copy, Debug)]
@@ -502,12 +502,13 @@ fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::membership::Membership;
+    use trialnet_model::upgrade::{Gate, OnFailure, Settings, Strategy, Upgrade};
+    use trialnet_model::{ChainKind, Tx, TxBody};
+
     use super::*;
-    use crate::chain::tests::{addresses, plan, sends};
-    use crate::chain::tx_bytes;
-    use crate::model::membership::Membership;
-    use crate::model::upgrade::{Gate, OnFailure, Settings, Strategy, Upgrade};
-    use crate::model::{ChainKind, Tx, TxBody};
+    use crate::sample::{addresses, plan, sends};
+    use crate::tx_bytes;
 
     fn text<'a>(spec: &'a NodeSpec, path: &str) -> &'a str {
         let files = &spec.components[0].files;
@@ -600,7 +601,7 @@ mod tests {
 
     fn text_of(plan: &Plan, tx: &Tx) -> String {
         let bytes = tx_bytes(
-            crate::chain::adapter(plan.network.chain),
+            crate::adapter(plan.network.chain),
             plan,
             &ForeignKeys::new(),
             tx,

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde_json::Value;
+use trialnet_model::custom::{Custom as Described, fill};
+use trialnet_model::quorum::Engine;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
+use trialnet_model::{Ms, Network, Node, Plan, Version};
 
 use super::{
     ChainAdapter, ChainError, ConfigProblem, Dialect, ForeignKeys, HOME, Rendered, ValidatorKey, addresses_of,
     chain_id, default_lag, dialled, ethereum, home, single, topology,
 };
-use crate::backend::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
-use crate::model::custom::{Custom as Described, fill};
-use crate::model::{Ms, Network, Node, Plan, Version};
-use crate::quorum::Engine;
 
 /// The adapter.
 #[derive(Clone, Copy, Debug)]
@@ -259,11 +259,12 @@ fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainErro
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::ChainKind;
+    use trialnet_model::spec::Component;
+
     use super::*;
-    use crate::backend::Component;
-    use crate::chain::tests::{addresses, plan};
-    use crate::chain::{P2P, RPC};
-    use crate::model::ChainKind;
+    use crate::sample::{addresses, plan};
+    use crate::{P2P, RPC};
 
     fn network(nodes: usize, described: Described) -> Plan {
         let mut plan = plan(ChainKind::Custom, nodes, 0);

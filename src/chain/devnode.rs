@@ -2,11 +2,14 @@
 //!
 //! Of each pair one node dials, the later in the plan: devnodes dial again within a second, so that a second link would gain nothing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use std::collections::BTreeMap;
-
 use serde_json::{Value, json};
+use trialnet_model::misbehave::Spec;
+use trialnet_model::quorum::Engine;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
+use trialnet_model::{BackendKind, Ms, Network, Node, Plan, Version};
 
 use super::keys::{Key, Purpose};
 use super::{
@@ -14,10 +17,6 @@ use super::{
     addresses_of, chain_id, comet_ports, dialled, genesis_validators, home, json_file, listen, single, tolerated,
     topology,
 };
-use crate::backend::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
-use crate::devnode::misbehave::Spec;
-use crate::model::{BackendKind, Ms, Network, Node, Plan, Version};
-use crate::quorum::Engine;
 
 /// The adapter.
 #[derive(Clone, Copy, Debug)]
@@ -332,15 +331,16 @@ fn specs(value: &Value) -> Result<(), String> {
 }
 
 fn duration(text: &str) -> Option<Duration> {
-    crate::duration::parse(text).ok()
+    trialnet_model::duration::parse(text).ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::ChainKind;
+
     use super::*;
-    use crate::chain::tests::{addresses, plan};
-    use crate::chain::validator_key;
-    use crate::model::ChainKind;
+    use crate::sample::{addresses, plan};
+    use crate::validator_key;
 
     fn parsed(spec: &NodeSpec, path: &str) -> Value {
         let files = &spec.components[0].files;

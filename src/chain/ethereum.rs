@@ -9,7 +9,7 @@
 //! only while it has five peers or `MaxPeers`, and else every ten seconds (`eth/sync.go`).
 //!
 //! Blocks near the tip may be replaced: a block counts as final when so many stand on it as are needed for a majority
-//! ([`crate::quorum::Engine::depth`]).
+//! ([`trialnet_model::quorum::Engine::depth`]).
 
 mod config;
 mod forks;
@@ -20,22 +20,23 @@ mod tx;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keys::Key;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use trialnet_model::quorum::Engine;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
+use trialnet_model::{Action, Call, Load, Ms, Network, Node, Plan, Role, Version};
+use tx::Transaction;
 
 use super::balances::Balances;
 use super::keys::Purpose;
 use super::rpc::{Rpc, RpcError};
+use super::tx::SENDERS;
 use super::{
     Answer, ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, HOME, P2P, RPC, Rendered,
     ValidatorKey, addresses_of, chain_id, dialled, genesis_validators, home, insert, json_file, listen, port_list,
-    program_of, single, topology, tx::SENDERS,
+    program_of, single, topology,
 };
-use crate::backend::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
-use crate::model::{Action, Call, Load, Ms, Network, Node, Plan, Role, Version};
-use crate::quorum::Engine;
-use keys::Key;
-use tx::Transaction;
 
 /// The adapter.
 #[derive(Clone, Copy, Debug)]

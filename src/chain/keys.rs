@@ -5,9 +5,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ed25519_dalek::SigningKey;
 use sha2::{Digest, Sha256};
+use trialnet_model::Plan;
 
 use super::{ForeignKeys, adapter};
-use crate::model::Plan;
 
 /// The public half of a node's consensus key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 
+use trialnet_model::membership::PowerChange;
+use trialnet_model::{Action, Plan, Step};
+
 use super::keys::{ValidatorKey, validator_key};
 use super::{ChainAdapter, ChainError, ForeignKeys};
-use crate::model::membership::PowerChange;
-use crate::model::{Action, Plan, Step};
 
 /// How the validators of a chain are changed while it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

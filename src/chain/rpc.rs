@@ -8,19 +8,18 @@ mod custom;
 mod eth;
 
 use std::error::Error as _;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use trialnet_model::Ms;
+use trialnet_model::record::{Header, Silence};
 
 use super::Dialect;
-use crate::backend::{Endpoint, Tunnel};
-use crate::model::Ms;
-use crate::record::{Header, Silence};
+use crate::endpoint::{Endpoint, Tunnel};
 
 /// The longest answer that is read.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;

@@ -1,6 +1,6 @@
 //! Who dials whom, where the chain leaves it to trialnet: by rule, never by chance.
 
-use crate::model::{Node, Role};
+use trialnet_model::{Node, Role};
 
 /// Up to this many validators all dial one another.
 const MESH: usize = 20;
@@ -65,9 +65,10 @@ fn chords(nodes: &[usize], pairs: &mut Vec<(usize, usize)>) {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::ChainKind;
+
     use super::*;
-    use crate::chain::tests::plan;
-    use crate::model::ChainKind;
+    use crate::sample::plan;
 
     fn pairs_of(validators: usize, full: usize) -> Vec<(usize, usize)> {
         pairs(&plan(ChainKind::Devnode, validators, full).network.nodes, 12)

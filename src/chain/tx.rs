@@ -1,11 +1,11 @@
 //! Transactions that trialnet sends: what each chain makes of a step, and a load as the kvstore applications of CometBFT and the devnode read it.
 
 use sha2::{Digest, Sha256};
+use trialnet_model::membership::PowerChange;
+use trialnet_model::{Call, Plan, Tx, TxBody};
 
 use super::membership::power_tx;
 use super::{ChainAdapter, ChainError, ForeignKeys};
-use crate::model::membership::PowerChange;
-use crate::model::{Call, Plan, Tx, TxBody};
 
 /// The bytes of a `tx` step; `version` is what the receiving node runs.
 ///
@@ -62,10 +62,11 @@ pub fn tx_hash(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::{ChainKind, TxBody};
+
     use super::*;
-    use crate::chain::tests::{plan, sends};
-    use crate::chain::validator_key;
-    use crate::model::{ChainKind, TxBody};
+    use crate::sample::{plan, sends};
+    use crate::validator_key;
 
     fn power(id: &str, power: u64) -> Tx {
         Tx {
@@ -81,7 +82,7 @@ mod tests {
     fn text(plan: &Plan, tx: &Tx, version: &str) -> String {
         String::from_utf8(
             tx_bytes(
-                crate::chain::adapter(plan.network.chain),
+                crate::adapter(plan.network.chain),
                 plan,
                 &ForeignKeys::new(),
                 tx,
@@ -105,7 +106,7 @@ mod tests {
         };
         assert!(
             tx_bytes(
-                crate::chain::adapter(plan.network.chain),
+                crate::adapter(plan.network.chain),
                 &plan,
                 &ForeignKeys::new(),
                 &unknown,

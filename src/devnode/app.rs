@@ -257,10 +257,11 @@ impl Mempool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::devnode::types::{Header, Hex};
     use arc_malachitebft_core_types::Round;
     use arc_malachitebft_signing_ed25519::PrivateKey;
+
+    use super::*;
+    use crate::types::{Header, Hex};
 
     fn key(seed: u8) -> PublicKey {
         PrivateKey::from([seed; 32]).public_key()

@@ -4,12 +4,13 @@
 //! have no serde of their own). Keys, signatures and transactions are base64, hashes and addresses
 //! upper-case hexadecimal.
 
+use core::{NilOrVal, Round, SignedProposal, SignedVote, TimeoutKind, VoteType};
+
 use arc_malachitebft_core_consensus::{Input, ProposedValue};
 use arc_malachitebft_core_types as core;
 use arc_malachitebft_signing_ed25519::Signature;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use core::{NilOrVal, Round, SignedProposal, SignedVote, TimeoutKind, VoteType};
 use serde::{Deserialize, Serialize};
 
 use super::types::{Address, Block, Ctx, Hash, Header, Height, Proposal, Vote};
@@ -549,7 +550,7 @@ impl WalRecord {
 mod tests {
     use super::core::{Timeout, Validity, ValueOrigin};
     use super::*;
-    use crate::devnode::types::Hex;
+    use crate::types::Hex;
 
     fn block() -> Block {
         let txs = vec![b"a=1".to_vec(), vec![0, 255]];

@@ -271,10 +271,11 @@ impl Wal {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::devnode::types::{Header, Validator};
     use arc_malachitebft_core_types::{Round, Timeout};
     use arc_malachitebft_signing_ed25519::PrivateKey;
+
+    use super::*;
+    use crate::types::{Header, Validator};
 
     fn validators() -> ValidatorSet {
         let key = PrivateKey::from([1; 32]).public_key();

@@ -28,6 +28,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
+use trialnet_model::misbehave::{Misbehaviour, Spec};
 
 use self::checked::Checked;
 use self::gossip::Seen;
@@ -35,7 +36,7 @@ use self::misinform::Late;
 use super::app::Mempool;
 use super::codec::{Base64, Flood, Gossip, StoredBlock};
 use super::ledger::{Ledger, Wal};
-use super::misbehave::{Misbehaviour, Misbehaviours, Spec};
+use super::misbehave::Misbehaviours;
 use super::net::{self, Connected, Identity, Link};
 use super::types::{Address, Block, Ctx, Hash, Height, Validator, address_of};
 use super::{Config, Error, Home, rpc};

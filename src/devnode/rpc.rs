@@ -21,10 +21,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
+use trialnet_model::misbehave::{Misbehaviour, Spec};
 
 use super::PublicKeyText;
 use super::codec::StoredBlock;
-use super::misbehave::{Misbehaviour, Spec};
 use super::node::{Event, Node};
 use super::types::{Block, Hash, Header, Height, Hex, ValidatorSet, hash_parts, sha256};
 
@@ -315,7 +315,7 @@ fn result(node: &mut Node, method: &str, arguments: &Arguments) -> Result<Value,
             let text = arguments.text("spec").unwrap_or_default();
             let spec: Spec = text
                 .parse()
-                .map_err(|error: super::misbehave::SpecError| RpcError::arguments(error.to_string()))?;
+                .map_err(|error: trialnet_model::misbehave::SpecError| RpcError::arguments(error.to_string()))?;
             if spec.what.at_start() {
                 let name = spec.what.name();
                 return Err(RpcError::arguments(format!("{name} takes effect at the start only")));

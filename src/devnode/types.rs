@@ -4,6 +4,7 @@
 //! Hashes are SHA-256, signatures ed25519 over the bytes that the `*_sign_bytes` functions give;
 //! an address is the first 20 bytes of the SHA-256 of the public key, as in CometBFT.
 
+use core::{NilOrVal, Round, SignedExtension, VoteType};
 use std::collections::HashSet;
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +12,6 @@ use std::sync::Arc;
 
 use arc_malachitebft_core_types as core;
 use arc_malachitebft_signing_ed25519::{Ed25519, PublicKey};
-use core::{NilOrVal, Round, SignedExtension, VoteType};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -622,8 +622,9 @@ pub fn enough_signers<T>(set: &ValidatorSet, signers: Vec<T>, address: impl Fn(&
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use arc_malachitebft_signing_ed25519::PrivateKey;
+
+    use super::*;
 
     fn set(powers: &[u64]) -> ValidatorSet {
         let validators = powers.iter().enumerate().map(|(index, power)| {

@@ -10,11 +10,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trialnet_chain::observe::line::Told;
+use trialnet_model::Ms;
+use trialnet_model::record::Record;
 
 use super::{Dispatcher, Message};
-use crate::model::Ms;
-use crate::observe::line::Told;
-use crate::record::Record;
 
 /// How long nothing may be heard of an observer that was heard before.
 const LOST: Duration = Duration::from_secs(60);

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+use trialnet_model::record::{FaultState, Record};
 
 use super::faults::Request;
 use super::steps::Network;
-use crate::record::{FaultState, Record};
 
 /// Ends faults of a run before their time, as the step `heal` would. Copies ask the same run.
 #[derive(Clone, Debug)]

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest as _, Sha256};
+use trialnet_model::Corrupt;
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::verdict::Class;
+use trialnet_model::volume::{Damage, Digest};
 
 use super::steps::{Failure, Network};
-use crate::backend::{Damage, Digest};
-use crate::model::Corrupt;
-use crate::model::verdict::Class;
-use crate::record::{NodeEvent, Record};
 
 impl Network {
     /// Damages what a step says, and records what another than the injector sees of it.

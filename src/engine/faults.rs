@@ -21,6 +21,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{FULL_PACKET, LinkId, LinkShape, PacketShape, rate_queue};
+use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::record::{FaultState, NodeEvent, Record};
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::{
+    App, BackendKind, DRAIN, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Plan, REMOVAL, Removal, STOP_GRACE,
+    Start, Stress,
+};
 
 use self::apply::DesiredState;
 use self::looks::{Changes, next_look};
@@ -29,15 +38,7 @@ use self::routes::RouteCheck;
 use super::probe::{Delayed, Force, Miss, Pair, Prober, Samples, until};
 use super::upgrade::{Move, Unmoved, replace};
 use super::{Desk, at, internal, lock};
-use crate::backend::{
-    FULL_PACKET, LinkId, LinkShape, MachineStrike, NodeOps, NodeSpec, NodeState, PacketShape, RunState, Trouble,
-    rate_queue,
-};
-use crate::model::{
-    App, BackendKind, DRAIN, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Plan, REMOVAL, Removal, STOP_GRACE,
-    Start, Stress,
-};
-use crate::record::{FaultState, NodeEvent, Record};
+use crate::backend::{MachineStrike, NodeOps};
 
 /// How long the effect of a fault may take to be seen; and how long, after a revert, what trialnet alone puts back: links, halted processes.
 pub(super) const VERIFY: Ms = Ms::secs(5);
@@ -1839,7 +1840,7 @@ fn links_of(plan: &Plan, active: &Active) -> Vec<LinkId> {
 }
 
 /// Every link of the plan.
-pub(crate) fn all_links(plan: &Plan) -> Vec<LinkId> {
+pub fn all_links(plan: &Plan) -> Vec<LinkId> {
     link_ids(plan, &plan.network.links)
 }
 

@@ -1,16 +1,16 @@
 //! Governance: has a chain pass an upgrade plan, and waits until its nodes stand still for it.
 
 use futures::future::join_all;
+use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_chain::{Governance, Stage};
+use trialnet_model::record::{FaultState, ProposalState, Record};
+use trialnet_model::upgrade::Proposal;
+use trialnet_model::verdict::Class;
+use trialnet_model::{Fault, Ms, NodeName};
 
 use super::probe::until;
 use super::steps::{Failure, Network};
 use super::upgrade::{Stop, failed};
-use crate::chain::rpc::{Rpc, RpcError};
-use crate::chain::{Governance, Stage};
-use crate::model::upgrade::Proposal;
-use crate::model::verdict::Class;
-use crate::model::{Fault, Ms, NodeName};
-use crate::record::{FaultState, ProposalState, Record};
 
 impl Network {
     /// Proposes a plan, has the validators vote for it, and waits until the chain has passed it. `nodes` are those that have to reach its height.

@@ -9,14 +9,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
+use trialnet_chain::rpc::{Committed, Rpc, RpcError};
+use trialnet_chain::{Balances, ChainAdapter, SENDERS, tx_bytes};
+use trialnet_model::record::{BalancesTold, Record, TxEvent};
+use trialnet_model::{Expect, Load, Ms, NodeName, Plan, Tx, TxBody, What, effects};
 
 use super::steps::Network;
 use super::{Desk, Message, lock};
-use crate::chain::SENDERS;
-use crate::chain::rpc::{Committed, Rpc, RpcError};
-use crate::chain::{Balances, ChainAdapter, tx_bytes};
-use crate::model::{Expect, Load, Ms, NodeName, Plan, Tx, TxBody, What, effects};
-use crate::record::{BalancesTold, Record, TxEvent};
 
 /// How often a transaction that is not committed everywhere is asked for.
 const ASK: Ms = Ms(100);

@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
+use trialnet_chain::ChainAdapter;
+use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::logs::{Gaps, Reader, Source};
+use trialnet_model::record::Record;
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::{Action, Expect, Ms, NodeName, Plan, What, Window, exhaustion};
 
 use super::Desk;
 use super::upgrade::alarms;
-use crate::backend::{NodeOps, NodeSpec};
-use crate::chain::ChainAdapter;
-use crate::model::{Action, Expect, Ms, NodeName, Plan, What, Window, exhaustion};
-use crate::observe::logs::{Gaps, Reader, Source};
-use crate::record::{Clock, Record};
+use crate::backend::NodeOps;
 
 /// The timeout for reading the logs to their end.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);

@@ -1,15 +1,15 @@
 //! Membership: asks the chain for other validators, one after the other, and waits until its own validator set says so.
 
 use tokio::time::Instant;
+use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_chain::{ChangedBy, power_tx, validator_key};
+use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::record::{MembershipState, Record, Silence};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Ms, NodeName};
 
 use super::steps::{Failure, Network};
 use super::{Message, lock};
-use crate::chain::rpc::{Rpc, RpcError};
-use crate::chain::{ChangedBy, power_tx, validator_key};
-use crate::model::membership::{By, Membership, PowerChange};
-use crate::model::verdict::Class;
-use crate::model::{Ms, NodeName};
-use crate::record::{MembershipState, Record, Silence};
 
 /// How often sealers are told how to vote: one that was down has not heard it, and one that starts again has forgotten it.
 const VOTE_AGAIN: Ms = Ms::secs(2);

@@ -6,17 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
+use trialnet_chain::Knocks;
+use trialnet_chain::rpc::Rpc;
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{
+    DATAGRAM_HEADERS, FULL_PACKET, LinkEvidence, LinkId, LinkLook, PROBER, PacketEvidence, PacketShape, Volley,
+    rate_burst, rate_queue,
+};
+use trialnet_model::process::{ComponentState, Incarnation, NodeState, RunState, StressEvidence, Stressed};
+use trialnet_model::record::{FaultState, Silence};
+use trialnet_model::volume::{VolumeEvidence, Writable};
+use trialnet_model::{Ms, NodeName, Stress, bits, mebibytes};
 
 use super::lock;
-use crate::backend::{
-    ComponentState, DATAGRAM_HEADERS, FULL_PACKET, Incarnation, LinkEvidence, LinkId, LinkLook, MACHINE_MISMATCH,
-    NodeOps, NodeState, PROBER, PacketEvidence, PacketShape, RunState, StressEvidence, Stressed, Trouble, Volley,
-    VolumeEvidence, Writable, rate_burst, rate_queue,
-};
-use crate::chain::Knocks;
-use crate::chain::rpc::Rpc;
-use crate::model::{Ms, NodeName, Stress, bits, mebibytes};
-use crate::record::{FaultState, Silence};
+use crate::backend::{MACHINE_MISMATCH, NodeOps};
 
 /// How often a condition is looked at.
 const EVERY: Ms = Ms(20);

@@ -2,12 +2,12 @@
 
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use trialnet_model::record::{FaultState, Record};
+use trialnet_model::{FaultKind, Timed};
 
 use super::Message;
 use super::faults::Request;
 use super::steps::Network;
-use crate::model::{FaultKind, Timed};
-use crate::record::{FaultState, Record};
 
 impl Network {
     /// Injects each fault when its time has come, counted from now on, and returns when the last of them is over.

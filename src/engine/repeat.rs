@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use trialnet_model::record::{FaultState, Record};
+use trialnet_model::{Action, Repeat, Step};
 
 use super::faults::Request;
 use super::steps::Network;
 use super::{Message, lock};
-use crate::model::{Action, Repeat, Step};
-use crate::record::{FaultState, Record};
 
 /// A series under way, for whoever heals it.
 #[derive(Clone, Debug)]

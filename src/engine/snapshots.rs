@@ -1,11 +1,13 @@
 //! Copies of nodes' data, made and put back while the nodes are held down.
 
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::verdict::Class;
+use trialnet_model::volume::{Copying, Digest};
+use trialnet_model::{NodeName, Snapshot};
+
 use super::Desk;
 use super::steps::{Failure, Network};
-use crate::backend::{Copying, Digest, NodeOps};
-use crate::model::verdict::Class;
-use crate::model::{NodeName, Snapshot};
-use crate::record::{NodeEvent, Record};
+use crate::backend::NodeOps;
 
 impl Network {
     /// Makes copies, or puts them back.

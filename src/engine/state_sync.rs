@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::{join, join_all};
+use trialnet_chain::rpc::Rpc;
+use trialnet_chain::{RPC, Trusted};
+use trialnet_model::error::Trouble;
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::{Node, NodeName, SyncBy};
 
 use super::faults::Request;
 use super::probe::until;
 use super::steps::Network;
-use crate::backend::{NodeSpec, Trouble};
-use crate::chain::rpc::Rpc;
-use crate::chain::{RPC, Trusted};
-use crate::model::{Node, NodeName, SyncBy};
 
 /// By how many others a node checks what it is offered; CometBFT takes no fewer than two.
 const SERVERS: usize = 2;

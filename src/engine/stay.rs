@@ -8,16 +8,19 @@ use std::sync::atomic::AtomicUsize;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use trialnet_chain::rpc::Rpc;
+use trialnet_chain::{ChainAdapter, Rendered};
+use trialnet_model::error::Trouble;
+use trialnet_model::link::LinkId;
+use trialnet_model::record::Record;
+use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
+use trialnet_model::{NodeName, Plan, Step};
 
 use super::Desk;
 use super::faults::{Held, Keeper, Request};
 use super::probe::Prober;
 use super::steps::{Failure, Network, RPC_LIMIT, http, rpc_endpoint};
-use crate::backend::{Addresses, JobOutput, LinkId, NodeAddresses, NodeOps, Trouble};
-use crate::chain::rpc::Rpc;
-use crate::chain::{ChainAdapter, Rendered};
-use crate::model::{NodeName, Plan, Step};
-use crate::record::Record;
+use crate::backend::NodeOps;
 
 /// What, besides the plan, the files of a network were made from: with both they can be made again, byte for byte.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

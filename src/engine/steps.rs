@@ -11,6 +11,22 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_chain::clock::Clock;
+use trialnet_chain::endpoint::{Dial, Endpoint};
+use trialnet_chain::observe::line;
+use trialnet_chain::observe::line::Told;
+use trialnet_chain::observe::pod::Settings;
+use trialnet_chain::rpc::{Client, Leader, Rpc};
+use trialnet_chain::{ChainAdapter, ForeignKeys, RPC, Rendered, observe, validator_key};
+use trialnet_judge::Answer;
+use trialnet_model::error::Trouble;
+use trialnet_model::record::{Phase, Record, StepState};
+use trialnet_model::spec::{Component, Job, JobOutput, NodeSpec, Place, Port, Program, Wanted};
+use trialnet_model::verdict::{Class, Verdict};
+use trialnet_model::{
+    Action, Attach, FIND_LEADER, Fault, FaultKind, Ms, NodeName, ObserveFrom, Plan, REFUSED, Removal, Step, SyncBy,
+    Targets, What, When, Window, effects,
+};
 
 use super::faults::{Faults, Keeper, RELEASE, Request, all_links};
 use super::load::{Following, Untaken};
@@ -19,23 +35,7 @@ use super::probe::{Prober, until};
 use super::repeat::Series;
 use super::upgrade::{Later, Revision, later};
 use super::{Asked, Cancel, Desk, Keep, Made, Message, internal, lock};
-use crate::backend::{
-    Component, Deployer, Dial, Endpoint, Job, JobOutput, MachineStrike, NodeOps, NodeSpec, Observer, Place, Port,
-    Program, Teardown, Trouble, Wanted,
-};
-use crate::chain::ChainAdapter;
-use crate::chain::rpc::{Client, Leader, Rpc};
-use crate::chain::{ForeignKeys, RPC, Rendered, validator_key};
-use crate::judge::Answer;
-use crate::model::verdict::{Class, Verdict};
-use crate::model::{
-    Action, Attach, FIND_LEADER, Fault, FaultKind, Ms, NodeName, ObserveFrom, Plan, REFUSED, Removal, Step, SyncBy,
-    Targets, What, When, Window, effects,
-};
-use crate::observe;
-use crate::observe::line::{self, Told};
-use crate::observe::pod::Settings;
-use crate::record::{Clock, Phase, Record, StepState};
+use crate::backend::{Deployer, MachineStrike, NodeOps, Observer, Teardown};
 
 /// How long processes have between SIGTERM and SIGKILL at the end.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
@@ -325,7 +325,7 @@ impl Lead {
         }
         let wanted = wanted(&self.plan, self.adapter);
         let addresses = self.deployer.reserve(&wanted, &all_links(&self.plan)).await?;
-        let refused = |error: crate::chain::ChainError| Trouble {
+        let refused = |error: trialnet_chain::ChainError| Trouble {
             code: "infra/render".to_owned(),
             node: None,
             expected: "the network can be rendered".to_owned(),
@@ -393,7 +393,7 @@ impl Lead {
             })
             .collect();
         self.deployer.reserve(&wanted, &[]).await?;
-        let spec = |node: &crate::model::Node| NodeSpec {
+        let spec = |node: &trialnet_model::Node| NodeSpec {
             name: node.name.clone(),
             place: Place {
                 context: self.plan.kubernetes.context.clone(),
@@ -408,7 +408,7 @@ impl Lead {
                 ports: vec![RPC.to_owned()],
                 files: Vec::new(),
                 user: None,
-                resources: crate::model::Resources::default(),
+                resources: trialnet_model::Resources::default(),
             }],
             volumes: Vec::new(),
             started: true,
@@ -553,7 +553,7 @@ pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoin
 }
 
 /// What each node needs reserved.
-pub(crate) fn wanted(plan: &Plan, adapter: &dyn ChainAdapter) -> Vec<Wanted> {
+pub fn wanted(plan: &Plan, adapter: &dyn ChainAdapter) -> Vec<Wanted> {
     let nodes = plan.network.nodes.iter();
     let wanted = nodes.map(|node| Wanted {
         node: node.name.clone(),
@@ -957,7 +957,7 @@ fn finished(id: &str, ended: Result<Result<(), Stop>, tokio::task::JoinError>) -
 }
 
 /// The observer that runs beside the nodes, where the file asks for one.
-pub(crate) fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) -> Option<Observer> {
+pub fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) -> Option<Observer> {
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;
     }
@@ -1000,7 +1000,7 @@ fn observing(plan: &Plan, keys: &ForeignKeys, targets: Vec<observe::Target>) -> 
 
 /// What each node is at first.
 pub(super) fn revisions(plan: &Plan) -> BTreeMap<NodeName, Revision> {
-    let at_first = |node: &crate::model::Node| Revision {
+    let at_first = |node: &trialnet_model::Node| Revision {
         version: node.version.clone(),
         ..Revision::default()
     };
@@ -1013,7 +1013,7 @@ fn validators(plan: &Plan, keys: &ForeignKeys) -> BTreeMap<String, NodeName> {
     if !plan.network.knows_keys() {
         return BTreeMap::new();
     }
-    let named = |node: &crate::model::Node| {
+    let named = |node: &trialnet_model::Node| {
         let key = validator_key(plan, keys, &node.name)?;
         Some((key.address.to_uppercase(), node.name.clone()))
     };

@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 
 use futures::future::{join_all, try_join_all};
+use trialnet_chain::{ChainAdapter, ChainError, RPC, Rendered, validator_key};
+use trialnet_judge::GateSeen;
+use trialnet_model::error::Trouble;
+use trialnet_model::record::{FaultState, Record, UpgradeState};
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Settings, Upgrade};
+use trialnet_model::verdict::Class;
+use trialnet_model::volume::Copying;
+use trialnet_model::{Fault, Ms, NodeName, Plan, STOP_GRACE};
 
-use super::Message;
 use super::faults::Request;
 use super::probe::{Away, Prober, until};
 use super::steps::{Failure, Network};
-use super::{Desk, lock, snapshots};
-use crate::backend::{Copying, NodeSpec, Trouble};
-use crate::chain::{ChainAdapter, ChainError, RPC, Rendered, validator_key};
-use crate::judge::GateSeen;
-use crate::model::upgrade::{Batch, Gate, KeyMove, OnFailure, Settings, Upgrade};
-use crate::model::verdict::Class;
-use crate::model::{Fault, Ms, NodeName, Plan, STOP_GRACE};
-use crate::record::{FaultState, Record, UpgradeState};
+use super::{Desk, Message, lock, snapshots};
 
 /// How long the judge has to hear of what was seen already.
 const HEARD: Ms = Ms(2000);
@@ -39,7 +40,7 @@ pub(super) struct Revision {
 ///
 /// # Errors
 /// What cannot be rendered.
-pub(crate) fn later(
+pub fn later(
     plan: &Plan,
     rendered: &Rendered,
     halt_key: Option<&str>,

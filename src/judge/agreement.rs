@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::Ms;
-use crate::record::Header;
+use trialnet_model::Ms;
+use trialnet_model::record::Header;
 
 /// Headers older than this many heights are forgotten; their hashes are not.
 const KEEP_HEADERS: u64 = 1000;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::record::{Query, Record, Silence};
+use trialnet_model::{Start, What};
+
 use super::notes::Draft;
 use super::{Judge, list};
-use crate::model::{Start, What};
-use crate::record::{Query, Record, Silence};
 
 impl Judge {
     /// Remembers an invalid response until the node gives a valid one to the same query.

@@ -1,10 +1,11 @@
 //! External deletions: once a pod or the namespace is gone, its consequences are not reported as separate findings.
 
+use trialnet_model::Invariant;
+use trialnet_model::exhaustion::EVICTED;
+use trialnet_model::verdict::Class;
+
 use super::Judge;
 use super::notes::Draft;
-use crate::model::Invariant;
-use crate::model::exhaustion::EVICTED;
-use crate::model::verdict::Class;
 
 const POD_DELETED: &str = "infra/pod-deleted";
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Fault, Plan, Targets, effects};
-use crate::quorum::{self, Effect, Engine, Forecast, Net};
+use trialnet_model::quorum::{Effect, Engine, Forecast, Net};
+use trialnet_model::{Fault, Plan, Targets, effects, quorum};
 
 /// So many blocks may still appear after a cut.
 pub(super) fn slack(net: &Net) -> u64 {

@@ -4,12 +4,13 @@
 //! An *error message* such as "too many open files" becomes one only if the run also fails, because a node may recover
 //! from it. From then on, liveness and expectation failures are infrastructure. Safety violations keep their class.
 
+use trialnet_model::exhaustion::{Resource, is_exhaustion};
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::verdict::Class;
+use trialnet_model::{FaultKind, Ms};
+
 use super::Judge;
 use super::notes::Draft;
-use crate::model::exhaustion::{Resource, is_exhaustion};
-use crate::model::verdict::Class;
-use crate::model::{FaultKind, Ms};
-use crate::record::{NodeEvent, Record};
 
 /// A failure found at most this long before an exhaustion is attributed to it: resources and logs are only polled.
 const DETECTION_DELAY: Ms = Ms::secs(5);

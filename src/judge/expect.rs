@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use trialnet_model::record::{BalancesTold, TxEvent};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Action, Asked, Bounds, Expect, Ms, Step, SyncBy, What, Window};
+
 use super::fault_scope::FaultScope;
 use super::faults::Life;
 use super::logs::Reading;
 use super::nodes::Track;
 use super::notes::Draft;
 use super::{Answer, GAP, Judge, list, short};
-use crate::model::verdict::Class;
-use crate::model::{Action, Asked, Bounds, Expect, Ms, Step, SyncBy, What, Window};
-use crate::record::{BalancesTold, TxEvent};
 
 /// What is recorded only when it changes, and asked for once a second, is up to date after this time.
 const SLOW_READ: Ms = Ms(1500);

@@ -3,14 +3,15 @@
 //! Once a fault is reverted, even a chain that tolerates no fault grows again, catches up and reconnects. So an expectation that
 //! starts while a fault is active has to be met before that fault ends.
 
+use trialnet_model::quorum::Forecast;
+use trialnet_model::record::Sample;
+use trialnet_model::verdict::Class;
+use trialnet_model::{Asked, Expect, Invariant, Lasts, Ms, What, Window, quorum};
+
 use super::effects::slack;
 use super::faults::Life;
 use super::notes::Draft;
 use super::{Answer, Judge, short};
-use crate::model::verdict::Class;
-use crate::model::{Asked, Expect, Invariant, Lasts, Ms, What, Window};
-use crate::quorum::{self, Forecast};
-use crate::record::Sample;
 
 /// The growth of the quorum's height Q while one fault was active.
 #[derive(Clone, Copy, Debug)]

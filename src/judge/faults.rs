@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::quorum::{Effect, Forecast};
+use trialnet_model::record::FaultState;
+use trialnet_model::verdict::Class;
+use trialnet_model::{
+    Action, Expect, Fault, FaultKind, Invariant, Lasts, Ms, NodeName, Plan, Repeat, Step, Targets, Timed, What, Window,
+};
+
 use super::Judge;
 use super::effects::{effect_of, forecast, sides, slack};
 use super::fault_scope::Commits;
 use super::notes::Draft;
-use crate::model::verdict::Class;
-use crate::model::{
-    Action, Expect, Fault, FaultKind, Invariant, Lasts, Ms, NodeName, Plan, Repeat, Step, Targets, Timed, What, Window,
-};
-use crate::quorum::{Effect, Forecast};
-use crate::record::FaultState;
 
 /// So many samples in a row have to be with the others.
 pub(super) const STEADY: u32 = 3;

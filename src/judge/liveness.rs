@@ -1,14 +1,14 @@
 //! Growth, silence, lag and processes.
 
+use trialnet_model::quorum::Forecast;
+use trialnet_model::record::{NodeEvent, Silence};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Action, Invariant, Ms, crash};
+
 use super::effects::{is_quorum, weight};
 use super::nodes::{Damaged, Found, Quiet, cause_words};
 use super::notes::Draft;
 use super::{Judge, short};
-use crate::crash;
-use crate::model::verdict::Class;
-use crate::model::{Action, Invariant, Ms};
-use crate::quorum::Forecast;
-use crate::record::{NodeEvent, Silence};
 
 /// So many samples in a row have to be too far behind.
 const BEHIND: u32 = 3;
@@ -86,7 +86,7 @@ impl Judge {
     /// Until when Q certainly did not grow: the latest moment at which nodes without which there is no quorum were seen at Q or
     /// below. A dead process stays where it is.
     #[must_use]
-    pub(crate) fn seen_still(&self) -> Option<Ms> {
+    pub fn seen_still(&self) -> Option<Ms> {
         let engine = self.net.engine;
         let weigh = |power: &u64| weight(engine, *power);
         let total: u128 = self.net.powers.iter().map(weigh).sum();

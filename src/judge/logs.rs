@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::Judge;
-use crate::model::{Expect, NodeName, What};
+use trialnet_model::{Expect, NodeName, What};
 
-/// The [`crate::record::Record::LogsRead`] records so far: the gaps by step, or by `None` for the whole run.
+use super::Judge;
+
+/// The [`trialnet_model::record::Record::LogsRead`] records so far: the gaps by step, or by `None` for the whole run.
 pub(super) type Reads = BTreeMap<Option<usize>, BTreeMap<NodeName, String>>;
 
 /// How far the logs of an expectation have been read.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::membership::Membership;
+use trialnet_model::record::MembershipState;
+use trialnet_model::{Action, Ms, Step, Tx, TxBody};
+
 use super::faults::Cut;
 use super::{Judge, list};
-use crate::model::membership::Membership;
-use crate::model::{Action, Ms, Step, Tx, TxBody};
-use crate::record::MembershipState;
 
 /// What is known of a step that changes validators.
 #[derive(Clone, Debug, Default)]

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::effects::{is_quorum, weight};
-use crate::model::verdict::Class;
-use crate::model::{Invariant, Ms, NodeName, Plan, Start};
-use crate::record::{Sample, Silence};
+use trialnet_model::record::{Sample, Silence};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Invariant, Ms, NodeName, Plan, Start};
 
 use super::agreement::Noted;
+use super::effects::{is_quorum, weight};
 use super::notes::Draft;
 use super::{GAP, Judge, list, short};
 
@@ -527,7 +527,13 @@ impl Judge {
     }
 
     /// A node gave a hash for a height.
-    pub(super) fn hash_given(&mut self, i: usize, height: u64, hash: &str, header: Option<&crate::record::Header>) {
+    pub(super) fn hash_given(
+        &mut self,
+        i: usize,
+        height: u64,
+        hash: &str,
+        header: Option<&trialnet_model::record::Header>,
+    ) {
         let known = self.blocks.conflicts.len();
         let noted = self.blocks.note(i, height, hash, header, self.now);
         if self.blocks.conflicts.len() > known {

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::model::Ms;
-use crate::model::verdict::Class;
+use trialnet_model::Ms;
+use trialnet_model::verdict::Class;
 
 /// A finding before names and times are put in.
 #[derive(Clone, Debug)]

@@ -1,12 +1,13 @@
 //! The rehearsal: whether there is room for its next fault, and that its targets come back from each.
 
+use trialnet_model::Ms;
+use trialnet_model::quorum::Forecast;
+use trialnet_model::verdict::Class;
+
 use super::Judge;
 use super::effects::{effect_of, forecast};
 use super::faults::Life;
 use super::notes::Draft;
-use crate::model::Ms;
-use crate::model::verdict::Class;
-use crate::quorum::Forecast;
 
 impl Judge {
     /// Whether a fault of the rehearsal may strike now. What a fault has struck counts until it is with the others again, or its limit
@@ -51,15 +52,15 @@ impl Judge {
         if forecast(&self.net, &effects) == Forecast::MustGoOn {
             return Ok(());
         }
-        let why = crate::quorum::reckon(&self.net, &effects).why;
+        let why = trialnet_model::quorum::reckon(&self.net, &effects).why;
         Err(format!("the chain need not go on then: {why}"))
     }
 
     /// The nodes that a fault has taken out, as far as they are known.
     fn struck_by(&self, life: &Life) -> std::collections::BTreeSet<usize> {
         let mut struck = match &life.fault.targets {
-            crate::model::Targets::Nodes(_) => self.plan.struck(&life.fault),
-            crate::model::Targets::Leader { .. } => life.targets.iter().copied().collect(),
+            trialnet_model::Targets::Nodes(_) => self.plan.struck(&life.fault),
+            trialnet_model::Targets::Leader { .. } => life.targets.iter().copied().collect(),
         };
         struck.retain(|i| !life.gave_back(*i) || self.nodes[*i].join_by.is_some());
         struck

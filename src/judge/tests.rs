@@ -21,11 +21,12 @@ mod witnesses;
 
 use std::collections::BTreeMap;
 
+use trialnet_model::quorum::Engine;
+use trialnet_model::record::{FaultState, Header, NodeEvent, Phase, Record, Sample, Silence, Stamped, StepState};
+use trialnet_model::verdict::{Class, Finding, Report, Verdict};
+use trialnet_model::*;
+
 use super::{Answer, Judge};
-use crate::model::verdict::{Class, Finding, Report, Verdict};
-use crate::model::*;
-use crate::quorum::Engine;
-use crate::record::{FaultState, Header, NodeEvent, Phase, Record, Sample, Silence, Stamped, StepState};
 
 const BLOCK: u64 = 200;
 
@@ -75,9 +76,9 @@ fn plan(nodes: usize) -> Plan {
         version: "1".to_owned(),
         config: BTreeMap::new(),
         start: Start::Auto,
-        resources: crate::model::Resources::default(),
+        resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: crate::model::SyncBy::Blocks,
+        sync: trialnet_model::SyncBy::Blocks,
     };
     Plan {
         format: FORMAT,
@@ -85,7 +86,7 @@ fn plan(nodes: usize) -> Plan {
         about: None,
         seed: 7,
         backend: BackendKind::Memory,
-        kubernetes: crate::model::Kubernetes::default(),
+        kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
@@ -96,7 +97,7 @@ fn plan(nodes: usize) -> Plan {
             initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
-            keys: crate::model::Keys::Seed,
+            keys: trialnet_model::Keys::Seed,
             attach: None,
             config: BTreeMap::new(),
             nodes: names.iter().map(node).collect(),
@@ -126,7 +127,26 @@ fn names(nodes: &[usize]) -> Vec<String> {
     nodes.iter().map(|i| format!("validator-{i}")).collect()
 }
 
-impl Plan {
+/// Adds steps to a plan. Each `with_*` method returns the index of the new step.
+trait PlanExt {
+    fn step(&mut self, id: Option<&str>, action: Action) -> usize;
+    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: Lasts) -> usize;
+    fn with_split(&mut self, id: &str, sides: &[&[usize]]) -> usize;
+    fn with_delay(&mut self, id: &str, latency: u64) -> usize;
+    fn with_load(&mut self, rate: f64, nodes: &[usize], lasts: u64) -> usize;
+    fn with_expect(&mut self, what: What, nodes: Option<&[usize]>, window: Window) -> usize;
+    fn with_heal(&mut self, id: &str) -> usize;
+    fn fault_mut(&mut self, step: usize) -> &mut Fault;
+}
+
+impl PlanExt for Plan {
+    fn fault_mut(&mut self, step: usize) -> &mut Fault {
+        match &mut self.steps[step].action {
+            Action::Fault(fault) => fault,
+            other => panic!("no fault: {other:?}"),
+        }
+    }
+
     fn step(&mut self, id: Option<&str>, action: Action) -> usize {
         let index = self.steps.len();
         self.steps.push(Step {
@@ -150,7 +170,7 @@ impl Plan {
             lasts,
             component: None,
             wipe: false,
-            on_restart: crate::model::OnRestart::Reapply,
+            on_restart: trialnet_model::OnRestart::Reapply,
         };
         self.step(Some(id), Action::Fault(fault))
     }
@@ -559,7 +579,11 @@ fn caught<'a>(report: &'a Report, code: &str, class: Class, node: Option<usize>)
     assert_eq!(finding.class, class, "{finding:#?}");
     assert_eq!(finding.node, node.map(|i| format!("validator-{i}")), "{finding:#?}");
     assert_eq!(report.verdict, class, "{:#?}", report.findings);
-    assert!(super::codes::CODES.iter().any(|(known, ..)| *known == code));
+    assert!(
+        trialnet_model::codes::findings::CODES
+            .iter()
+            .any(|(known, ..)| *known == code)
+    );
     assert!(!finding.expected.is_empty() && !finding.seen.is_empty());
     finding
 }

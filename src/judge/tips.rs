@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::record::Header;
+use trialnet_model::{Plan, effects};
+
 use super::Judge;
-use crate::model::{Plan, effects};
-use crate::record::Header;
 
 /// What is held back.
 #[derive(Clone, Debug)]

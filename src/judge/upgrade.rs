@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use trialnet_model::crash::TAIL_LABEL;
+use trialnet_model::record::UpgradeState;
+use trialnet_model::upgrade::{KeyMove, Upgrade};
+use trialnet_model::verdict::{Class, MixedReport, MoveReport, UpgradeReport};
+use trialnet_model::{Action, FaultKind, Ms, NodeName, Step};
+
 use super::faults::Life;
 use super::nodes::Track;
 use super::notes::Draft;
 use super::{Judge, list};
-use crate::crash::TAIL_LABEL;
-use crate::model::upgrade::{KeyMove, Upgrade};
-use crate::model::verdict::{Class, MixedReport, MoveReport, UpgradeReport};
-use crate::model::{Action, FaultKind, Ms, NodeName, Step};
-use crate::record::UpgradeState;
 
 /// So long, or three blocks, nothing has to grow for a chain to stand still.
 const STILL: Ms = Ms::secs(3);

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::quorum::Forecast;
+use trialnet_model::record::Header;
+use trialnet_model::upgrade::{KeyMove, Upgrade};
+use trialnet_model::verdict::{Class, Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
+use trialnet_model::{Action, FORMAT, FaultKind, Invariant, Lasts, Ms, Snapshot, Step};
+
 use super::agreement::{Agreement, Conflict, Group};
 use super::expect::what_words;
 use super::faults::{Life, STEADY};
 use super::nodes::BrokenLink;
 use super::notes::{Draft, Note};
 use super::{Answer, GAP, Judge, TIE, WITNESSES, list, short};
-use crate::model::exhaustion::is_exhaustion;
-use crate::model::upgrade::{KeyMove, Upgrade};
-use crate::model::verdict::{Class, Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
-use crate::model::{Action, FORMAT, FaultKind, Invariant, Lasts, Ms, Snapshot, Step};
-use crate::quorum::Forecast;
-use crate::record::Header;
 
 /// After this many blocks, states of the application have to have been seen: they are asked for once a second only.
 const STATES_FROM: u64 = 10;

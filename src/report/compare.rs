@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::model::verdict::Report;
+use trialnet_model::verdict::Report;
 
 use super::folder::FolderError;
 use super::page;

@@ -17,11 +17,10 @@ use fs_err as fs;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 use sha2::{Digest, Sha256};
-
-use crate::judge::Judge;
-use crate::model::verdict::Report;
-use crate::model::{FORMAT, Plan};
-use crate::record::{Event, Record, Stamped};
+use trialnet_judge::Judge;
+use trialnet_model::record::{Event, Record, Stamped};
+use trialnet_model::verdict::Report;
+use trialnet_model::{FORMAT, Plan};
 
 use super::lines::Lines;
 use super::words::clean;
@@ -47,50 +46,6 @@ pub const HOME: &str = ".trialnet";
 
 /// Of a long log, only the end is read to find its last lines: so many bytes.
 const TAIL_BYTES: u64 = 64 * 1024;
-
-/// Each code of [`FolderError`] with its title and its explanation.
-pub const CODES: &[(&str, &str, &str)] = &[
-    (
-        "folder/missing",
-        "there is no run folder at this path",
-        "A run prints the path of its folder at the end; by default it is under .trialnet/runs.",
-    ),
-    (
-        "folder/exists",
-        "the folder for a new run is not empty",
-        "Evidence of an earlier run is never overwritten. Give another --run-dir, or remove the folder.",
-    ),
-    (
-        "folder/no-plan",
-        "a run folder without plan.json",
-        "The folder was not written by trialnet, or the run ended before its plan was made. It cannot be judged; run the scenario again.",
-    ),
-    (
-        "folder/bad-plan",
-        "plan.json or verdict.json cannot be read",
-        "The file is not what trialnet writes: it was changed, or cut off. Run the scenario again.",
-    ),
-    (
-        "folder/no-records",
-        "a run folder without records.jsonl",
-        "The run ended before its first record. It cannot be judged; run the scenario again.",
-    ),
-    (
-        "folder/bad-record",
-        "a line of records.jsonl is not a record",
-        "Only the last line may be torn, when trialnet was killed while it wrote. Any other bad line means that the file was changed after the run: its verdict would be worth nothing.",
-    ),
-    (
-        "folder/format",
-        "the run folder has a format that this version does not know",
-        "It was written by another version of trialnet. Judge it with that version (the first record names it).",
-    ),
-    (
-        "folder/io",
-        "the run folder cannot be read or written",
-        "Look at the cause: permissions, or a full disk. Give another --run-dir if need be.",
-    ),
-];
 
 /// Why a run folder cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -165,10 +120,7 @@ impl FolderError {
     /// The way out.
     #[must_use]
     pub fn help(&self) -> &'static str {
-        CODES
-            .iter()
-            .find(|(code, ..)| *code == self.code())
-            .map_or("", |(_, _, text)| text)
+        trialnet_model::codes::find(self.code()).map_or("", |(_, _, text)| text)
     }
 }
 
@@ -679,7 +631,7 @@ mod tests {
         let long = sample::at(99_000, long);
         append(
             &path,
-            &String::from_utf8(crate::record::json_line(&long).unwrap()).unwrap(),
+            &String::from_utf8(trialnet_model::record::json_line(&long).unwrap()).unwrap(),
         );
         let mut file = fs::OpenOptions::new().append(true).open(path.join(RECORDS)).unwrap();
         file.write_all(b"{\"at\":99001,\"record\":{\"interrupted\":{\"signal\":\"\xff\"}}}\n")
@@ -772,11 +724,6 @@ mod tests {
 
     #[test]
     fn every_code_is_documented_once() {
-        let mut codes: Vec<&str> = CODES.iter().map(|(code, ..)| *code).collect();
-        codes.sort_unstable();
-        let number = codes.len();
-        codes.dedup();
-        assert_eq!(codes.len(), number);
         assert!(FolderError::Missing(PathBuf::new()).help().contains(".trialnet/runs"));
     }
 }

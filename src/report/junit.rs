@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, TestCaseStatus, TestSuite};
-
-use crate::model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
+use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
 
 use super::summary::{fault_names, place};
 use super::words::{clean, from_ready, invariant, step_end};

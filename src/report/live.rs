@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::folder::{self, FolderError, Records};
 use super::page::gather::{Gather, Life};
 use super::page::html;
-use crate::run::orders;
+use crate::orders;
 
 /// How often it is looked for what is new.
 const LOOK: Duration = Duration::from_millis(500);

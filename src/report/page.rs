@@ -8,11 +8,11 @@ pub(super) mod gather;
 
 use std::path::Path;
 
+use gather::{Gather, Life};
 use serde::Serialize;
 
 use super::compare::Figures;
 use super::folder::{self, FolderError};
-use gather::{Gather, Life};
 
 /// The file in the run folder.
 pub const FILE: &str = "report.html";
@@ -89,12 +89,12 @@ pub(super) fn word(value: &impl Serialize) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
+    use trialnet_model::Plan;
+    use trialnet_model::record::{Event, Stamped};
 
     use super::super::folder::Folder;
     use super::super::sample;
     use super::*;
-    use crate::model::Plan;
-    use crate::record::{Event, Stamped};
 
     fn folder(plan: &Plan, records: &[Stamped]) -> tempfile::TempDir {
         let place = tempfile::tempdir().unwrap();

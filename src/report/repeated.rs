@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use indexmap::IndexMap;
-
-use crate::model::verdict::Verdict;
-use crate::ui::paint;
+use trialnet_model::verdict::Verdict;
 
 use super::compare::{Figures, quantile, time};
 use super::summary::{headline, place};
 use super::words::{count, cut, table, wrap};
+use crate::ui::paint;
 
 /// So many runs that did not pass are named of each scenario.
 const NAMED: usize = 10;
@@ -122,9 +121,10 @@ fn seeds(runs: &[&Once]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::verdict::Report;
+
     use super::super::sample;
     use super::*;
-    use crate::model::verdict::Report;
 
     fn once(number: u64, mut report: Report) -> Once {
         report.seed = number;

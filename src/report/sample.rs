@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
-use crate::model::*;
-use crate::quorum::{Engine, Forecast};
-use crate::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, Stamped, StepState};
+use trialnet_model::quorum::{Engine, Forecast};
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, Stamped, StepState};
+use trialnet_model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
+use trialnet_model::*;
 
 use super::folder::LogTail;
 use super::words::title;
 
-pub(crate) fn plan() -> Plan {
+pub fn plan() -> Plan {
     let validators = names("validator", 4);
     let mut nodes: Vec<Node> = validators
         .iter()
@@ -40,7 +40,7 @@ pub(crate) fn plan() -> Plan {
         about: Some("One of four validators dies for five seconds; the others go on, and it catches up.".into()),
         seed: 42,
         backend: BackendKind::Local,
-        kubernetes: crate::model::Kubernetes::default(),
+        kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
@@ -51,7 +51,7 @@ pub(crate) fn plan() -> Plan {
             initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
-            keys: crate::model::Keys::Seed,
+            keys: trialnet_model::Keys::Seed,
             attach: None,
             config: BTreeMap::from([("timeout".to_owned(), serde_json::json!("1s"))]),
             nodes,
@@ -102,7 +102,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                 lasts: Lasts::For(Ms::secs(5)),
                 component: None,
                 wipe: false,
-                on_restart: crate::model::OnRestart::Reapply,
+                on_restart: trialnet_model::OnRestart::Reapply,
             }),
         ),
         (None, None, expect(What::Recovery { of: "victim".into() }, 20)),
@@ -123,7 +123,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                 lasts: Lasts::UntilHealed,
                 component: None,
                 wipe: false,
-                on_restart: crate::model::OnRestart::Reapply,
+                on_restart: trialnet_model::OnRestart::Reapply,
             }),
         ),
         (
@@ -152,7 +152,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
 }
 
 /// Ten validators and ninety full nodes.
-pub(crate) fn wide_plan() -> Plan {
+pub fn wide_plan() -> Plan {
     let mut plan = plan();
     let validators = names("validator", 10);
     plan.network.nodes = validators
@@ -165,7 +165,7 @@ pub(crate) fn wide_plan() -> Plan {
     plan
 }
 
-pub(crate) fn names(prefix: &str, number: usize) -> Vec<NodeName> {
+pub fn names(prefix: &str, number: usize) -> Vec<NodeName> {
     (0..number).map(|index| format!("{prefix}-{index}")).collect()
 }
 
@@ -178,9 +178,9 @@ fn node(name: &str, group: &str, role: Role) -> Node {
         version: "1".into(),
         config: BTreeMap::new(),
         start: Start::Auto,
-        resources: crate::model::Resources::default(),
+        resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: crate::model::SyncBy::Blocks,
+        sync: trialnet_model::SyncBy::Blocks,
     }
 }
 
@@ -199,11 +199,11 @@ fn expect(what: What, within: u64) -> Action {
     })
 }
 
-pub(crate) fn at(at: u64, record: Record) -> Stamped {
+pub fn at(at: u64, record: Record) -> Stamped {
     Stamped { at: Ms(at), record }
 }
 
-pub(crate) fn status(node: &str, sent: u64, height: u64) -> Record {
+pub fn status(node: &str, sent: u64, height: u64) -> Record {
     Record::Sample(Sample {
         node: node.into(),
         sent: Ms(sent),
@@ -216,7 +216,7 @@ pub(crate) fn status(node: &str, sent: u64, height: u64) -> Record {
     })
 }
 
-pub(crate) fn started(node: &str, generation: u32) -> Record {
+pub fn started(node: &str, generation: u32) -> Record {
     Record::Node {
         node: node.into(),
         event: NodeEvent::Started {
@@ -228,7 +228,7 @@ pub(crate) fn started(node: &str, generation: u32) -> Record {
     }
 }
 
-pub(crate) fn exited(node: &str, asked: bool) -> Record {
+pub fn exited(node: &str, asked: bool) -> Record {
     let tail = ["starting", "block 6", "block 7", "panicked at 'no state'"]
         .map(str::to_owned)
         .to_vec();
@@ -247,7 +247,7 @@ pub(crate) fn exited(node: &str, asked: bool) -> Record {
     }
 }
 
-pub(crate) fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
+pub fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
     let detail = match state {
         FaultState::Verified => "process 101 is gone, nobody listens at its RPC port",
         _ => "",
@@ -260,12 +260,12 @@ pub(crate) fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
     }
 }
 
-pub(crate) fn step(step: usize, state: StepState) -> Record {
+pub fn step(step: usize, state: StepState) -> Record {
     Record::Step { step, state }
 }
 
 /// The records of a run that ends with a fork, and is then interrupted.
-pub(crate) fn records() -> Vec<Stamped> {
+pub fn records() -> Vec<Stamped> {
     let begin = Record::Begin {
         format: FORMAT,
         trialnet: "0.1.0".into(),
@@ -315,7 +315,7 @@ pub(crate) fn records() -> Vec<Stamped> {
 }
 
 /// All events of that run.
-pub(crate) fn events() -> Vec<Event> {
+pub fn events() -> Vec<Event> {
     let mut events = Vec::new();
     for record in records() {
         let found = record.at == Ms(10_050);
@@ -328,7 +328,7 @@ pub(crate) fn events() -> Vec<Event> {
     events
 }
 
-pub(crate) fn fork() -> Finding {
+pub fn fork() -> Finding {
     Finding {
         code: "safety/fork".into(),
         class: Verdict::SafetyViolated,
@@ -356,7 +356,7 @@ fn finding(class: Verdict, code: &str, node: Option<&str>, step: Option<usize>, 
     }
 }
 
-pub(crate) fn passed() -> Report {
+pub fn passed() -> Report {
     let ends = [1_100, 1_310, 10_200, 10_600, 11_000, 12_000];
     let plan = plan();
     let steps = plan.steps.iter().zip(ends).map(|(step, end)| StepReport {
@@ -431,7 +431,7 @@ fn ended(at: usize, state: StepEnd, findings: Vec<Finding>) -> Report {
     report
 }
 
-pub(crate) fn violated() -> Report {
+pub fn violated() -> Report {
     let interrupted = finding(
         Verdict::Interrupted,
         "run/interrupted",
@@ -452,7 +452,7 @@ pub(crate) fn violated() -> Report {
 }
 
 /// One report for each verdict, worst first.
-pub(crate) fn every_verdict() -> Vec<Report> {
+pub fn every_verdict() -> Vec<Report> {
     let one = |at, state, class, code, node, step, expected, seen| {
         ended(at, state, vec![finding(class, code, node, step, expected, seen)])
     };
@@ -514,7 +514,7 @@ pub(crate) fn every_verdict() -> Vec<Report> {
     ]
 }
 
-pub(crate) fn not_put_back() -> Report {
+pub fn not_put_back() -> Report {
     let mut broken = finding(
         Verdict::Infrastructure,
         super::summary::REVERT_FAILED,
@@ -528,7 +528,7 @@ pub(crate) fn not_put_back() -> Report {
 }
 
 /// Everything too long at once: many steps, faults, findings, long texts, wide node lists.
-pub(crate) fn monstrous() -> Report {
+pub fn monstrous() -> Report {
     let mut report = not_put_back();
     let long = "a rather long text about what a node did, with its hash 0123456789ABCDEF; ".repeat(12);
     for finding in &mut report.findings {
@@ -568,7 +568,7 @@ pub(crate) fn monstrous() -> Report {
     report
 }
 
-pub(crate) fn logs() -> Vec<LogTail> {
+pub fn logs() -> Vec<LogTail> {
     let lines = [
         "height 12",
         "height 13",

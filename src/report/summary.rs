@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::crash::CAUSE_LABEL;
-use crate::model::exhaustion::is_exhaustion;
-use crate::model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, StepReport, UpgradeReport, Verdict};
-use crate::model::{Action, BackendKind, FaultKind, Plan};
-use crate::ui::paint;
+use trialnet_model::crash::CAUSE_LABEL;
+use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, StepReport, UpgradeReport, Verdict};
+use trialnet_model::{Action, BackendKind, FaultKind, Plan};
 
 use super::folder::{LogTail, RECORDS, log_tails};
 use super::words::{between, clean, count, cut, from_ready, invariant, names, step_end, table, tenths, wrap};
+use crate::ui::paint;
 
 /// No summary is longer.
 pub const LINES: usize = 40;
@@ -567,7 +567,7 @@ mod tests {
     #[test]
     fn what_was_switched_off_stands_beside_passed() {
         let mut report = sample::passed();
-        report.off = vec![crate::model::Invariant::Fork, crate::model::Invariant::MaxLag];
+        report.off = vec![trialnet_model::Invariant::Fork, trialnet_model::Invariant::MaxLag];
         let text = shown(&report, &[]);
         assert_eq!(
             text.lines().next(),

@@ -4,19 +4,19 @@
 
 use std::path::PathBuf;
 
-use crate::model::membership::PowerChange;
-use crate::model::upgrade::KeyMove;
-use crate::model::verdict::{Class, Finding, Verdict};
-use crate::model::{Ms, Plan};
-use crate::record::{
+use trialnet_model::membership::PowerChange;
+use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, Stamped, StepState, TxEvent,
     UpgradeState,
 };
-use crate::ui::{Live, Ui, paint};
+use trialnet_model::upgrade::KeyMove;
+use trialnet_model::verdict::{Class, Finding, Verdict};
+use trialnet_model::{Ms, Plan};
 
 use super::summary::{self, Context};
 use super::view::{View, phase_word};
 use super::words::{clean, count, cut, kind_of, names, power_change, tenths, when};
+use crate::ui::{Live, Ui, paint};
 
 /// How often the heights are printed where nothing moves.
 const BEAT: Ms = Ms::secs(10);
@@ -412,14 +412,17 @@ mod tests {
 
     #[test]
     fn a_key_that_moves_is_no_upgrade() {
-        let options = crate::scenario::Options {
+        let options = trialnet_scenario::Options {
             seed: Some(1),
-            backend: crate::model::BackendKind::Local,
-            capabilities: crate::run::capabilities(crate::model::BackendKind::Local),
-            adapter: crate::chain::adapter,
+            backend: trialnet_model::BackendKind::Local,
+            capabilities: &trialnet_model::spec::Capabilities {
+                backend: "local",
+                lacks: [].into(),
+            },
+            adapter: trialnet_chain::adapter,
         };
         let text = include_str!("../../scenarios/upgrades/cometbft-key-moves.toml");
-        let plan = crate::scenario::load_text("key-moves.toml", text, &options).unwrap();
+        let plan = trialnet_scenario::load_text("key-moves.toml", text, &options).unwrap();
         let planned = of_fault(&plan, "replaced.1", FaultState::Planned, &["full-0".to_owned()], "");
         assert_eq!(planned, "key move replaced.1 planned on full-0");
         let keys = plan.upgrades().find_map(|(_, upgrade)| upgrade.keys.clone()).unwrap();

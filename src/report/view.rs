@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
-
-use crate::model::verdict::Class;
-use crate::model::{Ms, NodeName, Plan, Start};
-use crate::record::{Event, FaultState, NodeEvent, Phase, Record, Stamped, StepState, TxEvent, UpgradeState};
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Stamped, StepState, TxEvent, UpgradeState};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Ms, NodeName, Plan, Start};
 
 use super::words::{count, cut, kind_of, names, tenths, title};
 
@@ -379,9 +378,10 @@ const fn state_word(state: NodeState) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::record::Silence;
+
     use super::super::sample;
     use super::*;
-    use crate::record::Silence;
 
     fn view(plan: &Plan, records: impl IntoIterator<Item = Stamped>) -> View {
         let mut view = View::new(plan);

@@ -1,9 +1,9 @@
 //! Words for people: counts, moments, lists of nodes, steps in a few words, tables.
 
-use crate::model::membership::{By, PowerChange};
-use crate::model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use crate::model::verdict::{StepEnd, StepReport};
-use crate::model::{
+use trialnet_model::membership::{By, PowerChange};
+use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
+use trialnet_model::verdict::{StepEnd, StepReport};
+use trialnet_model::{
     Action, Bounds, Call, Expect, Fault, FaultKind, Invariant, Lasts, NodeName, OnRestart, Outage, Plan, Removal,
     Snapshot, Start, Step, Stress, Targets, TxBody, What, When, Window, bits, mebibytes,
 };
@@ -501,8 +501,9 @@ pub const fn start(start: Start) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::Ms;
+
     use super::*;
-    use crate::model::Ms;
 
     fn nodes(prefix: &str, indices: impl IntoIterator<Item = u32>) -> Vec<String> {
         indices.into_iter().map(|index| format!("{prefix}-{index}")).collect()
@@ -564,7 +565,7 @@ mod tests {
                 lasts: Lasts::UntilHealed,
                 component: None,
                 wipe: false,
-                on_restart: crate::model::OnRestart::Reapply,
+                on_restart: trialnet_model::OnRestart::Reapply,
             })
         };
         assert_eq!(
@@ -585,7 +586,7 @@ mod tests {
             lasts: Lasts::For(Ms::secs(5)),
             component: None,
             wipe: false,
-            on_restart: crate::model::OnRestart::Reapply,
+            on_restart: trialnet_model::OnRestart::Reapply,
         };
         assert_eq!(fault(&leader), "pause the proposer among v-0..3 for 5s");
     }

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest, Sha256};
+use trialnet_model::effects::net_of;
+use trialnet_model::quorum::{Effect, Engine, Forecast, Net, reckon};
+use trialnet_model::{Fault, FaultKind, Lasts, Ms, Plan, Targets, Timed};
 
 use super::forecast::effects_of;
-use crate::model::effects::net_of;
-use crate::model::{Fault, FaultKind, Lasts, Ms, Plan, Targets, Timed};
-use crate::quorum::{Effect, Engine, Forecast, Net, reckon};
 
 /// The resolution of beginnings.
 const TICK: Ms = Ms(10);
@@ -291,7 +291,7 @@ pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, 
         targets: Targets::Nodes(targets),
         component: None,
         wipe: false,
-        on_restart: crate::model::OnRestart::Reapply,
+        on_restart: trialnet_model::OnRestart::Reapply,
     }
 }
 
@@ -347,10 +347,10 @@ fn len<'a, T: 'a>(items: impl IntoIterator<Item = &'a T>) -> u64 {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use trialnet_chain::sample::plan;
+    use trialnet_model::ChainKind;
 
     use super::*;
-    use crate::chain::tests::plan;
-    use crate::model::ChainKind;
 
     fn all() -> Vec<(Kind, u64)> {
         [
@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn what_somebody_else_made_is_killed_for_its_platform_to_start_again_and_not_too_often() {
         let mut plan = seeded(7, &[10; 4]);
-        plan.network.attach = Some(crate::model::Attach {
+        plan.network.attach = Some(trialnet_model::Attach {
             namespace: "chain".to_owned(),
             selector: String::new(),
             rpc_port: None,

@@ -14,15 +14,16 @@ mod tests;
 
 use std::collections::{BTreeSet, HashMap};
 
-pub(super) use self::timeline::injection;
-use self::timeline::{On, Outlook, Timeline, View};
-use crate::model::effects::effect_of;
-use crate::model::membership::Membership;
-use crate::model::upgrade::{Proposal, Upgrade};
-use crate::model::{
+use trialnet_model::effects::effect_of;
+use trialnet_model::membership::Membership;
+use trialnet_model::quorum::{Effect, Engine, Forecast, Net, reckon};
+use trialnet_model::upgrade::{Proposal, Upgrade};
+use trialnet_model::{
     Action, Asked, Bounds, Expect, Fault, FaultKind, Lasts, Ms, NodeName, Plan, Step, Sum, Targets, What, When, Window,
 };
-use crate::quorum::{Effect, Engine, Forecast, Net, reckon};
+
+pub(super) use self::timeline::injection;
+use self::timeline::{On, Outlook, Timeline, View};
 
 /// The file expects what the arithmetic excludes.
 pub const CONTRADICTION: &str = "quorum/contradiction";
@@ -293,7 +294,7 @@ impl Check<'_> {
             "wait for its end first: `expect.recovery = {{ of = \"{id}\", within = \"{}\" }}`",
             lasts + Ms::secs(30)
         );
-        self.refuse(step.index, crate::scenario::explain::ALREADY_DOWN, message, help);
+        self.refuse(step.index, trialnet_model::codes::scenario::ALREADY_DOWN, message, help);
     }
 
     /// A fault for which the rehearsal leaves no room.
@@ -310,7 +311,7 @@ impl Check<'_> {
             self.undetermined_said = true;
             self.refuse(
                 index,
-                crate::scenario::explain::QUORUM_CHAOS,
+                trialnet_model::codes::scenario::QUORUM_CHAOS,
                 format!(
                     "together with the rehearsal, which may strike at any moment, the chain need not go on: {why}{}",
                     self.with(&outlook)
@@ -653,7 +654,12 @@ impl Check<'_> {
             "no chain with a block each {block} is above {highest} within the run's {run}, so this says nothing"
         );
         let help = "give a height that could be passed, or expect one that has to be reached (`at_least`)";
-        self.refuse(step.index, crate::scenario::explain::BOUNDS, message, help.into());
+        self.refuse(
+            step.index,
+            trialnet_model::codes::scenario::BOUNDS,
+            message,
+            help.into(),
+        );
         true
     }
 
@@ -682,7 +688,12 @@ impl Check<'_> {
             ),
             _ => return false,
         };
-        self.refuse(step.index, crate::scenario::explain::BOUNDS, message, help.into());
+        self.refuse(
+            step.index,
+            trialnet_model::codes::scenario::BOUNDS,
+            message,
+            help.into(),
+        );
         true
     }
 

@@ -1,7 +1,8 @@
 //! The misbehaviours of a devnode, as far as a plan has to know them.
 
+use trialnet_model::misbehave::{ALL, Misbehaviour, Spec};
+
 use super::diag::did_you_mean;
-use crate::devnode::misbehave::{ALL, Misbehaviour, Spec};
 
 /// Whether the power of a node that does this cannot be counted on. `nodes` are the names of the network's.
 ///
@@ -15,7 +16,7 @@ pub(super) fn byzantine<'a>(how: &str, nodes: impl Iterator<Item = &'a str> + Cl
     }
     let spec: Spec = how
         .parse()
-        .map_err(|error: crate::devnode::misbehave::SpecError| (error.problem, error.help))?;
+        .map_err(|error: trialnet_model::misbehave::SpecError| (error.problem, error.help))?;
     match spec.peers.iter().find(|peer| !nodes.clone().any(|node| node == *peer)) {
         Some(peer) => Err((format!("the network has no node \"{peer}\""), did_you_mean(peer, nodes))),
         None => Ok(spec.what.byzantine()),

@@ -59,8 +59,9 @@ fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Rang
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::BackendKind;
+
     use super::*;
-    use crate::model::BackendKind;
 
     #[test]
     fn only_relative_paths_on_the_host_are_replaced() {
@@ -83,10 +84,19 @@ mod tests {
                         groups.validator = { role = \"validator\" }\n[versions.mine]\nbinary = './noded'\n\
                         [[steps]]\nwait = \"1s\"\n"
             .to_owned();
+        let options = crate::Options {
+            seed: Some(1),
+            backend: BackendKind::Local,
+            capabilities: &trialnet_model::spec::Capabilities {
+                backend: "local",
+                lacks: [].into(),
+            },
+            adapter: trialnet_chain::adapter,
+        };
         for directory in [&original, &other] {
             let file = directory.path().join("scenario.toml");
             std::fs::write(&file, &text).unwrap();
-            let loaded = crate::run::load(&file, BackendKind::Local, Some(1)).unwrap();
+            let loaded = crate::load(&file, &options).unwrap();
             let binary = loaded.plan.versions["mine"].binary.as_deref();
             assert_eq!(binary, original.path().join("noded").to_str());
             text = loaded.text;

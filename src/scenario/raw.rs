@@ -8,16 +8,12 @@ mod matrix;
 mod read;
 mod value;
 
-use schemars::JsonSchema;
-
 pub(super) use matrix::{Case, Matrix, cases};
 pub(super) use read::{At, document, read};
-pub(super) use value::{Config, Down, Json, Latency, Named, Power, Question, Rate, Time, json};
-
-use crate::model;
-use crate::quorum::Engine;
-
 use read::{table, words};
+use schemars::JsonSchema;
+use trialnet_model::quorum::Engine;
+pub(super) use value::{Config, Down, Json, Latency, Named, Power, Question, Rate, Time, json};
 
 /// A list of selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"all"`, `"@id"` (the targets of an earlier fault),
 /// each with `!` before it to leave these out.
@@ -1391,17 +1387,17 @@ table! {
 
 words! {
     /// Which chain the nodes run.
-    Chain "chain" -> model::ChainKind {
+    Chain "chain" -> trialnet_model::ChainKind {
         /// Trialnet's own small BFT chain; nothing has to be installed.
-        "devnode" => model::ChainKind::Devnode,
+        "devnode" => trialnet_model::ChainKind::Devnode,
         /// CometBFT with its built-in key-value application.
-        "cometbft" => model::ChainKind::Cometbft,
+        "cometbft" => trialnet_model::ChainKind::Cometbft,
         /// Ethereum: geth with Clique, the proof of authority.
-        "ethereum" => model::ChainKind::Ethereum,
+        "ethereum" => trialnet_model::ChainKind::Ethereum,
         /// The Cosmos SDK: its own `simd`, or any program made with it.
-        "cosmos-sdk" => model::ChainKind::CosmosSdk,
+        "cosmos-sdk" => trialnet_model::ChainKind::CosmosSdk,
         /// Any program, as `custom` describes it.
-        "custom" => model::ChainKind::Custom,
+        "custom" => trialnet_model::ChainKind::Custom,
     } later {
         "cita-cloud",
     }
@@ -1442,55 +1438,55 @@ words! {
 
 words! {
     /// How a height is written in a question.
-    Numbering "numbers" -> model::custom::Numbers {
+    Numbering "numbers" -> trialnet_model::custom::Numbers {
         /// 16
-        "number" => model::custom::Numbers::Number,
+        "number" => trialnet_model::custom::Numbers::Number,
         /// "16"
-        "decimal" => model::custom::Numbers::Decimal,
+        "decimal" => trialnet_model::custom::Numbers::Decimal,
         /// "0x10"
-        "hex" => model::custom::Numbers::Hex,
+        "hex" => trialnet_model::custom::Numbers::Hex,
     } later {}
 }
 
 words! {
     /// What a node does for consensus.
-    Role "role" -> model::Role {
+    Role "role" -> trialnet_model::Role {
         /// Votes with its power.
-        "validator" => model::Role::Validator,
+        "validator" => trialnet_model::Role::Validator,
         /// Follows and relays.
-        "full" => model::Role::Full,
+        "full" => trialnet_model::Role::Full,
     } later { "seed", "light", }
 }
 
 words! {
     /// When a node is started.
-    Start "start" -> model::Start {
+    Start "start" -> trialnet_model::Start {
         /// With the network.
-        "auto" => model::Start::Auto,
+        "auto" => trialnet_model::Start::Auto,
         /// By a `start` step.
-        "manual" => model::Start::Manual,
+        "manual" => trialnet_model::Start::Manual,
     } later {}
 }
 
 words! {
     /// How a node that starts later comes to where the others are.
-    Sync "sync" -> model::SyncBy {
+    Sync "sync" -> trialnet_model::SyncBy {
         /// It fetches every block from the first on.
-        "blocks" => model::SyncBy::Blocks,
+        "blocks" => trialnet_model::SyncBy::Blocks,
         /// It begins with the application's state of a late height, as others offer it (state sync), and fetches the blocks after that.
-        "state" => model::SyncBy::State,
+        "state" => trialnet_model::SyncBy::State,
     } later {}
 }
 
 words! {
     /// Whether a node's data outlives its process.
-    Persistence "persistence" -> model::Persistence {
+    Persistence "persistence" -> trialnet_model::Persistence {
         /// Data stays when the process is killed or replaced.
-        "volume" => model::Persistence::Volume,
+        "volume" => trialnet_model::Persistence::Volume,
         /// Data stays when the process is killed or replaced, and goes with the pod: volumes of memory, of the size `storage`.
-        "memory" => model::Persistence::Memory,
+        "memory" => trialnet_model::Persistence::Memory,
         /// Data goes with the process.
-        "ephemeral" => model::Persistence::Ephemeral,
+        "ephemeral" => trialnet_model::Persistence::Ephemeral,
     } later {}
 }
 
@@ -1519,94 +1515,94 @@ words! {
 
 words! {
     /// Which nodes of an upgrade at once.
-    Strategy "strategy" -> model::upgrade::Strategy {
+    Strategy "strategy" -> trialnet_model::upgrade::Strategy {
         /// One node after the other.
-        "rolling" => model::upgrade::Strategy::Rolling,
+        "rolling" => trialnet_model::upgrade::Strategy::Rolling,
         /// As many at once as `batch` says.
-        "batch" => model::upgrade::Strategy::Batch,
+        "batch" => trialnet_model::upgrade::Strategy::Batch,
         /// One node first, then the others, as many at once as `batch` says.
-        "canary" => model::upgrade::Strategy::Canary,
+        "canary" => trialnet_model::upgrade::Strategy::Canary,
         /// All at once.
-        "all-at-once" => model::upgrade::Strategy::AllAtOnce,
+        "all-at-once" => trialnet_model::upgrade::Strategy::AllAtOnce,
         /// All end by themselves when they have the block of `height`, as the chain's own setting for that says, and go on as what they become.
-        "at-height" => model::upgrade::Strategy::AtHeight,
+        "at-height" => trialnet_model::upgrade::Strategy::AtHeight,
     } later {}
 }
 
 words! {
     /// What follows when an upgrade fails on a node.
-    OnFailure "on_failure" -> model::upgrade::OnFailure {
+    OnFailure "on_failure" -> trialnet_model::upgrade::OnFailure {
         /// Everything stays as it is, and the step has failed.
-        "stop" => model::upgrade::OnFailure::Stop,
+        "stop" => trialnet_model::upgrade::OnFailure::Stop,
         /// What was moved goes back to the version that it had, the last batch first, and the step has failed.
-        "rollback" => model::upgrade::OnFailure::Rollback,
+        "rollback" => trialnet_model::upgrade::OnFailure::Rollback,
         /// The same, and each node gets the data back that it had before it moved, but for what it has signed since: for programs that leave data behind which
         /// the older one cannot read.
-        "restore" => model::upgrade::OnFailure::Restore,
+        "restore" => trialnet_model::upgrade::OnFailure::Restore,
     } later {}
 }
 
 words! {
     /// How a machine fails.
-    Fails "how" -> model::Outage {
+    Fails "how" -> trialnet_model::Outage {
         /// It is off: everything on it has ended.
-        "stop" => model::Outage::Stop,
+        "stop" => trialnet_model::Outage::Stop,
         /// It halts: nothing on it moves.
-        "pause" => model::Outage::Pause,
+        "pause" => trialnet_model::Outage::Pause,
     } later {}
 }
 
 words! {
     /// Where the validators' keys are made.
-    Keys "keys" -> model::Keys {
+    Keys "keys" -> trialnet_model::Keys {
         /// By trialnet, from the seed.
-        "seed" => model::Keys::Seed,
+        "seed" => trialnet_model::Keys::Seed,
         /// By the chain's own program where the node runs, once; they outlive every kill and never leave the node.
-        "in-place" => model::Keys::InPlace,
+        "in-place" => trialnet_model::Keys::InPlace,
     } later {}
 }
 
 words! {
     /// What kind of cluster it is.
-    Provider "provider" -> model::Provider {
+    Provider "provider" -> trialnet_model::Provider {
         /// Kubernetes in docker: images are loaded into its nodes.
-        "kind" => model::Provider::Kind,
+        "kind" => trialnet_model::Provider::Kind,
         /// minikube: images are loaded by its own program.
-        "minikube" => model::Provider::Minikube,
+        "minikube" => trialnet_model::Provider::Minikube,
         /// Any other cluster: images come from a registry.
-        "existing" => model::Provider::Existing,
+        "existing" => trialnet_model::Provider::Existing,
     } later {}
 }
 
 words! {
     /// When images are pulled.
-    PullPolicy "pull_policy" -> model::PullPolicy {
+    PullPolicy "pull_policy" -> trialnet_model::PullPolicy {
         /// Each time.
-        "always" => model::PullPolicy::Always,
+        "always" => trialnet_model::PullPolicy::Always,
         /// Unless the node has it.
-        "if-not-present" => model::PullPolicy::IfNotPresent,
+        "if-not-present" => trialnet_model::PullPolicy::IfNotPresent,
         /// Not at all.
-        "never" => model::PullPolicy::Never,
+        "never" => trialnet_model::PullPolicy::Never,
     } later {}
 }
 
 words! {
     /// How link faults are injected between pods.
-    LinkFaults "link_faults" -> model::LinkFaults {
+    LinkFaults "link_faults" -> trialnet_model::LinkFaults {
         /// By TCP proxies inside the pods. Needs no privileges, but the nodes must dial only the peer addresses that trialnet gives them.
-        "proxies" => model::LinkFaults::Proxies,
+        "proxies" => trialnet_model::LinkFaults::Proxies,
         /// By the privileged node agent, in all packets between two pods. Works with peer discovery, UDP and QUIC.
-        "packets" => model::LinkFaults::Packets,
+        "packets" => trialnet_model::LinkFaults::Packets,
     } later {}
 }
 
 words! {
     /// Where the observer runs.
-    ObserveFrom "from" -> model::ObserveFrom {
+    ObserveFrom "from" -> trialnet_model::ObserveFrom {
         /// In trialnet's own process.
-        "here" => model::ObserveFrom::Here,
+        "here" => trialnet_model::ObserveFrom::Here,
         /// In a pod of the namespace: it asks the nodes without the API server in between, and still sees them when that is out.
-        "cluster" => model::ObserveFrom::Cluster,
+        "cluster" => trialnet_model::ObserveFrom::Cluster,
     } later {}
 }
 
@@ -1632,56 +1628,56 @@ words! {
 
 words! {
     /// What becomes of a fault when another pod or container takes a target's place.
-    OnRestart "on_restart" -> model::OnRestart {
+    OnRestart "on_restart" -> trialnet_model::OnRestart {
         /// It goes on: whoever takes the target's place suffers it too.
-        "reapply" => model::OnRestart::Reapply,
+        "reapply" => trialnet_model::OnRestart::Reapply,
         /// It is over for that target.
-        "drop" => model::OnRestart::Drop,
+        "drop" => trialnet_model::OnRestart::Drop,
     } later {}
 }
 
 words! {
     /// Something that is judged all the time.
-    Invariant "invariant" -> model::Invariant {
+    Invariant "invariant" -> trialnet_model::Invariant {
         /// One hash at a height on all nodes.
-        "fork" => model::Invariant::Fork,
+        "fork" => trialnet_model::Invariant::Fork,
         /// One application state at a height on all nodes.
-        "app-state" => model::Invariant::AppState,
+        "app-state" => trialnet_model::Invariant::AppState,
         /// The hash that a node gave for a height never changes.
-        "hash-change" => model::Invariant::HashChange,
+        "hash-change" => trialnet_model::Invariant::HashChange,
         /// A node's height never goes back.
-        "height-back" => model::Invariant::HeightBack,
+        "height-back" => trialnet_model::Invariant::HeightBack,
         /// The parent of block h+1 is block h.
-        "parent-link" => model::Invariant::ParentLink,
+        "parent-link" => trialnet_model::Invariant::ParentLink,
         /// A side without quorum does not grow.
-        "minority" => model::Invariant::Minority,
+        "minority" => trialnet_model::Invariant::Minority,
         /// The limit `max_stall`.
-        "max-stall" => model::Invariant::MaxStall,
+        "max-stall" => trialnet_model::Invariant::MaxStall,
         /// The limit `max_lag`.
-        "max-lag" => model::Invariant::MaxLag,
+        "max-lag" => trialnet_model::Invariant::MaxLag,
         /// No exit or restart that no step caused.
-        "restarts" => model::Invariant::Restarts,
+        "restarts" => trialnet_model::Invariant::Restarts,
         /// Every height compared on two nodes or more.
-        "coverage" => model::Invariant::Coverage,
+        "coverage" => trialnet_model::Invariant::Coverage,
     } later {}
 }
 
 words! {
     /// The verdict of a run.
-    Verdict "verdict" -> model::verdict::Verdict {
+    Verdict "verdict" -> trialnet_model::verdict::Verdict {
         /// The chain broke its own promise.
-        "safety-violated" => model::verdict::Verdict::SafetyViolated,
+        "safety-violated" => trialnet_model::verdict::Verdict::SafetyViolated,
         /// The chain did not go on where it had to.
-        "liveness-failed" => model::verdict::Verdict::LivenessFailed,
+        "liveness-failed" => trialnet_model::verdict::Verdict::LivenessFailed,
         /// An expectation of the file was not met.
-        "expectation-failed" => model::verdict::Verdict::ExpectationFailed,
+        "expectation-failed" => trialnet_model::verdict::Verdict::ExpectationFailed,
         /// Something outside the chain failed.
-        "infrastructure" => model::verdict::Verdict::Infrastructure,
+        "infrastructure" => trialnet_model::verdict::Verdict::Infrastructure,
         /// Somebody ended the run.
-        "interrupted" => model::verdict::Verdict::Interrupted,
+        "interrupted" => trialnet_model::verdict::Verdict::Interrupted,
         /// Evidence is missing and no cause is known.
-        "inconclusive" => model::verdict::Verdict::Inconclusive,
+        "inconclusive" => trialnet_model::verdict::Verdict::Inconclusive,
         /// Everything was evaluated and held.
-        "passed" => model::verdict::Verdict::Passed,
+        "passed" => trialnet_model::verdict::Verdict::Passed,
     } later {}
 }

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest, Sha256};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::effects::net_of;
+use trialnet_model::quorum::{Effect, Pick};
+use trialnet_model::{Fault, FaultKind, Lasts, Ms, NodeName, Role, Targets, quorum};
 
 use super::diag::{Problem, did_you_mean, list};
-use super::explain as code;
 use super::forecast;
 use super::raw::{At, Selectors};
 use super::validate::{Check, Here, Refer};
-use crate::model::effects::net_of;
-use crate::model::{Fault, FaultKind, Lasts, Ms, NodeName, Role, Targets};
-use crate::quorum::{self, Effect, Pick};
 
 /// Nodes by index.
 pub(super) type Nodes = BTreeSet<usize>;

@@ -26,16 +26,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use indexmap::IndexMap;
+use trialnet_chain::ChainAdapter;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::Engine;
+use trialnet_model::{ChainKind, FORMAT, Invariants, Limits, Ms, Network, Outcome, Persistence, Plan};
 
 use super::Options;
 use super::diag::{Problem, did_you_mean, nearest, place};
-use super::explain as code;
 use super::forecast::forecast;
 use super::raw::{self, At, Time};
 use super::select::{Nodes, Timeline};
-use crate::chain::ChainAdapter;
-use crate::model::{ChainKind, FORMAT, Invariants, Limits, Ms, Network, Outcome, Persistence, Plan};
-use crate::quorum::Engine;
 
 /// Checks a scenario that could be read, as far as it could be.
 ///
@@ -180,7 +180,7 @@ impl<'a> Check<'a> {
             about: None,
             seed: 0,
             backend: options.backend,
-            kubernetes: crate::model::Kubernetes::default(),
+            kubernetes: trialnet_model::Kubernetes::default(),
             network: Network {
                 chain: ChainKind::Devnode,
                 engine: Engine::default(),
@@ -194,7 +194,7 @@ impl<'a> Check<'a> {
                 nodes: Vec::new(),
                 links: Vec::new(),
                 app: None,
-                keys: crate::model::Keys::Seed,
+                keys: trialnet_model::Keys::Seed,
                 attach: None,
             },
             versions: IndexMap::new(),
@@ -340,8 +340,8 @@ impl<'a> Check<'a> {
         };
         let others = || also.iter().flat_map(|also| also.iter());
         let named = finding.iter().chain(others());
-        for finding in named.filter(|finding| crate::codes::find(finding).is_none()) {
-            let known: Vec<&str> = crate::codes::all().map(|(code, _, _)| *code).collect();
+        for finding in named.filter(|finding| trialnet_model::codes::find(finding).is_none()) {
+            let known: Vec<&str> = trialnet_model::codes::all().map(|(code, _, _)| *code).collect();
             let help = nearest(finding, &known).map_or_else(
                 || "`trialnet explain` lists all codes".to_owned(),
                 |near| format!("did you mean `{near}`?"),

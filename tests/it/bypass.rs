@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use trialnet::model::verdict::Verdict;
+use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
 

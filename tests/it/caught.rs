@@ -7,9 +7,9 @@ use std::process::Output;
 use std::{fs, str};
 
 use serde_json::Value;
-use trialnet::model::verdict::Verdict;
-use trialnet::record::Event;
-use trialnet::report::folder::Folder;
+use trialnet_model::record::Event;
+use trialnet_model::verdict::Verdict;
+use trialnet_report::folder::Folder;
 
 use crate::killed::processes;
 use crate::support::{self, assert_verdict, require_binary};

@@ -15,15 +15,17 @@ use indexmap::IndexMap;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use trialnet::backend::{Addresses, LinkId, NodeAddresses, NodeSpec, Program};
-use trialnet::chain::rpc::{Client, Rpc, Status};
-use trialnet::chain::{self, adapter, validator_key};
-use trialnet::model::{
+use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::{Config, Target, observe};
+use trialnet_chain::rpc::{Client, Rpc, Status};
+use trialnet_chain::{adapter, validator_key};
+use trialnet_model::link::LinkId;
+use trialnet_model::record::Record;
+use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
+use trialnet_model::{
     BackendKind, ChainKind, FORMAT, Invariants, Limits, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start,
     Tx, TxBody,
 };
-use trialnet::observe::{Config, Target, observe};
-use trialnet::record::{Clock, Record};
 
 use crate::support::{exe, isolate, require_binary};
 
@@ -53,10 +55,10 @@ impl Net {
             node: "validator-0".into(),
         };
         let version = &self.plan.network.version;
-        chain::tx_bytes(
+        trialnet_chain::tx_bytes(
             adapter(self.plan.network.chain),
             &self.plan,
-            &chain::ForeignKeys::new(),
+            &trialnet_chain::ForeignKeys::new(),
             &change,
             version,
         )
@@ -82,7 +84,10 @@ impl Net {
         for (index, node) in plan.network.nodes.iter().enumerate() {
             let of = NodeAddresses {
                 ip: IpAddr::V4(ip(index)),
-                ports: BTreeMap::from([(chain::P2P.to_owned(), 26656), (chain::RPC.to_owned(), 26657)]),
+                ports: BTreeMap::from([
+                    (trialnet_chain::P2P.to_owned(), 26656),
+                    (trialnet_chain::RPC.to_owned(), 26657),
+                ]),
                 volumes: BTreeMap::from([("home".to_owned(), folder.path().join(&node.name))]),
             };
             addresses.nodes.insert(node.name.clone(), of);
@@ -91,7 +96,7 @@ impl Net {
             let link = LinkId {
                 from: plan.network.nodes[*from].name.clone(),
                 to: plan.network.nodes[*to].name.clone(),
-                port: chain::P2P.into(),
+                port: trialnet_chain::P2P.into(),
             };
             addresses
                 .links
@@ -192,9 +197,9 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
         version: version.into(),
         config: BTreeMap::new(),
         start: Start::Auto,
-        resources: trialnet::model::Resources::default(),
+        resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet::model::SyncBy::Blocks,
+        sync: trialnet_model::SyncBy::Blocks,
     };
     let validators = (0..validators).map(|index| ("validator", Role::Validator, index, 10));
     let full = (0..full).map(|index| ("full", Role::Full, index, 0));
@@ -205,7 +210,7 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
         about: None,
         seed: 7,
         backend: BackendKind::Local,
-        kubernetes: trialnet::model::Kubernetes::default(),
+        kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain,
             engine: adapter.engine(),
@@ -216,7 +221,7 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
             initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
-            keys: trialnet::model::Keys::Seed,
+            keys: trialnet_model::Keys::Seed,
             attach: None,
             config: BTreeMap::new(),
             links: adapter.topology(&nodes),
@@ -277,7 +282,7 @@ fn the_program_reads_the_keys_that_were_made() {
         let key: serde_json::Value = serde_json::from_str(&key).unwrap();
         assert_eq!(
             key["value"],
-            validator_key(&net.plan, &chain::ForeignKeys::new(), "validator-0")
+            validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), "validator-0")
                 .unwrap()
                 .public
                 .as_str()
@@ -294,10 +299,10 @@ async fn one_validator_makes_blocks() {
         let status = net.until(0, "three blocks", |status| status.height >= 3).await;
         let known = adapter(ChainKind::Cometbft).version(version).unwrap();
         assert_eq!(Some(status.version), known.reports);
-        assert_eq!(status.chain, chain::chain_id(&net.plan));
+        assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
         let rpc = net.rpc(0);
-        let key = validator_key(&net.plan, &chain::ForeignKeys::new(), "validator-0").unwrap();
+        let key = validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), "validator-0").unwrap();
         assert_eq!(rpc.leader().await.unwrap().address, key.address);
         let set = rpc.validators(None).await.unwrap();
         assert_eq!(
@@ -309,8 +314,8 @@ async fn one_validator_makes_blocks() {
 
         let bytes = net.power_tx("validator-0", 25);
         let hash = rpc.send_tx(&bytes).await.unwrap();
-        assert_eq!(hash, chain::tx_hash(&bytes));
-        rpc.send_tx(&chain::load_tx(7, "load", 0, 200)).await.unwrap();
+        assert_eq!(hash, trialnet_chain::tx_hash(&bytes));
+        rpc.send_tx(&trialnet_chain::load_tx(7, "load", 0, 200)).await.unwrap();
         let at = net.rpc(0).status().await.unwrap().height;
         net.until(0, "four more blocks", |status| status.height >= at + 4).await;
         let committed = rpc.tx(&hash).await.unwrap().expect("the change is in a block");
@@ -389,11 +394,11 @@ async fn devnodes_under_observation() {
     let target = |(node, address): (&String, &SocketAddr)| Target {
         node: node.clone(),
         endpoint: (*address).into(),
-        dialect: chain::Dialect::Comet,
+        dialect: trialnet_chain::Dialect::Comet,
     };
     let key = |name: &String| {
         (
-            validator_key(&net.plan, &chain::ForeignKeys::new(), name)
+            validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), name)
                 .unwrap()
                 .address,
             name.clone(),
@@ -459,7 +464,7 @@ async fn devnodes_under_observation() {
     net.rpc(1).behave().await.unwrap();
     let leader = net.rpc(0).leader().await.unwrap().address;
     assert!(names.iter().any(|name| {
-        validator_key(&net.plan, &chain::ForeignKeys::new(), name)
+        validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), name)
             .unwrap()
             .address
             == leader

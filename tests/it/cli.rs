@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Output;
 
-use trialnet::model::verdict::Verdict;
+use trialnet_model::verdict::Verdict;
 
 use crate::support::{assert_verdict, trialnet};
 
@@ -38,7 +38,7 @@ fn help() {
     // This help text shows the current value of `TRIALNET_SEED`.
     let place = tempfile::tempdir().unwrap();
     let mut command = trialnet(place.path());
-    command.env_remove(trialnet::env::SEED).env_remove("COLUMNS");
+    command.env_remove(trialnet_model::env::SEED).env_remove("COLUMNS");
     let output = command.args(["run", "--help"]).output().unwrap();
     insta::assert_snapshot!("run-help", seen(&output));
 }

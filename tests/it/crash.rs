@@ -1,6 +1,6 @@
 //! Runs a node that crashes, and checks that every report shows the cause.
 
-use trialnet::model::verdict::Verdict;
+use trialnet_model::verdict::Verdict;
 
 use crate::support;
 

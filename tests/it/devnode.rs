@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rand::RngExt as _;
 use serde_json::Value;
-use trialnet::devnode::{Config, Genesis, GenesisValidator, KeyFile, PeerConfig};
+use trialnet_devnode::{Config, Genesis, GenesisValidator, KeyFile, PeerConfig};
 
 use crate::support::{self, is_full_suite, rng};
 

@@ -17,17 +17,16 @@ mod toy;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use trialnet::backend::Deployer as _;
-use trialnet::backend::memory::{Flaw, Memory, Tamper, Wrong};
-use trialnet::engine::{self, Cancel, Finished, Keep, Setup};
-use trialnet::model::verdict::{StepEnd, Verdict};
-use trialnet::model::*;
-use trialnet::quorum::Engine;
-use trialnet::record::{Event, FaultState, NodeEvent, Phase, Record, Stamped};
+use trialnet_engine::backend::Deployer as _;
+use trialnet_engine::{Cancel, Finished, Keep, Setup};
+use trialnet_model::quorum::Engine;
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Stamped};
+use trialnet_model::verdict::{StepEnd, Verdict};
+use trialnet_model::*;
+use trialnet_testkit::{Flaw, Memory, Tamper, Wrong};
 
 fn node(index: usize, start: Start) -> Node {
     Node {
@@ -38,9 +37,9 @@ fn node(index: usize, start: Start) -> Node {
         version: "0.1.0".to_owned(),
         config: BTreeMap::new(),
         start,
-        resources: trialnet::model::Resources::default(),
+        resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet::model::SyncBy::Blocks,
+        sync: trialnet_model::SyncBy::Blocks,
     }
 }
 
@@ -61,7 +60,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         about: None,
         seed: 7,
         backend: BackendKind::Memory,
-        kubernetes: trialnet::model::Kubernetes::default(),
+        kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
@@ -72,7 +71,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
-            keys: trialnet::model::Keys::Seed,
+            keys: trialnet_model::Keys::Seed,
             attach: None,
             config: BTreeMap::new(),
             nodes: (0..4).map(|index| node(index, Start::Auto)).collect(),
@@ -121,7 +120,7 @@ fn fault(id: &str, kind: FaultKind, nodes: &[&str], lasts: Lasts) -> Action {
         lasts,
         component: None,
         wipe: false,
-        on_restart: trialnet::model::OnRestart::Reapply,
+        on_restart: trialnet_model::OnRestart::Reapply,
     })
 }
 
@@ -184,7 +183,7 @@ impl Ended {
     #[track_caller]
     fn judged_again(&self) {
         let plan = self.plan();
-        let mut judge = trialnet::judge::Judge::new(&plan);
+        let mut judge = trialnet_judge::Judge::new(&plan);
         for stamped in &self.records {
             let line = serde_json::to_string(stamped).unwrap();
             judge.feed(&serde_json::from_str(&line).unwrap());
@@ -199,21 +198,21 @@ impl Ended {
 
 /// Runs a plan; `during` sees every event and may act.
 async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> Ended {
-    run_of(trialnet::chain::adapter(plan.network.chain), plan, tamper, during).await
+    run_of(trialnet_chain::adapter(plan.network.chain), plan, tamper, during).await
 }
 
 async fn run_of(
-    adapter: &'static dyn trialnet::chain::ChainAdapter,
+    adapter: &'static dyn trialnet_chain::ChainAdapter,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> Ended {
-    carried(engine::run, adapter, plan, tamper, during).await
+    carried(trialnet_engine::run, adapter, plan, tamper, during).await
 }
 
 async fn carried(
     by: impl AsyncFnOnce(Setup<'_>) -> Finished,
-    adapter: &'static dyn trialnet::chain::ChainAdapter,
+    adapter: &'static dyn trialnet_chain::ChainAdapter,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
@@ -236,7 +235,7 @@ async fn carried(
         events,
         adapter,
         cancel: cancel.clone(),
-        asked: engine::by_hand().1,
+        asked: trialnet_engine::by_hand().1,
         sink: &mut sink,
         keep: Keep::Never,
     })
@@ -294,8 +293,8 @@ async fn a_network_does_not_stay_of_which_a_node_has_ended_while_another_was_wai
                 later.call_once(|| memory.die("validator-2", 3));
             }
         };
-        let devnode = trialnet::chain::adapter(ChainKind::Devnode);
-        let up = async |setup: Setup<'_>| engine::up(setup).await.0;
+        let devnode = trialnet_chain::adapter(ChainKind::Devnode);
+        let up = async |setup: Setup<'_>| trialnet_engine::up(setup).await.0;
         let ended = carried(up, devnode, plan(Vec::new()), Tamper::None, during).await;
         assert_eq!(ended.memory.is_empty(), ends);
         assert_eq!(ended.codes().contains(&("liveness/exit", Some("validator-2"))), ends);
@@ -355,7 +354,7 @@ async fn a_start_is_heard_before_what_follows_from_it() {
     };
     // The dispatcher is not polled for longer than the fault and its revert take. The tasks that it spawned keep running.
     let with_suspended_dispatcher = async |setup: Setup<'_>| {
-        let mut dispatcher = Box::pin(engine::run(setup));
+        let mut dispatcher = Box::pin(trialnet_engine::run(setup));
         tokio::select! {
             biased;
             () = fault_verified.notified() => tokio::time::sleep(Duration::from_secs(1)).await,
@@ -363,7 +362,7 @@ async fn a_start_is_heard_before_what_follows_from_it() {
         }
         dispatcher.await
     };
-    let devnode = trialnet::chain::adapter(ChainKind::Devnode);
+    let devnode = trialnet_chain::adapter(ChainKind::Devnode);
     let ended = carried(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
     ended.verdict(Verdict::Passed);
     let position = |wanted: &dyn Fn(&Record) -> bool| ended.records.iter().position(|stamped| wanted(&stamped.record));
@@ -602,7 +601,7 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
     ];
     let ended = run(plan(steps), Tamper::None).await;
     ended.verdict(Verdict::Passed);
-    let started = |stamped: &&Stamped| matches!(&stamped.record, Record::Node { node, event: trialnet::record::NodeEvent::Started { .. } } if node == "validator-1");
+    let started = |stamped: &&Stamped| matches!(&stamped.record, Record::Node { node, event: trialnet_model::record::NodeEvent::Started { .. } } if node == "validator-1");
     assert_eq!(
         ended.records.iter().filter(started).count(),
         2,
@@ -1348,7 +1347,7 @@ async fn a_declared_loss_lets_heights_begin_anew() {
             let Record::Node { node, event } = &stamped.record else {
                 return false;
             };
-            node == "validator-1" && *event == trialnet::record::NodeEvent::Wiped
+            node == "validator-1" && *event == trialnet_model::record::NodeEvent::Wiped
         };
         ended.records.iter().filter(wiped).count()
     };

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use trialnet::model::verdict::Verdict;
+use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict};
 

@@ -19,15 +19,14 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Resource, setrlimit};
 use rand::RngExt as _;
 use serde_json::json;
-use trialnet::backend::{kubernetes, local};
-use trialnet::chain::Dialect;
-use trialnet::chain::rpc::{Client, Rpc};
-use trialnet::model::custom::{Ask, Block, Numbers, Question, Questions};
-use trialnet::model::{BackendKind, Ms};
-use trialnet::record::Event;
-use trialnet::report::folder::{self, Folder};
-use trialnet::report::page;
-use trialnet::scenario::{self, Look};
+use trialnet_chain::Dialect;
+use trialnet_chain::rpc::{Client, Rpc};
+use trialnet_model::custom::{Ask, Block, Numbers, Question, Questions};
+use trialnet_model::record::Event;
+use trialnet_model::{BackendKind, Ms};
+use trialnet_report::folder::Folder;
+use trialnet_report::{folder, page};
+use trialnet_scenario::Look;
 
 use crate::support::{is_full_suite, repetitions, rng};
 use crate::trials::{self, Dice};
@@ -194,16 +193,16 @@ fn corpus(target: &str, extension: &str) -> Vec<PathBuf> {
 fn read_scenario(text: &[u8]) {
     let Ok(text) = str::from_utf8(text) else { return };
     for (backend, capabilities) in [
-        (BackendKind::Local, local::capabilities()),
-        (BackendKind::Kubernetes, kubernetes::capabilities()),
+        (BackendKind::Local, trialnet_local::capabilities()),
+        (BackendKind::Kubernetes, trialnet_kubernetes::capabilities()),
     ] {
-        let options = scenario::Options {
+        let options = trialnet_scenario::Options {
             seed: Some(7),
             backend,
             capabilities,
-            adapter: trialnet::chain::adapter,
+            adapter: trialnet_chain::adapter,
         };
-        match scenario::load_all_text("broken.toml", text, &options) {
+        match trialnet_scenario::load_all_text("broken.toml", text, &options) {
             // The runs of a matrix differ little, and there may be hundreds.
             Ok(plans) => plans.iter().take(2).for_each(rendering::render),
             Err(problems) => {

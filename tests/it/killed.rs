@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use trialnet::agent::registry;
-use trialnet::model::verdict::Verdict;
+use trialnet_agent::registry;
+use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict, repetitions, rng};
 
@@ -329,7 +329,7 @@ pub(crate) fn end_both(trialnet: u64, guard: u64) {
     signal(trialnet, Signal::SIGSTOP);
     let pid = u32::try_from(trialnet).unwrap();
     let begun = Instant::now();
-    while !trialnet::agent::table::look(pid).is_some_and(|seen| seen.run == trialnet::backend::RunState::Paused) {
+    while !trialnet_agent::table::look(pid).is_some_and(|seen| seen.run == trialnet_model::process::RunState::Paused) {
         assert!(begun.elapsed() < LIMIT, "{pid} is not halted");
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -366,7 +366,7 @@ fn gc_cleans_up_after_sigkill_of_trialnet_and_the_guard() {
     // Stands in for a process of the run that has left its process group and so survives the guard.
     let mut escaped = Command::new("sleep")
         .arg("300")
-        .env(trialnet::env::RUN, entry["run"].as_str().unwrap())
+        .env(trialnet_model::env::RUN, entry["run"].as_str().unwrap())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()

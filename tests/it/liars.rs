@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use trialnet::judge::Judge;
-use trialnet::model::verdict::{Class, Finding, Report, Verdict};
-use trialnet::model::{Ms, Plan};
-use trialnet::record::{FaultState, Record, Stamped};
-use trialnet::report::folder;
+use trialnet_judge::Judge;
+use trialnet_model::record::{FaultState, Record, Stamped};
+use trialnet_model::verdict::{Class, Finding, Report, Verdict};
+use trialnet_model::{Ms, Plan};
+use trialnet_report::folder;
 
 use crate::support;
 
@@ -694,7 +694,7 @@ fn the_table_is_complete() {
     let told: BTreeSet<&str> = orders
         .map(|order| order.split(['=', ':', '@']).next().unwrap())
         .collect();
-    let all: BTreeSet<&str> = trialnet::devnode::misbehave::ALL
+    let all: BTreeSet<&str> = trialnet_model::misbehave::ALL
         .iter()
         .map(|known| known.name())
         .collect();
@@ -715,7 +715,7 @@ fn the_table_is_complete() {
         rows.any(|row| row.found.as_ref().is_some_and(|found| found.is_called(code)))
             || ELSEWHERE.iter().any(|(known, ..)| *known == code)
     };
-    let codes = trialnet::judge::codes::CODES.iter().map(|(code, ..)| *code);
+    let codes = trialnet_model::codes::findings::CODES.iter().map(|(code, ..)| *code);
     let missing: Vec<&str> = codes
         .filter(|code| !code.starts_with("infra/") && !code.starts_with("evidence/") && !shown(code))
         .collect();

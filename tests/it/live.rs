@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use browser::{Browser, until};
 use serde_json::Value;
-use trialnet::model::verdict::Verdict;
+use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict};
 

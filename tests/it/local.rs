@@ -10,15 +10,17 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
-use trialnet::agent::registry::{self, RunEntry};
-use trialnet::agent::table;
-use trialnet::backend::local::{Local, LocalOptions};
-use trialnet::backend::{
-    Addresses, Component, DATAGRAM_HEADERS, Damage, Deployer, File, Job, LinkId, LinkShape, NodeOps, NodeSpec,
-    PacketShape, Place, Port, Program, RunState, Teardown, Trouble, Volley, Wanted, Write,
-};
-use trialnet::model::Ms;
-use trialnet::record::{NodeEvent, Record};
+use trialnet_agent::registry::RunEntry;
+use trialnet_agent::{registry, table};
+use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
+use trialnet_local::{Local, LocalOptions};
+use trialnet_model::Ms;
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, Volley};
+use trialnet_model::process::RunState;
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::spec::{Addresses, Component, File, Job, NodeSpec, Place, Port, Program, Wanted, Write};
+use trialnet_model::volume::Damage;
 
 use crate::support::{LAUNCHER, exe};
 
@@ -92,7 +94,7 @@ fn component(args: Vec<String>) -> Component {
         ports: vec!["p2p".to_owned()],
         files: Vec::new(),
         user: None,
-        resources: trialnet::model::Resources::default(),
+        resources: trialnet_model::Resources::default(),
     }
 }
 
@@ -365,7 +367,7 @@ async fn one_component_is_killed_and_started_and_the_other_goes_on() {
     let ops = net.local.ops();
     let states = async || {
         let components = net.local.state("two").await.unwrap().components;
-        let state = |component: trialnet::backend::ComponentState| (component.run, component.generation);
+        let state = |component: trialnet_model::process::ComponentState| (component.run, component.generation);
         components.into_iter().map(state).collect::<Vec<_>>()
     };
     let socket = dir.path().join("run/homes/two/data/absent");
@@ -949,7 +951,7 @@ async fn a_component_that_ended_beside_one_that_was_killed_starts_with_it_when_t
     assert!(seen.contains("started again: two"), "{seen}");
     until("both are up again", async || {
         let components = net.local.state("two").await.unwrap().components;
-        let up = |component: &trialnet::backend::ComponentState| {
+        let up = |component: &trialnet_model::process::ComponentState| {
             (component.run, component.generation) == (RunState::Running, 2)
         };
         components.iter().all(up)

@@ -9,7 +9,6 @@ mod bypass;
 mod caught;
 mod chain;
 mod cli;
-mod codes;
 mod crash;
 mod desk;
 mod devnode;

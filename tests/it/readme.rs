@@ -146,7 +146,7 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
     let (code, text) = trialnet(&["schema"]);
     assert_eq!(code, Some(0));
     let printed: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert!(printed == serde_json::to_value(trialnet::scenario::schema()).unwrap());
+    assert!(printed == serde_json::to_value(trialnet_scenario::schema()).unwrap());
     for file in shipped() {
         let text = std::fs::read_to_string(root().join(&file)).unwrap();
         let named = text

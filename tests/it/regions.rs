@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use trialnet::model::Ms;
-use trialnet::record::{FaultState, Record, Stamped};
+use trialnet_model::Ms;
+use trialnet_model::record::{FaultState, Record, Stamped};
 
 use crate::support::{self, require_binary};
 
@@ -58,7 +58,7 @@ fn blocks_take_longer_between_regions() {
     let at = |wanted: &dyn Fn(&Record) -> bool| records.iter().find(|stamped| wanted(&stamped.record)).unwrap().at;
     let fault = |wanted: FaultState| at(&|record| matches!(record, Record::Fault { state, .. } if *state == wanted));
     let ready = at(&|record| *record == Record::Ready);
-    let end = at(&|record| *record == Record::Phase(trialnet::record::Phase::Settling));
+    let end = at(&|record| *record == Record::Phase(trialnet_model::record::Phase::Settling));
     let before = interval(&records, ready, fault(FaultState::Planned));
     let between = interval(&records, fault(FaultState::Verified), end);
     println!("a block every {before:.0} ms in one place, every {between:.0} ms between regions");

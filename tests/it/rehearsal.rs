@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 
 use rand::RngExt as _;
 use serde_json::Value;
-use trialnet::model::{BackendKind, Plan, Timed};
+use trialnet_model::{BackendKind, Plan, Timed};
 
 use crate::support::{self, is_full_suite, repetitions, rng};
 
@@ -45,7 +45,7 @@ fn place(bug: bool) -> tempfile::TempDir {
 /// A command without `TRIALNET_SEED`, which would override the seed in a shrunk scenario.
 fn trialnet(place: &Path, arguments: &[&str]) -> Command {
     let mut command = support::trialnet(place);
-    command.args(arguments).env_remove(trialnet::env::SEED);
+    command.args(arguments).env_remove(trialnet_model::env::SEED);
     command
 }
 
@@ -105,7 +105,7 @@ fn first_failure(place: &Path, seeds: impl IntoIterator<Item = u64>, code: Optio
 
 fn plan(seed: u64) -> Plan {
     let place = place(true);
-    trialnet::run::load(&place.path().join("rehearsed.toml"), BackendKind::Local, Some(seed))
+    trialnet_cli::run::load(&place.path().join("rehearsed.toml"), BackendKind::Local, Some(seed))
         .unwrap()
         .plan
 }
@@ -164,7 +164,7 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     );
     assert_eq!(output.status.code(), Some(0), "{said}");
     let text = fs::read_to_string(place.path().join(file)).unwrap();
-    let smallest = trialnet::run::load(&place.path().join(file), BackendKind::Local, None)
+    let smallest = trialnet_cli::run::load(&place.path().join(file), BackendKind::Local, None)
         .unwrap()
         .plan;
     assert!(smallest.chaos.is_none(), "an ordinary scenario:\n{text}");

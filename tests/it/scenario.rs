@@ -5,10 +5,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use trialnet::backend::{kubernetes, local};
-use trialnet::chain;
-use trialnet::model::{Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, Targets, Timed};
-use trialnet::scenario::{self, Diagnostics, Look, Options};
+use trialnet_model::{Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, Targets, Timed};
+use trialnet_scenario::{Diagnostics, Look, Options};
 
 use crate::support::{is_full_suite, seed};
 
@@ -16,8 +14,8 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
     let options = Options {
         seed,
         backend: BackendKind::Local,
-        capabilities: local::capabilities(),
-        adapter: chain::adapter,
+        capabilities: trialnet_local::capabilities(),
+        adapter: trialnet_chain::adapter,
     };
     // Files that are for pods say so by their name.
     if Path::new(name)
@@ -26,17 +24,17 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
     {
         return load_for_pods(name, text, seed);
     }
-    scenario::load_text(name, text, &options)
+    trialnet_scenario::load_text(name, text, &options)
 }
 
 fn load_for_pods(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
     let options = Options {
         seed,
         backend: BackendKind::Kubernetes,
-        capabilities: kubernetes::capabilities(),
-        adapter: chain::adapter,
+        capabilities: trialnet_kubernetes::capabilities(),
+        adapter: trialnet_chain::adapter,
     };
-    scenario::load_text(name, text, &options)
+    trialnet_scenario::load_text(name, text, &options)
 }
 
 fn root() -> PathBuf {
@@ -80,10 +78,10 @@ fn diagnose(path: &Path) -> Diagnostics {
         let options = Options {
             seed: None,
             backend: BackendKind::Local,
-            capabilities: local::capabilities(),
-            adapter: chain::adapter,
+            capabilities: trialnet_local::capabilities(),
+            adapter: trialnet_chain::adapter,
         };
-        return scenario::load(path, &options).expect_err("no text");
+        return trialnet_scenario::load(path, &options).expect_err("no text");
     };
     match load(&name, &text, Some(7)) {
         Ok(_) => panic!("{name} was accepted"),
@@ -143,7 +141,10 @@ fn every_problem_has_a_place_and_a_way_out() {
                 .iter()
                 .any(|words| problem.message.contains(words));
             assert!(problem.help.is_some() || says, "no way out: {what}");
-            assert!(trialnet::codes::find(problem.code).is_some(), "not documented: {what}");
+            assert!(
+                trialnet_model::codes::find(problem.code).is_some(),
+                "not documented: {what}"
+            );
         }
         let places: Vec<usize> = diagnostics
             .problems()
@@ -166,9 +167,9 @@ fn every_code_is_shown_by_some_bad_file() {
                 .collect::<Vec<_>>()
         })
         .collect();
-    let silent: Vec<&str> = scenario::CODES
+    let silent: Vec<&str> = trialnet_model::codes::scenario::CODES
         .iter()
-        .chain(scenario::FORECAST_CODES)
+        .chain(trialnet_model::codes::scenario::FORECAST)
         .map(|(code, _, _)| *code)
         .filter(|code| !shown.contains(code))
         .collect();
@@ -204,7 +205,7 @@ fn shipped_files_and_templates_are_good() {
         let for_pods = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-");
         let backends = [BackendKind::Kubernetes, BackendKind::Local];
         for backend in &backends[..if for_pods { 1 } else { 2 }] {
-            let runs = trialnet::run::load_all(&path, *backend, Some(seed()));
+            let runs = trialnet_cli::run::load_all(&path, *backend, Some(seed()));
             let plan = &runs.unwrap_or_else(|wrong| panic!("{backend:?}: {wrong}"))[0].plan;
             // A scenario says why it passes. One that must fail says what is caught, and has an `outcome`.
             let fails = path.starts_with(root().join("scenarios/caught"));
@@ -218,13 +219,13 @@ fn shipped_files_and_templates_are_good() {
         }
     }
     for chain in ["devnode", "cometbft", "ethereum", "cosmos-sdk", "custom"] {
-        load(chain, scenario::template(chain), Some(seed())).unwrap_or_else(|wrong| panic!("{wrong}"));
+        load(chain, trialnet_scenario::template(chain), Some(seed())).unwrap_or_else(|wrong| panic!("{wrong}"));
     }
 }
 
 #[test]
 fn the_schema_is_checked_in_and_takes_every_good_file() {
-    let schema = scenario::schema();
+    let schema = trialnet_scenario::schema();
     let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
     let place = root().join("fixtures/scenario.schema.json");
     if std::env::var_os("TRIALNET_BLESS").is_some() {
@@ -267,10 +268,11 @@ fn runs(text: &str, seed: Option<u64>) -> Vec<Plan> {
     let options = Options {
         seed,
         backend: BackendKind::Local,
-        capabilities: local::capabilities(),
-        adapter: chain::adapter,
+        capabilities: trialnet_local::capabilities(),
+        adapter: trialnet_chain::adapter,
     };
-    let runs = scenario::load_all_text("matrix.toml", text, &options).unwrap_or_else(|wrong| panic!("{wrong}"));
+    let runs =
+        trialnet_scenario::load_all_text("matrix.toml", text, &options).unwrap_or_else(|wrong| panic!("{wrong}"));
     runs.into_iter().map(|run| run.plan).collect()
 }
 
@@ -302,14 +304,14 @@ fn a_matrix_gives_a_run_for_each_combination() {
         ]
     );
     let names: Vec<String> = plans.iter().map(|plan| plan.scenario.clone()).collect();
-    assert_eq!(scenario::run_names(&text), names);
+    assert_eq!(trialnet_scenario::run_names(&text), names);
     // A seed from outside takes the place of all of them.
     let seeded: Vec<String> = runs(&text, Some(5)).iter().map(|plan| plan.scenario.clone()).collect();
     assert_eq!(seeded.len(), 4);
     assert_eq!(seeded[0], "combined-0-2-0-validator-4");
     // As a file of its own each is the same run.
     for plan in &plans {
-        let alone = scenario::text_of_run(&text, plan).unwrap();
+        let alone = trialnet_scenario::text_of_run(&text, plan).unwrap();
         let again = load("alone.toml", &alone, None).unwrap_or_else(|wrong| panic!("{wrong}\n{alone}"));
         assert_eq!((&again.network, again.seed), (&plan.network, plan.seed), "{alone}");
     }
@@ -367,10 +369,10 @@ fn a_missing_file_is_said_to_be_missing() {
     let options = Options {
         seed: None,
         backend: BackendKind::Local,
-        capabilities: local::capabilities(),
-        adapter: chain::adapter,
+        capabilities: trialnet_local::capabilities(),
+        adapter: trialnet_chain::adapter,
     };
-    let wrong = scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
+    let wrong = trialnet_scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
     assert_eq!(wrong.problems()[0].code, "scenario/unreadable");
     assert!(wrong.to_string().contains("no-such-file.toml"), "{wrong}");
 }

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use trialnet::model::verdict::Verdict;
+use trialnet_model::verdict::Verdict;
 
 use crate::killed::processes;
 use crate::support::{self, assert_verdict, require_binary, with_hang_guards};

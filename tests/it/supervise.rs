@@ -19,13 +19,17 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use trialnet::agent::supervise::protocol::{
+use trialnet_agent::supervise::protocol::{
     Ask, Call, MAX_REQUEST, PROTOCOL, Reply, Said, Spec, SpecFile, SpecLink, token_digest,
 };
-use trialnet::agent::{INSTALL, SUPERVISE, table};
-use trialnet::backend::{Damage, Digest, LinkEvidence, LinkId, LinkShape, RunState, Trouble, Write};
-use trialnet::model::Ms;
-use trialnet::record::NodeEvent;
+use trialnet_agent::{INSTALL, SUPERVISE, table};
+use trialnet_model::Ms;
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkShape};
+use trialnet_model::process::RunState;
+use trialnet_model::record::NodeEvent;
+use trialnet_model::spec::Write;
+use trialnet_model::volume::{Damage, Digest};
 
 use crate::support::{self, exe, isolate};
 

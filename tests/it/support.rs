@@ -8,8 +8,8 @@ use std::process::Command;
 
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
-use trialnet::env;
-use trialnet::model::verdict::Verdict;
+use trialnet_model::env;
+use trialnet_model::verdict::Verdict;
 
 /// The seed of every random choice unless `TRIALNET_SEED` is set.
 const DEFAULT_SEED: u64 = 1;

@@ -12,20 +12,18 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use trialnet::backend::memory::{Flaw, Memory, Tamper, Wrong};
-use trialnet::chain::{ForeignKeys, validator_key};
-use trialnet::engine::{self, Cancel, Keep, Setup};
-use trialnet::model::exhaustion::Resource;
-use trialnet::model::verdict::{Class, Finding, Report, StepEnd, Verdict};
-use trialnet::model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, Start, Step, Targets, What};
-use trialnet::record::{Event, Phase, Record, Stamped};
-use trialnet::scenario;
+use bypass::Bypass;
+pub(crate) use script::Dice;
+use script::{Planted, RACES_A_FAULT, UNDER_FAULT, script};
+use trialnet_chain::{ForeignKeys, validator_key};
+use trialnet_engine::{Cancel, Keep, Setup};
+use trialnet_model::exhaustion::Resource;
+use trialnet_model::record::{Event, Phase, Record, Stamped};
+use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
+use trialnet_model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, Start, Step, Targets, What};
+use trialnet_testkit::{Flaw, Memory, Tamper, Wrong};
 
 use crate::support;
-use bypass::Bypass;
-use script::{Planted, RACES_A_FAULT, UNDER_FAULT, script};
-
-pub(crate) use script::Dice;
 
 /// The number of trials in the unit tier.
 const TRIALS: u64 = 200;
@@ -327,15 +325,15 @@ async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped
         }
         written.lock().unwrap().push(stamped);
     };
-    let finished = engine::run(Setup {
-        adapter: trialnet::chain::adapter(plan.network.chain),
+    let finished = trialnet_engine::run(Setup {
+        adapter: trialnet_chain::adapter(plan.network.chain),
         plan,
         run: "trial".to_owned(),
         deployer: Arc::new(memory.clone()),
         records,
         events,
         cancel: Cancel::default(),
-        asked: engine::by_hand().1,
+        asked: trialnet_engine::by_hand().1,
         sink: &mut sink,
         keep: Keep::Never,
     })
@@ -349,22 +347,22 @@ pub(crate) fn example() -> (Plan, String, Vec<Stamped>) {
     let text = "format = 1\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
                 [[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], down = \"1s\" }\n\
                 [[steps]]\nexpect.recovery = { of = \"victim\", within = \"60s\" }\n";
-    let plan = scenario::load_text("example.toml", text, &options(7, false)).unwrap();
+    let plan = trialnet_scenario::load_text("example.toml", text, &options(7, false)).unwrap();
     let (_, records) = runtime().block_on(play(plan.clone(), Defect::Nothing, Ms(0)));
     (plan, text.to_owned(), records)
 }
 
-fn options(seed: u64, pods: bool) -> scenario::Options<'static> {
+fn options(seed: u64, pods: bool) -> trialnet_scenario::Options<'static> {
     let (backend, capabilities) = if pods {
-        (BackendKind::Kubernetes, trialnet::backend::kubernetes::capabilities())
+        (BackendKind::Kubernetes, trialnet_kubernetes::capabilities())
     } else {
-        (BackendKind::Local, trialnet::backend::local::capabilities())
+        (BackendKind::Local, trialnet_local::capabilities())
     };
-    scenario::Options {
+    trialnet_scenario::Options {
         seed: Some(seed),
         backend,
         capabilities,
-        adapter: trialnet::chain::adapter,
+        adapter: trialnet_chain::adapter,
     }
 }
 
@@ -387,11 +385,11 @@ fn trial(seed: u64, shown: bool) -> Outcome {
     let mut dice = Dice::new(seed);
     let pods = dice.from(0, 2) == 0;
     let (text, planted) = script(&mut dice, pods);
-    let plan = match scenario::load_text("trial.toml", &text, &options(seed, pods)) {
+    let plan = match trialnet_scenario::load_text("trial.toml", &text, &options(seed, pods)) {
         Ok(plan) => plan,
         Err(problems) => {
             if shown {
-                println!("{text}\n{}", problems.render(scenario::Look::PLAIN));
+                println!("{text}\n{}", problems.render(trialnet_scenario::Look::PLAIN));
             }
             return Outcome::Refused(problems.problems().iter().map(|problem| problem.code).collect());
         }

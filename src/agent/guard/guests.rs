@@ -13,10 +13,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use trialnet_model::sync::lock;
 
 use super::tell;
-use crate::agent::lock;
-use crate::agent::protocol::{Call, Said};
+use crate::protocol::{Call, Said};
 
 /// The bits of an id that are the guest's own.
 const OWN: u32 = 32;
@@ -166,9 +166,10 @@ async fn write_all(mut write: OwnedWriteHalf, mut sayings: mpsc::UnboundedReceiv
 
 #[cfg(test)]
 mod tests {
+    use trialnet_testutil::HANG_GUARD;
+
     use super::*;
-    use crate::agent::protocol::{Ask, Reply};
-    use crate::testing::HANG_GUARD;
+    use crate::protocol::{Ask, Reply};
 
     async fn line(lines: &mut tokio::io::Lines<BufReader<UnixStream>>) -> Said {
         serde_json::from_str(&lines.next_line().await.unwrap().unwrap()).unwrap()
@@ -210,7 +211,7 @@ mod tests {
         slots.sort_unstable();
         assert_eq!(slots, [Some(1), Some(2)]);
         assert!(heard.try_recv().is_err(), "whoever began the guard asked nothing");
-        voice.say(&Said::Trouble(crate::agent::trouble("infra/x", "one", "two")));
+        voice.say(&Said::Trouble(trialnet_model::error::trouble("infra/x", "one", "two")));
         assert!(heard.try_recv().is_ok());
         assert!(matches!(line(&mut streams[0]).await, Said::Trouble(_)));
         drop(voice);

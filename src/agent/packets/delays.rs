@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, NetlinkAddr, SockFlag, SockProtocol, recv, sendto, setsockopt, sockopt};
+use trialnet_model::Ms;
+use trialnet_model::sync::lock;
 
 use super::netlink::{self, Attributes, NLM_F_ACK};
 use super::nft;
 use super::protocol::Rules;
-use crate::agent::lock;
-use crate::model::Ms;
 
 /// The queue's number: one that nobody takes by chance. Each network namespace has its own.
 pub(super) const QUEUE: u16 = 20_900;
@@ -278,8 +278,8 @@ pub(super) fn probe() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::packets::pods;
-    use crate::agent::packets::protocol::Slow;
+    use crate::packets::pods;
+    use crate::packets::protocol::Slow;
 
     #[test]
     fn packets_of_one_sender_do_not_overtake_each_other() {

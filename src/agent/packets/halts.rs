@@ -4,21 +4,21 @@
 //! kernel itself is the lease here too: whatever becomes of this program, nothing stays halted. A signal (SIGSTOP) would outlive it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::sys::ptrace::{self, Options};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getppid};
+use trialnet_model::process::RunState;
+use trialnet_model::sync::lock;
 
 use super::pods;
-use crate::agent::{lock, table};
-use crate::backend::RunState;
+use crate::table;
 
 /// How long all threads may take to stop.
 const STOP: Duration = Duration::from_secs(2);
@@ -181,8 +181,9 @@ pub(super) fn probe() -> io::Result<()> {
 mod tests {
     use std::process::{Child, Command};
 
+    use trialnet_testutil::HANG_GUARD;
+
     use super::*;
-    use crate::testing::HANG_GUARD;
 
     /// A process of two threads at least would be better; a shell with a child has two processes.
     struct Running(Child);

@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::net::{TcpListener, TcpSocket};
+use trialnet_model::Ms;
+use trialnet_model::link::Volley;
+use trialnet_model::process::RunState;
+use trialnet_model::sync::lock;
 
 use super::pods;
 use super::protocol::{Open, Reply};
-use crate::agent::datagrams::{self, Ears};
-use crate::agent::{lock, sockets, table};
-use crate::backend::{RunState, Volley};
-use crate::model::Ms;
+use crate::datagrams::Ears;
+use crate::{datagrams, sockets, table};
 
 /// For how long anybody may connect.
 const GREETS: Duration = Duration::from_secs(20);
@@ -127,8 +129,9 @@ async fn within<T: Send + 'static>(pod: String, act: impl FnOnce() -> io::Result
 
 #[cfg(test)]
 mod tests {
+    use trialnet_testutil::{HANG_GUARD, reserve_port};
+
     use super::*;
-    use crate::testing::{HANG_GUARD, reserve_port};
 
     #[tokio::test]
     async fn somebody_can_be_reached_or_not() {

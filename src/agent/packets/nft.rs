@@ -8,11 +8,11 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use nix::sys::socket::SockProtocol;
+use trialnet_model::Ms;
 
 use super::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 use super::protocol::{Bound, Rule, Rules, Slow};
 use super::{delays, tc};
-use crate::model::Ms;
 
 /// The table's name, and those of its chains.
 const TABLE: &str = "trialnet";

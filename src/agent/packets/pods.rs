@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::agent::table;
+use crate::table;
 
 /// The processes of pods, by the pod's uid: the name of a process's control group holds the uid of its pod, with `_` for `-` where systemd
 /// made it. Processes that end meanwhile are left out.

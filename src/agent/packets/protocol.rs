@@ -6,10 +6,12 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use trialnet_model::Ms;
+use trialnet_model::error::Trouble;
+use trialnet_model::link::Volley;
+use trialnet_model::process::{RunState, Stressed};
 
-use crate::agent::tamper::Tamper;
-use crate::backend::{RunState, Stressed, Trouble, Volley};
-use crate::model::Ms;
+use crate::tamper::Tamper;
 
 /// The version of what is said.
 pub const PROTOCOL: u32 = 7;

@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
+use trialnet_model::process::Stressed;
+use trialnet_model::sync::lock;
 
 use super::pods;
 use super::protocol::Busy;
-use crate::agent::supervise::usage;
-use crate::agent::table::{self, Proc};
-use crate::agent::{STRESS, lock, nodes};
-use crate::backend::Stressed;
+use crate::supervise::usage;
+use crate::table::Proc;
+use crate::{STRESS, nodes, table};
 
 /// The machine's control groups as its first process sees them: those that a container sees may be its own alone.
 const GROUPS: &str = "/proc/1/root/sys/fs/cgroup";
@@ -128,7 +129,7 @@ fn start(container: &str, cpu: u32) -> io::Result<Child> {
 ///
 /// # Errors
 /// When there is no such container, or it cannot be entered.
-pub(in crate::agent) fn within(container: &str, cpu: u32) -> io::Result<ExitCode> {
+pub(crate) fn within(container: &str, cpu: u32) -> io::Result<ExitCode> {
     let gone = || io::Error::new(io::ErrorKind::NotFound, "no such container runs here");
     let pid = *pods::of_container(container)?.first().ok_or_else(gone)?;
     join(pid)?;

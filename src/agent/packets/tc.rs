@@ -8,9 +8,9 @@ use std::io;
 
 use nix::net::if_::if_nameindex;
 use nix::sys::socket::SockProtocol;
+use trialnet_model::link::{rate_burst, rate_queue};
 
 use super::netlink::{self, Attributes, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
-use crate::backend::{rate_burst, rate_queue};
 
 /// Our queueing discipline's handle: one that nobody takes by chance. The low half is for classes.
 const HANDLE: u32 = 0x7417_0000;
@@ -136,7 +136,7 @@ pub(super) fn probe() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::packets::pods;
+    use crate::packets::pods;
 
     #[test]
     fn the_kernel_takes_the_classes_again_and_again() {

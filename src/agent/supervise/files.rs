@@ -5,10 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use fs_err::os::unix::fs::OpenOptionsExt;
+use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::spec::Write;
 
 use super::protocol::{Spec, SpecFile};
-use crate::agent::{node_trouble, snapshots};
-use crate::backend::{Trouble, Write};
+use crate::snapshots;
 
 /// Makes the component's home and writes those of its files that are due. What is in a volume that is `locked` stays as it is.
 ///
@@ -108,8 +109,9 @@ pub(super) fn install(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::fs;
+
+    use super::*;
 
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().permissions().mode() & 0o777

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use tokio::sync::oneshot;
+use trialnet_model::crash::ExitLog;
+use trialnet_model::sync::lock;
 
 use super::protocol::CONTINUED;
-use crate::agent::lock;
-use crate::crash::ExitLog;
 
 /// How long the last words of a program that ended may take to come.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
@@ -131,8 +131,9 @@ fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<ExitLog>) {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_testutil::{HANG_GUARD, freeze_clock};
+
     use super::*;
-    use crate::testing::{HANG_GUARD, freeze_clock};
 
     #[tokio::test(start_paused = true)]
     async fn bytes_pass_as_they_are_and_markers_have_lines_of_their_own() {

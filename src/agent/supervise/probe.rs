@@ -15,17 +15,20 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
+use trialnet_model::Ms;
+use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::link::{LinkEvidence, PROBER, Volley};
+use trialnet_model::process::{RunState, Stressed};
+use trialnet_model::record::json_line;
+use trialnet_model::sync::lock;
+use trialnet_model::volume::{Digest, Writable};
 
 use super::protocol::{SocketReport, SpecLink};
 use super::usage;
-use crate::agent::datagrams::{self, Ears};
-use crate::agent::reach::{self, Way};
-use crate::agent::table::Proc;
-use crate::agent::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, lock, trouble};
-use crate::agent::{damage, ownership};
-use crate::backend::{Digest, LinkEvidence, PROBER, RunState, Stressed, Trouble, Volley, Writable};
-use crate::model::Ms;
-use crate::record::json_line;
+use crate::datagrams::Ears;
+use crate::reach::Way;
+use crate::table::Proc;
+use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, datagrams, ownership, reach};
 
 /// Where the prober's own connections come from: no node has this address, and no link.
 const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 255, 255));

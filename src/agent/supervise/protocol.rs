@@ -10,14 +10,14 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-
-use crate::backend::traffic::Socket;
-use crate::backend::{
-    Copying, Damage, Digest, LinkEvidence, LinkId, LinkLook, LinkShape, RunState, Stressed, Trouble, Volley, Writable,
-    Write,
-};
-use crate::model::{Ms, NodeName, Stress};
-use crate::record::NodeEvent;
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, Volley};
+use trialnet_model::process::{RunState, Stressed};
+use trialnet_model::record::NodeEvent;
+use trialnet_model::spec::Write;
+use trialnet_model::traffic::Socket;
+use trialnet_model::volume::{Copying, Damage, Digest, Writable};
+use trialnet_model::{Ms, NodeName, Stress};
 
 /// The version of the spec and of what is said.
 pub const PROTOCOL: u32 = 5;

@@ -6,11 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use trialnet_model::crash::ExitLog;
+use trialnet_model::link::LinkShape;
+use trialnet_model::record::NodeEvent;
 
-use crate::agent::table::Proc;
-use crate::backend::LinkShape;
-use crate::crash::ExitLog;
-use crate::record::NodeEvent;
+use crate::table::Proc;
 
 /// How many events are kept for those who ask later.
 const EVENTS: usize = 100;
@@ -198,9 +198,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::Ms;
+    use trialnet_model::link::LinkId;
+
     use super::*;
-    use crate::backend::LinkId;
-    use crate::model::Ms;
 
     const PROC: Proc = Proc { pid: 7, start: 1 };
 

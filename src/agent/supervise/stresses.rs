@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
+use trialnet_model::Stress;
 
-use crate::agent::table::{self, Proc};
-use crate::agent::{COMPONENT_VARIABLE, FILL, NODE_VARIABLE, RUN_VARIABLE, STRESS, nodes};
-use crate::model::Stress;
+use crate::table::Proc;
+use crate::{COMPONENT_VARIABLE, FILL, NODE_VARIABLE, RUN_VARIABLE, STRESS, nodes, table};
 
 /// The processes that stress.
 #[derive(Debug)]

@@ -4,9 +4,11 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::agent::table::{Proc, fields};
-use crate::backend::{RunState, Stressed, Writable};
-use crate::model::Ms;
+use trialnet_model::Ms;
+use trialnet_model::process::{RunState, Stressed};
+use trialnet_model::volume::Writable;
+
+use crate::table::{Proc, fields};
 
 /// Over which time it is looked at.
 const LOOK: Duration = Duration::from_millis(300);
@@ -14,7 +16,7 @@ const LOOK: Duration = Duration::from_millis(300);
 const TICK: u64 = 10;
 
 /// Looks at a process for a while; `None` if it is gone at the end.
-pub(in crate::agent) async fn look(proc: Proc) -> Option<Stressed> {
+pub(crate) async fn look(proc: Proc) -> Option<Stressed> {
     let begun = Instant::now();
     let (busy, before) = (busy(proc.pid), ticks(proc.pid)?);
     tokio::time::sleep(LOOK).await;

@@ -1,10 +1,10 @@
 //! The keys of CometBFT's `config.toml` that a scenario may set, from what `cometbft init` writes (0.37.18, 0.38.17, 1.0.1).
 
 use serde_json::Value;
+use trialnet_model::Ms;
 
 use super::Family::{self, V0_37, V0_38, V1};
-use crate::chain::ConfigProblem;
-use crate::model::Ms;
+use crate::ConfigProblem;
 
 /// What a key takes.
 #[derive(Clone, Copy, Debug)]

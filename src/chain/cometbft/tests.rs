@@ -1,6 +1,7 @@
+use trialnet_model::ChainKind;
+
 use super::*;
-use crate::chain::tests::{addresses, plan};
-use crate::model::ChainKind;
+use crate::sample::{addresses, plan};
 
 fn file<'a>(spec: &'a NodeSpec, path: &str) -> &'a File {
     let files = &spec.components[0].files;

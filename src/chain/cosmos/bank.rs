@@ -2,14 +2,14 @@
 
 use super::proto::{Message, Value, each, field};
 use super::tx::STAKE;
-use crate::chain::balances::Balances;
-use crate::chain::rpc::{Rpc, RpcError};
+use crate::balances::Balances;
+use crate::rpc::{Rpc, RpcError};
 
 /// Holders on a page.
 const PAGE: u64 = 500;
 
 /// What all accounts hold after the block of a height, those of modules included, and the supply of which the bank knows.
-pub(in crate::chain) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
+pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
     let asked = Message::default().bytes(1, STAKE);
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
     let answer = rpc.query(path, asked.as_ref(), Some(height)).await?;
@@ -64,12 +64,12 @@ mod tests {
     use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD as BASE64;
     use serde_json::json;
+    use trialnet_testutil::HANG_GUARD;
 
     use super::*;
-    use crate::chain::Dialect;
-    use crate::chain::cosmos::tx::coins;
-    use crate::chain::rpc::Client;
-    use crate::testing::HANG_GUARD;
+    use crate::Dialect;
+    use crate::cosmos::tx::coins;
+    use crate::rpc::Client;
 
     /// A node that tells what there is after the block 7: this supply, and two pages with the holders of these amounts.
     async fn bank(supply: u128, pages: [&'static [u128]; 2]) -> Rpc {
@@ -91,7 +91,7 @@ mod tests {
             let response = json!({ "code": 0, "log": "", "height": "7", "value": BASE64.encode(value) });
             axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": { "response": response } }))
         };
-        let address = crate::chain::rpc::serve(handler).await;
+        let address = crate::rpc::serve(handler).await;
         Client::new().unwrap().node(address, Dialect::Cosmos, HANG_GUARD)
     }
 

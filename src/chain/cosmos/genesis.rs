@@ -1,13 +1,13 @@
 //! The genesis: what the chain's own program has for every module, with the accounts and validators of the plan, and what suits a test network.
 
 use serde_json::{Value, json};
+use trialnet_model::spec::JobOutput;
+use trialnet_model::{Node, Plan};
 
 use super::governance::VOTING;
 use super::tx::{Account, Candidate, OF_POWER, STAKE};
 use super::{GENESIS, accounts, bech32_prefix, operator};
-use crate::backend::JobOutput;
-use crate::chain::{ChainError, GENESIS_TIME, PathError, chain_id, genesis, genesis_validators, path, validator_key};
-use crate::model::{Node, Plan};
+use crate::{ChainError, GENESIS_TIME, PathError, chain_id, genesis, genesis_validators, path, validator_key};
 
 /// Of so many blocks a validator has to sign some, or it is jailed.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
@@ -128,7 +128,7 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);
     let joins = genesis_validators(plan).map(|node| {
-        let key = validator_key(plan, &crate::chain::ForeignKeys::new(), &node.name)?;
+        let key = validator_key(plan, &crate::ForeignKeys::new(), &node.name)?;
         let candidate = Candidate {
             moniker: &node.name,
             key: &key.public,

@@ -2,13 +2,14 @@
 //!
 //! The messages are those that every SDK since 0.40 reads (`cosmos.gov.v1beta1`).
 
+use trialnet_model::upgrade::Proposal;
+use trialnet_model::{Ms, Network, Plan};
+
 use super::proto::{Message, Value, any, field};
 use super::tx::{Account, coins};
 use super::{GENESIS, bech32_prefix, in_turn, operator, sign};
-use crate::chain::rpc::{Rpc, RpcError};
-use crate::chain::{Answer, Governance, Stage};
-use crate::model::upgrade::Proposal;
-use crate::model::{Ms, Network, Plan};
+use crate::rpc::{Rpc, RpcError};
+use crate::{Answer, Governance, Stage};
 
 /// What is put down for a proposal: as much as the SDK asks for where a genesis does not say otherwise.
 const DEPOSIT: u128 = 10_000_000;
@@ -46,7 +47,7 @@ impl Governance for Gov {
 fn voting(network: &Network) -> Ms {
     let given = VOTING_KEYS.iter().find_map(|key| {
         let value = network.config.get(&format!("{GENESIS}{key}"))?;
-        crate::duration::parse(value.as_str()?).ok()
+        trialnet_model::duration::parse(value.as_str()?).ok()
     });
     given.map_or(VOTING, Ms::from)
 }
@@ -114,9 +115,10 @@ fn stage_of(answer: &[u8]) -> Stage {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::ChainKind;
+
     use super::*;
-    use crate::chain::tests::plan;
-    use crate::model::ChainKind;
+    use crate::sample::plan;
 
     #[test]
     fn a_status_is_read_from_among_the_rest() {

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::proto::{Message, any};
-use crate::chain::ethereum::keys::Key;
-use crate::chain::keys::Purpose;
+use crate::ethereum::keys::Key;
+use crate::keys::Purpose;
 
 /// The token that is staked, as the SDK's own programs call it.
 pub(super) const STAKE: &str = "stake";
@@ -222,7 +222,7 @@ mod tests {
     fn a_known_account() {
         let key = "91bba8805845210665d7a9c5aff63ef69f7604fbeddb485706d31f04458f572c";
         let account = Account {
-            key: crate::chain::ethereum::keys::of_private(hex::decode(key).unwrap().try_into().unwrap()),
+            key: crate::ethereum::keys::of_private(hex::decode(key).unwrap().try_into().unwrap()),
             prefix: "cosmos".to_owned(),
         };
         assert_eq!(

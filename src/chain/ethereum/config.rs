@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::chain::ConfigProblem;
+use crate::ConfigProblem;
 
 /// How much a node writes to its log, from 0 to 5. It is no key of the file, but a flag.
 pub(super) const VERBOSITY: &str = "verbosity";

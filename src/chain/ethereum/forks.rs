@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use trialnet_model::spec::NodeSpec;
 
-use crate::backend::NodeSpec;
-use crate::chain::ConfigProblem;
+use crate::ConfigProblem;
 
 type Config = BTreeMap<String, Value>;
 

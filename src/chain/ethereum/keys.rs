@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
 
-use crate::chain::keys::{Purpose, secret};
+use crate::keys::{Purpose, secret};
 
 /// The password of every key file. It stands beside the key, in a network that holds nothing: so it is known.
 pub(super) const PASSWORD: &str = "trialnet";
@@ -29,10 +29,10 @@ const PATIENT: [u8; 32] = [
 ];
 
 /// A key pair.
-pub(in crate::chain) struct Key(SigningKey);
+pub(crate) struct Key(SigningKey);
 
 impl Key {
-    pub(in crate::chain) fn derive(seed: u64, purpose: Purpose, name: &str) -> Self {
+    pub(crate) fn derive(seed: u64, purpose: Purpose, name: &str) -> Self {
         let mut bytes = secret(seed, purpose, name);
         loop {
             match SigningKey::from_slice(&bytes) {
@@ -64,7 +64,7 @@ impl Key {
     }
 
     /// Signs a hash: the numbers r and s, and whether the point has an odd y.
-    pub(in crate::chain) fn sign(&self, hash: &[u8; 32]) -> ([u8; 32], [u8; 32], bool) {
+    pub(crate) fn sign(&self, hash: &[u8; 32]) -> ([u8; 32], [u8; 32], bool) {
         let signed = self.0.sign_prehash_recoverable(hash);
         let (signature, recovery) = signed.expect("32 bytes can be signed");
         let (r, s) = signature.split_bytes();
@@ -104,7 +104,7 @@ impl Key {
     }
 
     /// The 64 bytes of the public half.
-    pub(in crate::chain) fn point(&self) -> [u8; 64] {
+    pub(crate) fn point(&self) -> [u8; 64] {
         let point = self.0.verifying_key().to_encoded_point(false);
         point.as_bytes()[1..]
             .try_into()
@@ -150,7 +150,7 @@ impl Key {
 }
 
 #[cfg(test)]
-pub(in crate::chain) fn of_private(private: [u8; 32]) -> Key {
+pub(crate) fn of_private(private: [u8; 32]) -> Key {
     Key(SigningKey::from_slice(&private).expect("a private key"))
 }
 

@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::keys::{Key, keccak, turn};
 use super::rlp::{bytes, list, number};
-use crate::chain::keys::Purpose;
+use crate::keys::Purpose;
 
 /// The version of the handshake.
 const VERSION: u64 = 4;

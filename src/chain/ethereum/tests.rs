@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use trialnet_model::spec::Component;
+use trialnet_model::{ChainKind, Step, Tx, TxBody};
 
 use super::*;
-use crate::backend::Component;
-use crate::chain::rpc::Client;
-use crate::chain::tests::{addresses, plan, sends};
-use crate::chain::{tx_bytes, validator_key};
-use crate::model::{ChainKind, Step, Tx, TxBody};
+use crate::rpc::Client;
+use crate::sample::{addresses, plan, sends};
+use crate::{tx_bytes, validator_key};
 
 fn network() -> Plan {
     let mut plan = plan(ChainKind::Ethereum, 3, 1);
@@ -213,10 +213,10 @@ async fn holding(held: BTreeMap<String, u128>) -> Rpc {
         let said: Vec<Value> = asked.iter().map(&answer).collect();
         async move { axum::Json(said) }
     };
-    let address = crate::chain::rpc::serve(handler).await;
+    let address = crate::rpc::serve(handler).await;
     Client::new()
         .unwrap()
-        .node(address, Dialect::Eth, crate::testing::HANG_GUARD)
+        .node(address, Dialect::Eth, trialnet_testutil::HANG_GUARD)
 }
 
 #[tokio::test]

@@ -61,7 +61,7 @@ pub(super) fn made_by(account: &[u8; 20]) -> [u8; 20] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chain::ethereum::keys;
+    use crate::ethereum::keys;
 
     /// An account whose contracts are known from the main network.
     #[test]

@@ -6,12 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::de::{DeserializeOwned, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
+use trialnet_model::record::Header;
 
 use super::{
     AbciInfo, Committed, Leader, MAX_NUMBER, MAX_STATUS, Peers, Rpc, RpcError, Status, Validator, ValidatorSet, parse,
     short, upper,
 };
-use crate::record::Header;
 
 /// Validators on a page of `/validators`, and the most pages that are read.
 const PAGE: usize = 100;

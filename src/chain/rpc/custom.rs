@@ -3,12 +3,12 @@
 use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use trialnet_model::custom::{Ask, Block, Numbers, Question, Questions, fill};
+use trialnet_model::record::Header;
 
 use super::{
     MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, from_json, no_such, short, upper,
 };
-use crate::model::custom::{Ask, Block, Numbers, Question, Questions, fill};
-use crate::record::Header;
 
 /// So many blocks are asked for at the same time.
 const AT_ONCE: usize = 4;
@@ -227,11 +227,11 @@ mod tests {
 
     use axum::body::Bytes;
     use axum::http::{HeaderMap, Uri};
+    use trialnet_testutil::HANG_GUARD;
 
     use super::*;
-    use crate::chain::Dialect;
-    use crate::chain::rpc::Client;
-    use crate::testing::HANG_GUARD;
+    use crate::Dialect;
+    use crate::rpc::Client;
 
     /// A node at height 3 that speaks like no other.
     async fn node() -> SocketAddr {
@@ -257,7 +257,7 @@ mod tests {
             };
             json!({ "result": result, "error": null }).to_string()
         };
-        crate::chain::rpc::serve(handler).await
+        crate::rpc::serve(handler).await
     }
 
     fn question(text: &str, at: &str) -> Question {
@@ -381,7 +381,7 @@ mod tests {
             ),
         ] {
             let status = axum::http::StatusCode::from_u16(status).unwrap();
-            let address = crate::chain::rpc::serve(move || async move { (status, body) }).await;
+            let address = crate::rpc::serve(move || async move { (status, body) }).await;
             let dialect = Dialect::Own(height_only(question("/tip", "/height")));
             let error = Client::new()
                 .unwrap()

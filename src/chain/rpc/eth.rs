@@ -8,12 +8,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use trialnet_model::record::Header;
 
 use super::{
     Committed, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, Validator,
     ValidatorSet, from_json, quote, short, upper,
 };
-use crate::record::Header;
 
 pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
     let calls = [

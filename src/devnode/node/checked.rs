@@ -1,16 +1,16 @@
 //! Checking signatures and the certificates made of them.
 
+use core::{
+    CertificateError, CommitCertificate, CommitSignature, NilOrVal, RoundCertificateType, SignedMessage,
+    ThresholdParam, ThresholdParams, VoteType,
+};
 use std::collections::HashSet;
 
 use arc_malachitebft_core_consensus::ConsensusMsg;
 use arc_malachitebft_core_types as core;
 use arc_malachitebft_signing_ed25519::{PublicKey, Signature};
-use core::{
-    CertificateError, CommitCertificate, CommitSignature, NilOrVal, RoundCertificateType, SignedMessage,
-    ThresholdParam, ThresholdParams, VoteType,
-};
 
-use crate::devnode::types::{Ctx, Hash, ValidatorSet, Vote, hash_parts, proposal_sign_bytes, vote_sign_bytes};
+use crate::types::{Ctx, Hash, ValidatorSet, Vote, hash_parts, proposal_sign_bytes, vote_sign_bytes};
 
 /// Signatures of this height that were found good, so that certificates cost nothing more.
 #[derive(Default)]
@@ -129,10 +129,11 @@ impl Checked {
 
 #[cfg(test)]
 mod tests {
+    use arc_malachitebft_signing_ed25519::PrivateKey;
+
     use super::core::Round;
     use super::*;
-    use crate::devnode::types::{Height, Hex, Validator, address_of};
-    use arc_malachitebft_signing_ed25519::PrivateKey;
+    use crate::types::{Height, Hex, Validator, address_of};
 
     pub(super) fn key(seed: u8) -> PrivateKey {
         PrivateKey::from([seed; 32])

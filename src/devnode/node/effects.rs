@@ -5,12 +5,12 @@ use arc_malachitebft_core_consensus::{Effect, Input, LivenessMsg, Resumable as _
 use arc_malachitebft_core_types::{CommitCertificate, Round, SignedMessage, SignedVote, Timeout, TimeoutKind};
 use arc_malachitebft_signing_ed25519::Signature;
 use tokio::time::Instant;
+use trialnet_model::misbehave::Misbehaviour;
 
 use super::Host;
-use crate::devnode::Error;
-use crate::devnode::codec::{Gossip, ProposalRecord, StoredBlock};
-use crate::devnode::misbehave::Misbehaviour;
-use crate::devnode::types::{Ctx, Height, enough_signers, proposal_sign_bytes, vote_sign_bytes};
+use crate::Error;
+use crate::codec::{Gossip, ProposalRecord, StoredBlock};
+use crate::types::{Ctx, Height, enough_signers, proposal_sign_bytes, vote_sign_bytes};
 
 impl Host {
     pub(super) fn effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {

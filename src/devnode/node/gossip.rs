@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use trialnet_model::misbehave::Misbehaviour;
+
 use super::{Host, Peer, RECENT};
-use crate::devnode::codec::{Base64, Flood, Gossip, Message, VoteRecord};
-use crate::devnode::misbehave::Misbehaviour;
-use crate::devnode::net::{Connected, Frame, Link};
-use crate::devnode::types::{Address, Height, sha256};
+use crate::codec::{Base64, Flood, Gossip, Message, VoteRecord};
+use crate::net::{Connected, Frame, Link};
+use crate::types::{Address, Height, sha256};
 
 /// The most links.
 const MAX_LINKS: usize = 256;

@@ -2,16 +2,15 @@
 
 use std::time::SystemTime;
 
-use tokio::time::Instant;
-
 use arc_malachitebft_core_consensus::{ConsensusMsg, Input, ProposedValue};
 use arc_malachitebft_core_types::{SignedProposal, Validity, ValueOrigin, VoteExtensionPolicy};
+use tokio::time::Instant;
+use trialnet_model::misbehave::{DEADLOCK, Misbehaviour};
 
 use super::{Host, LINGER, RECENT, millis};
-use crate::devnode::app::{MAX_BLOCK_BYTES, MAX_BLOCK_TXS};
-use crate::devnode::codec::{Flood, Gossip, Message, ProposalRecord};
-use crate::devnode::misbehave::{DEADLOCK, Misbehaviour};
-use crate::devnode::types::{Address, Block, Ctx, Hash, Header, Height, ValidatorSet, hash_parts};
+use crate::app::{MAX_BLOCK_BYTES, MAX_BLOCK_TXS};
+use crate::codec::{Flood, Gossip, Message, ProposalRecord};
+use crate::types::{Address, Block, Ctx, Hash, Header, Height, ValidatorSet, hash_parts};
 
 impl Host {
     pub(super) fn misbehaves(&self, kind: Misbehaviour) -> bool {

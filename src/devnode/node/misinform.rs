@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use arc_malachitebft_core_types::{SignedProposal, SignedVote};
 use tokio::time::Instant;
+use trialnet_model::misbehave::{Misbehaviour, Spec};
 
 use super::{Host, RECENT};
-use crate::devnode::codec::{Flood, Gossip, Message, ProposalRecord, Sig, VoteKind, VoteRecord};
-use crate::devnode::misbehave::{Misbehaviour, Spec};
-use crate::devnode::types::{Address, Block, Ctx, Header, Height, proposal_sign_bytes, vote_sign_bytes};
+use crate::codec::{Flood, Gossip, Message, ProposalRecord, Sig, VoteKind, VoteRecord};
+use crate::types::{Address, Block, Ctx, Header, Height, proposal_sign_bytes, vote_sign_bytes};
 
 /// The others wait at most so long until the victims of a fork have committed their block.
 const SERVED: Duration = Duration::from_secs(1);

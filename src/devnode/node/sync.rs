@@ -5,12 +5,12 @@ use std::time::Duration;
 use arc_malachitebft_core_consensus::{Input, PeerId, ProposedValue};
 use arc_malachitebft_core_types::{Round, Validity, ValueOrigin, ValueResponse};
 use tokio::time::Instant;
+use trialnet_model::misbehave::Misbehaviour;
 
 use super::Host;
-use crate::devnode::codec::{Message, StoredBlock};
-use crate::devnode::misbehave::Misbehaviour;
-use crate::devnode::net::Frame;
-use crate::devnode::types::{Address, Block, Ctx, Height, enough_signers};
+use crate::codec::{Message, StoredBlock};
+use crate::net::Frame;
+use crate::types::{Address, Block, Ctx, Height, enough_signers};
 
 /// A validator that is one block behind waits so long for its own consensus before it syncs.
 const PATIENCE: Duration = Duration::from_millis(150);

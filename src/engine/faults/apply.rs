@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use trialnet_model::error::Trouble;
+use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::{FaultKind, Ms, NodeName, Plan};
 
 use super::super::probe::{Force, Prober};
 use super::{Active, Want, filters, is_locked, shapes, stresses, tell, want};
-use crate::backend::{NodeState, RunState, Trouble};
-use crate::model::{FaultKind, Ms, NodeName, Plan};
 
 /// The faults that were active when a change was queued. Changes to a resource are applied in the order of their
 /// snapshots, so the last one leaves it in the current state.

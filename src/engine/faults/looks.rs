@@ -7,10 +7,10 @@
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use trialnet_model::{Lasts, Ms};
 
 use super::super::probe::{Miss, Samples};
 use super::{Active, Keeper, Look, Reply, VERIFY, missed, recheck};
-use crate::model::{Lasts, Ms};
 
 /// How often a fault is looked at.
 const EVERY: Ms = Ms::secs(10);
@@ -28,7 +28,7 @@ const IN_A_ROW: u32 = 2;
 /// What nodes and links suffer changes: counted, so that whoever looks at a fault that stays knows whether anything else happened meanwhile. Copies count
 /// the same.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Changes(watch::Sender<Count>);
+pub(crate) struct Changes(watch::Sender<Count>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Count {
@@ -61,7 +61,7 @@ impl Changes {
     }
 
     /// Waits until nothing changes.
-    pub(in crate::engine) async fn quiet(&self) {
+    pub(crate) async fn quiet(&self) {
         // The sender is here, so the only end is that it comes true.
         drop(self.0.subscribe().wait_for(|count| count.begun == count.ended).await);
     }

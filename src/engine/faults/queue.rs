@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use futures::FutureExt as _;
 use futures::future::Shared;
 use tokio::sync::oneshot;
-
-use crate::model::NodeName;
+use trialnet_model::NodeName;
 
 /// Something that only one job may change at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

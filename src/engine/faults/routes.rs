@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use trialnet_model::link::LinkId;
+use trialnet_model::traffic::{Bypass, Traffic, Transport};
+use trialnet_model::{FaultKind, Ms, NodeName, Plan, SyncBy};
 
 use super::super::probe::{Miss, Prober};
 use super::{Active, Keeper, Want, concerns, joins, links_of, shapes, want};
-use crate::backend::LinkId;
-use crate::backend::traffic::{Bypass, Traffic, Transport};
-use crate::model::{FaultKind, Ms, NodeName, Plan, SyncBy};
 
 /// How long the nodes may take to dial a link. A fault can be injected before they have connected, or just after a restart.
 const DIAL_TIMEOUT: Ms = Ms::secs(15);

@@ -1,7 +1,8 @@
 //! Findings quote the cause of an exit and the invalid responses of nodes.
 
+use trialnet_model::record::Query;
+
 use super::*;
-use crate::record::Query;
 
 #[test]
 fn an_exit_is_reported_with_its_cause_instead_of_the_stack_trace() {

@@ -1,8 +1,9 @@
 //! Who must not grow, and from when until when; and how long a chain may stand still while faults come and go.
 
+use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::record::MembershipState;
+
 use super::*;
-use crate::model::membership::{By, Membership, PowerChange};
-use crate::record::MembershipState;
 
 /// What is under way may still arrive: for one block and twice the slowest link, and one block more.
 #[test]

@@ -1,8 +1,9 @@
 //! When an expectation is decided, by what, and who is blamed.
 
+use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::record::{BalancesTold, TxEvent};
+
 use super::*;
-use crate::model::membership::{By, Membership, PowerChange};
-use crate::record::{BalancesTold, TxEvent};
 
 /// The answer without its words.
 fn word(answer: &Answer) -> &'static str {

@@ -1,9 +1,10 @@
 //! `expect` steps: each kind both ways.
 
+use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::record::{BalancesTold, MembershipState, ProposalState, TxEvent};
+use trialnet_model::upgrade::Proposal;
+
 use super::*;
-use crate::model::membership::{By, Membership, PowerChange};
-use crate::model::upgrade::Proposal;
-use crate::record::{BalancesTold, MembershipState, ProposalState, TxEvent};
 
 fn one(what: What, nodes: Option<&[usize]>, window: Window) -> Plan {
     let mut plan = plan(4);

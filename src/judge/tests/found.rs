@@ -1,7 +1,8 @@
 //! Networks that somebody else made: what the file says of them may not be so.
 
+use trialnet_model::Attach;
+
 use super::*;
-use crate::model::Attach;
 
 /// Four validators, of which validator-3 is cut off.
 fn found() -> (Plan, usize) {

@@ -147,7 +147,7 @@ fn heights_go_back_only_after_a_wipe() {
 /// What a node wrote before it could not any more it still has; what it said since it may have lost.
 #[test]
 fn a_node_that_cannot_write_loses_no_more_than_it_said_since() {
-    let full = FaultKind::Fill(crate::model::Fill { percent: 100, size: 1 });
+    let full = FaultKind::Fill(trialnet_model::Fill { percent: 100, size: 1 });
     for kind in [full, FaultKind::ReadOnly] {
         for (back, violated) in [(0, false), (1, true)] {
             let mut plan = plan(4);
@@ -378,7 +378,7 @@ fn what_struck_more_than_it_names_is_to_blame_for_a_stall() {
 
 #[test]
 fn a_lost_transaction_is_a_violation() {
-    use crate::record::TxEvent;
+    use trialnet_model::record::TxEvent;
     let mut sim = Sim::up(&plan(4));
     let tx = |event| Record::Tx {
         id: "t".to_owned(),

@@ -287,7 +287,7 @@ fn wild(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Record {
         },
         7 => Record::Tx {
             id: "t".to_owned(),
-            event: crate::record::TxEvent::Committed {
+            event: trialnet_model::record::TxEvent::Committed {
                 node: name,
                 height: two,
                 code: three,

@@ -1,19 +1,11 @@
 //! What each fault explains, of whom, and for how long.
 
+use trialnet_model::{Attach, Fill, Outage, Removal, Repeat, Stress};
+
 use super::rehearsal::rehearsed;
 use super::*;
-use crate::model::{Attach, Fill, Outage, Removal, Repeat, Stress};
 
 const SETTLE: u64 = 5000;
-
-impl Plan {
-    pub(super) fn fault_mut(&mut self, step: usize) -> &mut Fault {
-        match &mut self.steps[step].action {
-            Action::Fault(fault) => fault,
-            other => panic!("no fault: {other:?}"),
-        }
-    }
-}
 
 impl Sim {
     /// The codes of what was found, in that order.

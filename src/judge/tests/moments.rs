@@ -1,8 +1,9 @@
 //! When what is missing is found, and what is nobody's fault.
 
+use trialnet_model::Stress;
+
 use super::rehearsal::rehearsed;
 use super::*;
-use crate::model::Stress;
 
 impl Sim {
     /// Nothing is recorded any more but that time passes, until something is found: the moment.

@@ -1,7 +1,8 @@
 //! Rehearsals: room for the next fault, and the way back from each.
 
+use trialnet_model::{Chaos, Timed};
+
 use super::*;
-use crate::model::{Chaos, Timed};
 
 /// Four validators, one after the other to be killed for a second; each has three seconds to come back.
 pub(super) fn rehearsed(nodes: &[usize]) -> Plan {
@@ -15,7 +16,7 @@ pub(super) fn rehearsed(nodes: &[usize]) -> Plan {
             lasts: Lasts::For(Ms::secs(1)),
             component: None,
             wipe: false,
-            on_restart: crate::model::OnRestart::Reapply,
+            on_restart: trialnet_model::OnRestart::Reapply,
         },
     };
     plan.chaos = Some(Chaos {

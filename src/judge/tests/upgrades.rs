@@ -1,9 +1,10 @@
 //! Upgrades: who is excused on the way, when a gate is passed, and what the report says.
 
+use trialnet_model::record::{ProposalState, UpgradeState};
+use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
+
 use super::*;
-use crate::judge::GateSeen;
-use crate::model::upgrade::{Batch, Gate, KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use crate::record::{ProposalState, UpgradeState};
+use crate::GateSeen;
 
 fn upgrade(batches: &[&[usize]]) -> Upgrade {
     let fault = |id: String, nodes: &[usize]| Fault {

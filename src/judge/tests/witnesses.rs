@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_model::quorum::{Effect, Net};
+
 use super::super::agreement::Agreement;
 use super::super::effects::{Side, enough, net_of, sides};
 use super::*;
-use crate::quorum::{Effect, Net};
 
 /// What these nodes say of the application's state at these heights, one after the other.
 fn said(nodes: usize, states: &[(usize, u64, &str)]) -> Sim {

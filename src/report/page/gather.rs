@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Serialize;
+use trialnet_judge::Judge;
+use trialnet_model::record::{NodeEvent, Phase, Record, Sample, Silence, Stamped, UpgradeState};
+use trialnet_model::verdict::{Finding, Report, Verdict};
+use trialnet_model::{Ms, Node, NodeName, Plan, Role, Targets, codes};
 
 use super::super::excerpt::{self, Excerpt};
 use super::super::view::phase_word;
 use super::super::words;
 use super::word;
-use crate::codes;
-use crate::judge::Judge;
-use crate::model::verdict::{Finding, Report, Verdict};
-use crate::model::{Ms, Node, NodeName, Plan, Role, Targets};
-use crate::record::{NodeEvent, Phase, Record, Sample, Silence, Stamped, UpgradeState};
 
 /// So many points of all curves are drawn at most; more cannot be told apart.
 const POINTS: usize = 60_000;
@@ -43,7 +42,7 @@ const CUT_OFF: &str = "run/cut-off";
 /// Whether a run goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(in crate::report) enum Life {
+pub(crate) enum Life {
     /// It does, and the page follows it.
     Live,
     /// It came to its end.
@@ -54,10 +53,10 @@ pub(in crate::report) enum Life {
 
 /// What the script gets. All times are milliseconds from *ready*, or from the start where it never came.
 #[derive(Debug, Serialize)]
-pub(in crate::report) struct Data {
+pub(crate) struct Data {
     trialnet: String,
     run: String,
-    pub(in crate::report) scenario: String,
+    pub(crate) scenario: String,
     about: Option<String>,
     backend: String,
     /// As text: a script would round it.
@@ -138,7 +137,7 @@ struct LoadPoint {
 }
 
 /// Gathers what the page shows. Times are from the start here.
-pub(in crate::report) struct Gather {
+pub(crate) struct Gather {
     pub(super) plan: Plan,
     pub(super) judge: Judge,
     begin: Option<(String, String, u64)>,
@@ -200,7 +199,7 @@ fn ms(time: Ms) -> i64 {
 }
 
 impl Gather {
-    pub(in crate::report) fn new(plan: Plan) -> Self {
+    pub(crate) fn new(plan: Plan) -> Self {
         let nodes = &plan.network.nodes;
         Self {
             judge: Judge::new(&plan),
@@ -225,11 +224,11 @@ impl Gather {
     }
 
     /// The run's id, once it is known.
-    pub(in crate::report) fn run(&self) -> Option<&str> {
+    pub(crate) fn run(&self) -> Option<&str> {
         self.begin.as_ref().map(|(_, run, _)| run.as_str())
     }
 
-    pub(in crate::report) fn feed(&mut self, stamped: &Stamped) {
+    pub(crate) fn feed(&mut self, stamped: &Stamped) {
         // Before the record that may come after a gap, or that ends what is watched.
         let ends = stamped.record == Record::Phase(Phase::TearingDown);
         let awaited = matches!(stamped.record, Record::Sample(_)) && ms(stamped.at) - self.known > GAP;
@@ -436,7 +435,7 @@ impl Gather {
     }
 
     /// All of it as it is now; with excerpts of the logs in `folder` once the run is over.
-    pub(in crate::report) fn data(&self, folder: &Path, life: Life) -> Data {
+    pub(crate) fn data(&self, folder: &Path, life: Life) -> Data {
         let zero = self.ready.unwrap_or(0);
         let mut report = self.judge.report();
         if life == Life::Live {
@@ -602,7 +601,7 @@ impl Track {
                 let who = if *asked { "ended by trialnet" } else { "ended by itself" };
                 format!(
                     "{component} {who}, {how}{}",
-                    crate::crash::explanation(cause.as_deref(), &[])
+                    trialnet_model::crash::explanation(cause.as_deref(), &[])
                 )
             }
             NodeEvent::Wiped => "its data were removed".to_owned(),

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
+use trialnet_model::effects::net_of;
+use trialnet_model::quorum::reckon;
+use trialnet_model::{Bounds, FaultKind};
 
 use super::tests::{Draft, HELD, mesh};
 use super::*;
-use crate::model::effects::net_of;
-use crate::model::{Bounds, FaultKind};
-use crate::quorum::reckon;
 
 /// A step of a random plan; faults are meant by their number, modulo how many there are.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ fn any_op() -> impl Strategy<Value = Op> {
 fn plan_of(powers: [u64; 4], ops: &[Op]) -> Plan {
     let mut faults = Vec::new();
     let mut draft = mesh(&powers);
-    draft.0.backend = crate::model::BackendKind::Kubernetes;
+    draft.0.backend = trialnet_model::BackendKind::Kubernetes;
     draft.0.limits.start = Ms::secs(20);
     ops.iter().fold(draft, |draft, op| add(draft, &mut faults, op)).0
 }
@@ -256,7 +256,12 @@ fn play(plan: &Plan, shares: &[f64]) -> Option<usize> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: Some(Box::new(proptest::test_runner::FileFailurePersistence::Direct(
+            "../../fixtures/quorum-analysis.proptest-regressions",
+        ))),
+        ..ProptestConfig::with_cases(500)
+    })]
 
     #[test]
     fn what_is_forecast_holds_in_every_run(

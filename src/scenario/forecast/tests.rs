@@ -1,12 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::*;
-use crate::model::effects::net_of;
-use crate::model::membership::{By, PowerChange};
-use crate::model::{
+use trialnet_model::effects::net_of;
+use trialnet_model::membership::{By, PowerChange};
+use trialnet_model::{
     BackendKind, Bounds, ChainKind, FORMAT, FaultKind, Invariants, Limits, Load, Network, Node, Persistence, Repeat,
     Role, Start, Tx, TxBody, When,
 };
+
+use super::*;
 
 /// A plan in the making: a full mesh, blocks every half second.
 pub(super) struct Draft(pub(super) Plan);
@@ -26,7 +27,7 @@ pub(super) fn mesh(powers: &[u64]) -> Draft {
         about: None,
         seed: 1,
         backend: BackendKind::Memory,
-        kubernetes: crate::model::Kubernetes::default(),
+        kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
             engine: Engine::Bft,
@@ -37,7 +38,7 @@ pub(super) fn mesh(powers: &[u64]) -> Draft {
             initial_height: Some(1),
             persistence: Persistence::Volume,
             app: None,
-            keys: crate::model::Keys::Seed,
+            keys: trialnet_model::Keys::Seed,
             attach: None,
             config: BTreeMap::new(),
             nodes,
@@ -72,9 +73,9 @@ fn node(index: usize, power: u64) -> Node {
         version: "1".into(),
         config: BTreeMap::new(),
         start: Start::Auto,
-        resources: crate::model::Resources::default(),
+        resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: crate::model::SyncBy::Blocks,
+        sync: trialnet_model::SyncBy::Blocks,
     }
 }
 
@@ -151,7 +152,7 @@ impl Draft {
             lasts,
             component: None,
             wipe: false,
-            on_restart: crate::model::OnRestart::Reapply,
+            on_restart: trialnet_model::OnRestart::Reapply,
         }))
     }
 
@@ -727,7 +728,7 @@ fn a_height_that_is_past_is_not_expected_any_more() {
             .progress(9, 10)
             .expect(What::Height(Bounds { at_least, at_most }), window)
     };
-    let bounds = crate::scenario::explain::BOUNDS;
+    let bounds = trialnet_model::codes::scenario::BOUNDS;
     then(None, Some(9), Window::For(secs(2))).refused(
         1,
         bounds,
@@ -761,7 +762,7 @@ fn transactions_and_nodes_that_fall_behind_need_growth() {
 fn what_the_platform_ends_is_possibly_on() {
     let platform = |nodes: &[usize]| {
         let mut draft = four();
-        draft.0.backend = crate::model::BackendKind::Kubernetes;
+        draft.0.backend = trialnet_model::BackendKind::Kubernetes;
         draft.0.limits.start = secs(60);
         draft.kill("a", nodes, Lasts::Platform)
     };
@@ -781,7 +782,7 @@ fn what_the_platform_ends_is_possibly_on() {
         .recovery("a", 20)
         .codes(&[(1, UNDECLARED_HALT), (2, UNDETERMINED)]);
     // A deletion is the platform's also where it is not said.
-    let delete = FaultKind::Remove(crate::model::Removal::Force);
+    let delete = FaultKind::Remove(trialnet_model::Removal::Force);
     four()
         .on("a", delete.clone(), &[0, 1], Lasts::Platform)
         .recovery("a", 20)
@@ -796,10 +797,10 @@ fn what_the_platform_ends_is_possibly_on() {
 /// What does not outlast a restart is certain only as long as nobody has others take the places of its targets.
 #[test]
 fn what_is_dropped_is_possibly_on_from_the_replacement() {
-    let delete = FaultKind::Remove(crate::model::Removal::Force);
+    let delete = FaultKind::Remove(trialnet_model::Removal::Force);
     let dropping = |mut draft: Draft| {
         if let Action::Fault(fault) = &mut draft.last().action {
-            fault.on_restart = crate::model::OnRestart::Drop;
+            fault.on_restart = trialnet_model::OnRestart::Drop;
         }
         draft
     };
@@ -852,7 +853,7 @@ fn what_is_drained_is_possibly_down() {
     drained(&[0, 1]).progress(5, 30).codes(&[(1, UNDETERMINED)]);
     drained(&[0, 1]).halt("a", 5).codes(&[(1, CONTRADICTION)]);
     drained(&[0]).recovery("a", 20).codes(&[(1, RECOVERY_IMPOSSIBLE)]);
-    let off = four().on("a", FaultKind::Machine(crate::model::Outage::Stop), &[0, 1], HELD);
+    let off = four().on("a", FaultKind::Machine(trialnet_model::Outage::Stop), &[0, 1], HELD);
     off.halt("a", 5).fine();
     drained(&[0])
         .kill("b", &[1], HELD)
@@ -1320,7 +1321,7 @@ fn a_height_that_no_run_can_pass_is_refused() {
     };
     // Ten minutes at two blocks a second.
     below(1200).fine();
-    below(10_000).codes(&[(0, crate::scenario::explain::BOUNDS)]);
+    below(10_000).codes(&[(0, trialnet_model::codes::scenario::BOUNDS)]);
 }
 
 #[test]

@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
-use super::{SHORT_STEP, indices, planned_effect};
-use crate::model::effects::nets_of;
-use crate::model::upgrade::Upgrade;
-use crate::model::{
+use trialnet_model::effects::nets_of;
+use trialnet_model::quorum::{Effect, Engine, Forecast, Net, Reckoned, reckon};
+use trialnet_model::upgrade::Upgrade;
+use trialnet_model::{
     Action, DRAIN, Expect, FIND_LEADER, Fault, FaultKind, Lasts, Ms, OUTAGE, OnRestart, Plan, REFUSED, REMOVAL,
     Removal, STOP_GRACE, Start, Step, Targets, What, When, Window,
 };
-use crate::quorum::{Effect, Engine, Forecast, Net, Reckoned, reckon};
-use crate::scenario::chaos::moments;
+
+use super::{SHORT_STEP, indices, planned_effect};
+use crate::chaos::moments;
 
 /// Later than anything, in milliseconds; sums of a few of them do not overflow.
 pub(super) const FOREVER: i64 = i64::MAX / 16;
@@ -890,7 +891,7 @@ fn moving(plan: &Plan, upgrade: &Upgrade) -> Ms {
 }
 
 /// The longest time until a fault is verified.
-pub(in crate::scenario) fn injection(plan: &Plan, fault: &Fault) -> Ms {
+pub(crate) fn injection(plan: &Plan, fault: &Fault) -> Ms {
     let graceful = matches!(fault.kind, FaultKind::Stop | FaultKind::Restart | FaultKind::Upgrade);
     let leader = matches!(fault.targets, Targets::Leader { .. });
     let grace = if graceful { STOP_GRACE } else { Ms(0) };

@@ -11,24 +11,24 @@ use indexmap::IndexMap;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use trialnet_model::codes::scenario as code;
 
 use super::read::{From, Read};
 use super::value::json;
-use crate::scenario::diag::{Problem, did_you_mean};
-use crate::scenario::explain as code;
+use crate::diag::{Problem, did_you_mean};
 
 /// The most runs of a file.
 const MOST: usize = 256;
 
 /// One run of a file.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) struct Case<'i> {
+pub(crate) struct Case<'i> {
     /// What it is called after the scenario's name, for example `0-38-17-validator-4`; empty without a matrix.
-    pub(in crate::scenario) suffix: String,
+    pub(crate) suffix: String,
     /// Its values, by their dotted keys.
-    pub(in crate::scenario) values: IndexMap<String, serde_json::Value>,
+    pub(crate) values: IndexMap<String, serde_json::Value>,
     /// The file with these values in it, and without the matrix.
-    pub(in crate::scenario) root: DeTable<'i>,
+    pub(crate) root: DeTable<'i>,
 }
 
 /// A key, and the values that it takes.
@@ -40,7 +40,7 @@ struct Axis<'i> {
 
 /// The runs of a file. A seed that is given from outside takes the place of all those in the matrix. Where something is wrong with the matrix the file
 /// counts as one without it, so that all else is checked.
-pub(in crate::scenario) fn cases<'i>(
+pub(crate) fn cases<'i>(
     mut root: DeTable<'i>,
     source: &str,
     seed: Option<u64>,
@@ -225,7 +225,7 @@ fn word(key: &str, value: &str) -> String {
 
 /// The place of the matrix in the language; what it says is taken out before the rest is read.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::scenario) struct Matrix;
+pub(crate) struct Matrix;
 
 impl Read for Matrix {
     fn read(_: &From<'_, '_>, _: &mut Vec<Problem>) -> Option<Self> {
@@ -251,7 +251,7 @@ impl JsonSchema for Matrix {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::raw;
+    use crate::raw;
 
     fn runs(text: &str, seed: Option<u64>) -> Vec<(String, serde_json::Value)> {
         let mut problems = Vec::new();

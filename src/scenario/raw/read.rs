@@ -6,18 +6,18 @@ use std::ops::{Deref, Range};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
+use trialnet_model::codes::scenario as code;
 
-use crate::scenario::diag::{Problem, did_you_mean};
-use crate::scenario::explain as code;
+use crate::diag::{Problem, did_you_mean};
 
 /// A value and where it stands.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) struct At<T> {
+pub(crate) struct At<T> {
     /// The key that introduces it; in a list, the value itself.
-    pub(in crate::scenario) key: Range<usize>,
+    pub(crate) key: Range<usize>,
     /// The value.
-    pub(in crate::scenario) at: Range<usize>,
-    pub(in crate::scenario) value: T,
+    pub(crate) at: Range<usize>,
+    pub(crate) value: T,
 }
 
 impl<T> Deref for At<T> {
@@ -43,13 +43,13 @@ impl<T: JsonSchema> JsonSchema for At<T> {
 }
 
 /// What can be read out of a TOML value. `None` always leaves a problem behind.
-pub(in crate::scenario) trait Read: Sized {
+pub(crate) trait Read: Sized {
     fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self>;
 }
 
 /// A value that is to be read.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) struct From<'a, 'i> {
+pub(crate) struct From<'a, 'i> {
     /// The key, for messages.
     pub(super) name: &'a str,
     /// Where the key stands.
@@ -128,7 +128,7 @@ fn describe(value: &DeValue<'_>) -> &'static str {
 }
 
 /// The tables of a document. Where its syntax is broken, only that is said: what comes after cannot be trusted.
-pub(in crate::scenario) fn document<'i>(source: &'i str, out: &mut Vec<Problem>) -> Option<DeTable<'i>> {
+pub(crate) fn document<'i>(source: &'i str, out: &mut Vec<Problem>) -> Option<DeTable<'i>> {
     let (root, errors) = DeTable::parse_recoverable(source);
     if !errors.is_empty() {
         syntax(source, &errors, out);
@@ -138,7 +138,7 @@ pub(in crate::scenario) fn document<'i>(source: &'i str, out: &mut Vec<Problem>)
 }
 
 /// Reads a whole document.
-pub(in crate::scenario) fn read<T: Read>(root: DeTable<'_>, out: &mut Vec<Problem>) -> Option<T> {
+pub(crate) fn read<T: Read>(root: DeTable<'_>, out: &mut Vec<Problem>) -> Option<T> {
     let from = From {
         name: "the scenario",
         key: 0..0,
@@ -158,7 +158,7 @@ fn syntax(source: &str, errors: &[toml::de::Error], out: &mut Vec<Problem>) {
     let unclosed = found.iter().any(|(_, message)| message.starts_with("unclosed"));
     let mut lines = std::collections::BTreeSet::new();
     for (span, message) in found {
-        let line = crate::scenario::diag::place(source, span.start).0;
+        let line = crate::diag::place(source, span.start).0;
         if lines.len() == 5 || (unclosed && lines.len() == 1) || !lines.insert(line) {
             continue;
         }
@@ -250,12 +250,12 @@ macro_rules! table {
             pub(super) table: Vec<(String, std::ops::Range<usize>)>,
         }
 
-        impl $crate::scenario::raw::read::Read for $name {
+        impl $crate::raw::read::Read for $name {
             fn read(
-                from: &$crate::scenario::raw::read::From<'_, '_>,
-                out: &mut Vec<$crate::scenario::diag::Problem>,
+                from: &$crate::raw::read::From<'_, '_>,
+                out: &mut Vec<$crate::diag::Problem>,
             ) -> Option<Self> {
-                use $crate::scenario::raw::read::{From, unknown_key, word};
+                use $crate::raw::read::{From, unknown_key, word};
                 let known: &[&str] = &[$(word(stringify!($need)),)* $(word(stringify!($may)),)*];
                 let mut read = Self::default();
                 for (key, value) in from.table($title, out)? {
@@ -269,7 +269,7 @@ macro_rules! table {
                 }
                 $(
                     if !read.table.iter().any(|(key, _)| key == word(stringify!($need))) {
-                        out.push($crate::scenario::raw::read::missing_key(from, $title, word(stringify!($need)), known));
+                        out.push($crate::raw::read::missing_key(from, $title, word(stringify!($need)), known));
                     }
                 )*
                 Some(read)
@@ -288,16 +288,16 @@ macro_rules! words {
         #[derive(Clone, Copy, Debug)]
         pub(super) struct $name(pub(super) $model);
 
-        impl $crate::scenario::raw::read::Read for $name {
+        impl $crate::raw::read::Read for $name {
             fn read(
-                from: &$crate::scenario::raw::read::From<'_, '_>,
-                out: &mut Vec<$crate::scenario::diag::Problem>,
+                from: &$crate::raw::read::From<'_, '_>,
+                out: &mut Vec<$crate::diag::Problem>,
             ) -> Option<Self> {
-                let text = <String as $crate::scenario::raw::read::Read>::read(from, out)?;
+                let text = <String as $crate::raw::read::Read>::read(from, out)?;
                 match text.as_str() {
                     $($word => Some(Self($value)),)*
                     other => {
-                        out.push($crate::scenario::raw::read::unknown_word(from, other, &[$($word),*], &[$($later),*]));
+                        out.push($crate::raw::read::unknown_word(from, other, &[$($word),*], &[$($later),*]));
                         None
                     }
                 }

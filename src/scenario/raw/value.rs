@@ -5,12 +5,12 @@ use std::ops::Range;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use toml::de::{DeInteger, DeValue};
+use trialnet_model::Ms;
+use trialnet_model::codes::scenario as code;
 
 use super::Asked;
 use super::read::{At, From, Read, unknown_word};
-use crate::model::Ms;
-use crate::scenario::diag::Problem;
-use crate::scenario::explain as code;
+use crate::diag::Problem;
 
 impl Read for String {
     fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -115,7 +115,7 @@ impl<T: Read> Read for Vec<At<T>> {
 
 /// A duration, written as a string with a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::scenario) struct Time(pub(in crate::scenario) Ms);
+pub(crate) struct Time(pub(crate) Ms);
 
 impl Read for Time {
     fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -167,7 +167,7 @@ impl Read for Time {
 }
 
 fn duration(text: &str) -> Result<Ms, String> {
-    let duration = crate::duration::parse(text).map_err(|error| error.to_string())?;
+    let duration = trialnet_model::duration::parse(text).map_err(|error| error.to_string())?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
         return Err("it is not a whole number of milliseconds".into());
     }
@@ -188,7 +188,7 @@ impl JsonSchema for Time {
 
 /// Bits a second, as a whole number with a unit (the names that `tc` has for them; a kilobit is 1000 bits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::scenario) struct Rate(pub(in crate::scenario) u64);
+pub(crate) struct Rate(pub(crate) u64);
 
 impl Read for Rate {
     fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -241,7 +241,7 @@ impl JsonSchema for Rate {
 
 /// How long a killed node is held down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::scenario) enum Down {
+pub(crate) enum Down {
     For(Ms),
     UntilStart,
     Platform,
@@ -276,7 +276,7 @@ impl JsonSchema for Down {
 
 /// How slow links are: all alike, or by the names of two regions with a dash between them.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) enum Latency {
+pub(crate) enum Latency {
     One(Time),
     Between(Named<Time>),
 }
@@ -304,7 +304,7 @@ impl JsonSchema for Latency {
 
 /// One voting power for all nodes of a group, or one for each.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) enum Power {
+pub(crate) enum Power {
     One(u64),
     Each(Vec<At<u64>>),
 }
@@ -338,7 +338,7 @@ impl JsonSchema for Power {
 
 /// A table whose keys are names that the file chooses, in the order of the file.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) struct Named<T>(pub(in crate::scenario) Vec<(At<String>, At<T>)>);
+pub(crate) struct Named<T>(pub(crate) Vec<(At<String>, At<T>)>);
 
 impl<T: Read> Read for Named<T> {
     fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -379,7 +379,7 @@ impl<T: JsonSchema> JsonSchema for Named<T> {
 
 /// Any value, as JSON has it.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) struct Json(pub(in crate::scenario) serde_json::Value);
+pub(crate) struct Json(pub(crate) serde_json::Value);
 
 impl Read for Json {
     fn read(from: &From<'_, '_>, _out: &mut Vec<Problem>) -> Option<Self> {
@@ -401,7 +401,7 @@ impl JsonSchema for Json {
 
 /// A question to a node: its text, or a table that has parameters as well.
 #[derive(Clone, Debug)]
-pub(in crate::scenario) enum Question {
+pub(crate) enum Question {
     Text(String),
     Table(Asked),
 }
@@ -429,7 +429,7 @@ impl JsonSchema for Question {
 
 /// The chain's own keys: dotted names, whether quoted or nested in the file.
 #[derive(Clone, Debug, Default)]
-pub(in crate::scenario) struct Config(pub(in crate::scenario) Vec<(At<String>, At<serde_json::Value>)>);
+pub(crate) struct Config(pub(crate) Vec<(At<String>, At<serde_json::Value>)>);
 
 impl Read for Config {
     fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
@@ -462,7 +462,7 @@ fn collect(
     Some(())
 }
 
-pub(in crate::scenario) fn json(value: &DeValue<'_>) -> serde_json::Value {
+pub(crate) fn json(value: &DeValue<'_>) -> serde_json::Value {
     match value {
         DeValue::String(text) => text.as_ref().into(),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).map_or_else(

@@ -2,13 +2,15 @@
 
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Chaos, Fault, FaultKind, Lasts, Ms, Targets, Timed};
+
 use super::{A_DAY, Check, Here};
-use crate::model::{Action, Chaos, Fault, FaultKind, Lasts, Ms, Targets, Timed};
-use crate::scenario::chaos::{self, Budget, Draw, Kind};
-use crate::scenario::diag::Problem;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Time};
-use crate::scenario::select::Timeline;
+use crate::chaos::{Budget, Draw, Kind};
+use crate::diag::Problem;
+use crate::raw::{At, Time};
+use crate::select::Timeline;
+use crate::{chaos, raw};
 
 /// How long faults last, and how slow links are, where the file does not say.
 const LASTS: (Ms, Ms) = (Ms(500), Ms(3_000));

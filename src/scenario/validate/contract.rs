@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Call, Expect, Step, Tx, TxBody, What};
+
 use super::{Check, Refer};
-use crate::model::{Action, Call, Expect, Step, Tx, TxBody, What};
-use crate::scenario::explain as code;
-use crate::scenario::raw::At;
+use crate::raw::At;
 
 /// The longest code that Ethereum takes (EIP-3860), in bytes.
 const LONGEST: usize = 49_152;

@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Corrupt};
+
 use super::{Check, Here};
-use crate::model::{Action, Corrupt};
-use crate::scenario::diag::Problem;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At};
-use crate::scenario::select::Nodes;
+use crate::diag::Problem;
+use crate::raw;
+use crate::raw::At;
+use crate::select::Nodes;
 
 /// How many bytes of a file, where the step does not say.
 const BYTES: u64 = 16;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::Value;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::custom::{Ask, Block, Custom, Dialect, PEER_WORDS, Question, Questions, WORDS, placeholders};
+use trialnet_model::quorum::Engine;
+use trialnet_model::{BackendKind, ChainKind, Corrupt, Told, Version};
 
 use super::Check;
-use crate::model::custom::{Ask, Block, Custom, Dialect, PEER_WORDS, Question, Questions, WORDS, placeholders};
-use crate::model::{BackendKind, ChainKind, Corrupt, Told, Version};
-use crate::quorum::Engine;
-use crate::scenario::diag::{Problem, did_you_mean};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Config, Json, Named, Spoken};
+use crate::diag::{Problem, did_you_mean};
+use crate::raw;
+use crate::raw::{At, Config, Json, Named, Spoken};
 
 /// Where RPC listens if the file does not say.
 const RPC_PORT: u16 = 8545;
@@ -464,7 +465,7 @@ impl Check<'_> {
     }
 
     /// Complains of what needs to know who has which consensus key where only the file does; `None`: it does.
-    pub(in crate::scenario) fn known_keys(&mut self, at: &Range<usize>) -> Option<()> {
+    pub(crate) fn known_keys(&mut self, at: &Range<usize>) -> Option<()> {
         if self.plan.network.custom.is_none() {
             return Some(());
         }

@@ -1,14 +1,14 @@
 //! One step for a network that is up already.
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, BackendKind, Fault, Lasts, Ms, NodeName, OnRestart, Plan, SyncBy};
+
 use super::steps::ACTIONS;
 use super::{Check, Here, Id};
-use crate::model::{self, Action, BackendKind, Fault, Lasts, Ms, NodeName, OnRestart, Plan, SyncBy};
-use crate::scenario::Options;
-use crate::scenario::diag::{Problem, list};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At};
-use crate::scenario::select::Live;
-use crate::scenario::{Given, On};
+use crate::diag::{Problem, list};
+use crate::raw::At;
+use crate::select::Live;
+use crate::{Given, On, Options, raw};
 
 /// What can be done to a network without a scenario around it.
 const AT_DESK: [&str; 11] = [
@@ -29,14 +29,14 @@ const AT_DESK: [&str; 11] = [
 ///
 /// # Errors
 /// All problems, those found before included.
-pub(in crate::scenario) fn step(
+pub(crate) fn step(
     raw: &At<raw::Step>,
     source: &str,
     problems: Vec<Problem>,
     id: Option<&str>,
     given: &Given<'_>,
     options: &Options<'_>,
-) -> Result<model::Step, Vec<Problem>> {
+) -> Result<trialnet_model::Step, Vec<Problem>> {
     let mut check = Check::new(source, problems, options);
     check.adapter = Some((options.adapter)(given.plan.network.chain));
     check.take_up(given);
@@ -190,7 +190,7 @@ impl Check<'_> {
             return;
         }
         let id = matches!(action, Action::Fault(_) | Action::Tx(_)).then_some(id);
-        self.plan.steps.push(model::Step {
+        self.plan.steps.push(trialnet_model::Step {
             index: self.current,
             id,
             name: step.name.as_ref().map(|name| name.value.clone()),

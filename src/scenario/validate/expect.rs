@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Bounds, Expect, Ms, NodeName, Told, What, Window};
+
 use super::{Check, Here, Refer};
-use crate::model::{Action, Bounds, Expect, Ms, NodeName, Told, What, Window};
-use crate::scenario::diag::Problem;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Named, Selectors, Time};
+use crate::diag::Problem;
+use crate::raw;
+use crate::raw::{At, Named, Selectors, Time};
 
 /// The questions of the language.
 const QUESTIONS: [&str; 12] = [

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::{Check, Here};
-use crate::model::{
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{
     Action, ChainKind, Fault, FaultKind, Keys, Lasts, Ms, NodeName, OnRestart, Outage, Persistence, Removal, Targets,
 };
-use crate::scenario::diag::{Problem, did_you_mean, list};
-use crate::scenario::explain as code;
-use crate::scenario::misbehave;
-use crate::scenario::raw::{self, At, Down, Ends, Latency, Selectors, Time};
-use crate::scenario::select::{Live, Nodes};
+
+use super::{Check, Here};
+use crate::diag::{Problem, did_you_mean, list};
+use crate::raw::{At, Down, Ends, Latency, Selectors, Time};
+use crate::select::{Live, Nodes};
+use crate::{misbehave, raw};
 
 /// What a step says of its targets' data.
 struct Losing<'a> {

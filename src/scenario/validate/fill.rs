@@ -1,12 +1,14 @@
 //! `fill`: how full the volumes of nodes are, and whether they have a size of their own. `read_only`: whether nobody can write to them.
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Fault, FaultKind, Fill, MEMORY_STORAGE, OnRestart, Persistence, Targets};
+
 use super::faults::plain;
 use super::kubernetes::quantity;
 use super::stress::bytes;
 use super::{Check, Here};
-use crate::model::{Action, Fault, FaultKind, Fill, MEMORY_STORAGE, OnRestart, Persistence, Targets};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At};
+use crate::raw;
+use crate::raw::At;
 
 /// How large a volume of memory may be that is filled, where the containers have no limit: 256 MiB.
 const UNBOUND: f64 = 268_435_456.0;
@@ -82,7 +84,7 @@ impl Check<'_> {
             );
         }
         let size = quantity(self.plan.kubernetes.storage.as_deref().unwrap_or(MEMORY_STORAGE))?;
-        let unbound = |node: &crate::model::Node| node.resources.memory_limit.is_none();
+        let unbound = |node: &trialnet_model::Node| node.resources.memory_limit.is_none();
         if size > UNBOUND && self.plan.network.nodes.iter().any(unbound) {
             let message = "so much memory of the machine could be used up, and with it everybody's";
             let help = "give the nodes a `memory_limit` above `storage`, or a `storage` of at most 256Mi";

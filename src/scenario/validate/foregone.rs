@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Bounds, Expect, FaultKind, NodeName, What, Window};
+
 use super::{Check, Here};
-use crate::model::{Action, Bounds, Expect, FaultKind, NodeName, What, Window};
-use crate::scenario::diag::{Problem, list};
-use crate::scenario::explain as code;
+use crate::diag::{Problem, list};
 
 impl Check<'_> {
     /// Why an expectation can never hold, or never fail, and the way out.

@@ -2,11 +2,13 @@
 
 use std::ops::Range;
 
+use trialnet_model::Action;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::membership::{By, Membership, PowerChange};
+
 use super::{Check, Here};
-use crate::model::Action;
-use crate::model::membership::{By, Membership, PowerChange};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Selectors};
+use crate::raw;
+use crate::raw::{At, Selectors};
 
 impl Check<'_> {
     /// `jailed`, or else `unjail`, of a `validators` step.

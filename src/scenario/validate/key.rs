@@ -1,12 +1,14 @@
 //! A validator's key that moves to another node: an upgrade of both that changes nothing else.
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::upgrade::{Gate, KeyMove, OnFailure, Settings, Strategy, Upgrade};
+use trialnet_model::{Action, Keys, Ms, Step};
+
 use super::upgrade::{GROW, batch};
 use super::{Check, Here};
-use crate::model::upgrade::{Gate, KeyMove, OnFailure, Settings, Strategy, Upgrade};
-use crate::model::{Action, Keys, Ms, Step};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At};
-use crate::scenario::select::Nodes;
+use crate::raw;
+use crate::raw::At;
+use crate::select::Nodes;
 
 impl Check<'_> {
     pub(super) fn move_key(

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{
+    Action, Attach, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, Part, PullSecret, Resources, labels,
+};
+
 use super::{Check, Here};
-use crate::backend::kubernetes::{labels, outage};
-use crate::model::{Action, Attach, LinkFaults, Ms, ObserveFrom, Part, PullSecret, Resources};
-use crate::scenario::diag::Problem;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Named, Time};
+use crate::diag::Problem;
+use crate::raw;
+use crate::raw::{At, Named, Time};
 
 impl Check<'_> {
     pub(super) fn kubernetes(&mut self, raw: &raw::Scenario) {
@@ -103,7 +106,7 @@ impl Check<'_> {
         if self.not_for_found(&here.key, message, "let trialnet make the nodes") {
             return None;
         }
-        let lasts = self.time(Some(time), Ms::secs(2), outage::LONGEST)?;
+        let lasts = self.time(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
         let odd = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
             let help = "add `from = \"cluster\"` under [observe]";
             Some(("without the API server nobody here sees the nodes".to_owned(), help))
@@ -295,12 +298,7 @@ impl Check<'_> {
     }
 
     /// Complains about something that needs more of found nodes than is known or given. Whether there are any.
-    pub(in crate::scenario) fn not_for_found(
-        &mut self,
-        at: &std::ops::Range<usize>,
-        message: &str,
-        help: &str,
-    ) -> bool {
+    pub(crate) fn not_for_found(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
         if self.plan.network.attach.is_none() {
             return false;
         }

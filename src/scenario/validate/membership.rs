@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 
+use trialnet_model::Action;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::membership::{By, Membership, PowerChange};
+
 use super::network::{MOST_POWER, USUAL_POWER};
 use super::{Check, Here};
-use crate::model::Action;
-use crate::model::membership::{By, Membership, PowerChange};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At};
+use crate::raw;
+use crate::raw::At;
 
 /// What a step wants of a node.
 struct Wanted {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_chain::PathError;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{App, BackendKind, ChainKind, Keys, Ms, Node, Persistence, Role, Start, SyncBy, Version};
+
 use super::Check;
-use crate::chain::PathError;
-use crate::model::{App, BackendKind, ChainKind, Keys, Ms, Node, Persistence, Role, Start, SyncBy, Version};
-use crate::scenario::diag::{Problem, list, nearest};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Config, Named, Power, Time};
+use crate::diag::{Problem, list, nearest};
+use crate::raw;
+use crate::raw::{At, Config, Named, Power, Time};
 
 /// The most nodes of a network: a local network gives each its own loopback address of one /24.
 const MOST_NODES: u64 = 254;

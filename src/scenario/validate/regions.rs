@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{FaultKind, Ms, Targets};
+
 use super::Check;
-use crate::model::{FaultKind, Ms, Targets};
-use crate::scenario::diag::{Problem, did_you_mean, list};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{At, Named, Selectors, Time};
-use crate::scenario::select::Nodes;
+use crate::diag::{Problem, did_you_mean, list};
+use crate::raw::{At, Named, Selectors, Time};
+use crate::select::Nodes;
 
 /// Two regions by their numbers, the lower first; twice the same for the links inside of one.
 type Two = (usize, usize);
@@ -166,17 +167,20 @@ mod tests {
     use std::fmt::Write as _;
 
     use proptest::prelude::*;
+    use trialnet_model::{Action, BackendKind, Plan};
 
     use super::*;
-    use crate::model::{Action, BackendKind, Plan};
-    use crate::scenario::{Options, load_text};
+    use crate::{Options, load_text};
 
     fn load(text: &str) -> Result<Plan, String> {
         let options = Options {
             seed: Some(1),
             backend: BackendKind::Local,
-            capabilities: crate::run::capabilities(BackendKind::Local),
-            adapter: crate::chain::adapter,
+            capabilities: &trialnet_model::spec::Capabilities {
+                backend: "local",
+                lacks: [].into(),
+            },
+            adapter: trialnet_chain::adapter,
         };
         load_text("regions.toml", text, &options).map_err(|wrong| wrong.to_string())
     }

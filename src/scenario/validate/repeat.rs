@@ -1,11 +1,12 @@
 //! `every` and `times`: a fault that strikes again and again.
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Fault, Lasts, Ms, REPEAT_ROOM, Repeat};
+
 use super::{A_DAY, Check, Here};
-use crate::model::{Action, Fault, Lasts, Ms, REPEAT_ROOM, Repeat};
-use crate::scenario::diag::Problem;
-use crate::scenario::explain as code;
-use crate::scenario::forecast;
-use crate::scenario::raw::{At, Time};
+use crate::diag::Problem;
+use crate::forecast;
+use crate::raw::{At, Time};
 
 /// The most times.
 const TIMES: u64 = 1000;

@@ -1,10 +1,12 @@
 //! `scale`: another word for `start` and `stop`, by how many nodes of a group are to run.
 
+use trialnet_model::Action;
+use trialnet_model::codes::scenario as code;
+
 use super::{Check, Here};
-use crate::model::Action;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Selectors};
-use crate::scenario::select::Nodes;
+use crate::raw;
+use crate::raw::{At, Selectors};
+use crate::select::Nodes;
 
 impl Check<'_> {
     pub(super) fn scale(&mut self, here: &Here, scale: &At<raw::Scale>) -> Option<Action> {

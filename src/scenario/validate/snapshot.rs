@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, NodeName, Snapshot};
+
 use super::{Check, Here, Refer};
-use crate::model::{Action, NodeName, Snapshot};
-use crate::scenario::diag::list;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At};
-use crate::scenario::select::Nodes;
+use crate::diag::list;
+use crate::raw;
+use crate::raw::At;
+use crate::select::Nodes;
 
 impl Check<'_> {
     pub(super) fn snapshot(&mut self, here: &Here, snapshot: &At<raw::Keep>) -> Option<Action> {

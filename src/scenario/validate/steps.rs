@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Load, Ms, Start, Step, Tx, TxBody, When};
+
 use super::{Check, Here, Id, Refer};
-use crate::model::{Action, Load, Ms, Start, Step, Tx, TxBody, When};
-use crate::scenario::diag::{Problem, did_you_mean, list};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Named, Selectors};
-use crate::scenario::select::Nodes;
+use crate::diag::{Problem, did_you_mean, list};
+use crate::raw;
+use crate::raw::{At, Named, Selectors};
+use crate::select::Nodes;
 
 /// The actions of the language.
 pub(super) const ACTIONS: [&str; 31] = [
@@ -878,7 +880,7 @@ impl Check<'_> {
     }
 
     /// The step that an id names: an earlier one of the right kind.
-    pub(in crate::scenario) fn refer(&mut self, id: &At<String>, wanted: Refer) -> Option<usize> {
+    pub(crate) fn refer(&mut self, id: &At<String>, wanted: Refer) -> Option<usize> {
         let current = self.current;
         let what = match wanted {
             Refer::Fault => "a fault",

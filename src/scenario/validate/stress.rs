@@ -1,13 +1,15 @@
 //! `stress`: what is used beside the programs of nodes, and whether it fits.
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Fault, FaultKind, Stress, Targets};
+
 use super::faults::plain;
 use super::kubernetes::{MEBI, quantity};
 use super::{Check, Here};
-use crate::model::{Action, Fault, FaultKind, Stress, Targets};
-use crate::scenario::diag::list;
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Selectors};
-use crate::scenario::select::Nodes;
+use crate::diag::list;
+use crate::raw;
+use crate::raw::{At, Selectors};
+use crate::select::Nodes;
 
 /// The most threads beside a program.
 const THREADS: u64 = 64;
@@ -129,7 +131,10 @@ impl Check<'_> {
             .unwrap_or_default();
         let before = others(*first);
         let beside = if before > 0.0 {
-            format!(", beside {} of earlier stress", crate::model::mebibytes(bytes(before)))
+            format!(
+                ", beside {} of earlier stress",
+                trialnet_model::mebibytes(bytes(before))
+            )
         } else {
             String::new()
         };

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::codes::scenario as code;
+use trialnet_model::upgrade::{Batch, Gate, OnFailure, Proposal, Settings, Strategy, Upgrade};
+use trialnet_model::{Action, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Targets, Told};
+
 use super::faults::plain;
 use super::{Check, Here, Refer};
-use crate::model::upgrade::{Batch, Gate, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use crate::model::{Action, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Targets, Told};
-use crate::scenario::diag::{Problem, list};
-use crate::scenario::explain as code;
-use crate::scenario::raw::{self, At, Selectors};
-use crate::scenario::select::Nodes;
+use crate::diag::{Problem, list};
+use crate::raw;
+use crate::raw::{At, Selectors};
+use crate::select::Nodes;
 
 /// How many blocks the network has to grow by after a batch, where the file does not say.
 pub(super) const GROW: u64 = 2;

@@ -1,6 +1,6 @@
 //! geth with Clique.
 
-use trialnet::model::{Action, Load, Step};
+use trialnet_model::{Action, Load, Step};
 
 use super::*;
 
@@ -88,7 +88,14 @@ async fn sealers_make_blocks_and_take_transfers() {
         }
         assert_eq!(chains.len(), 1, "one first block: {chains:?}");
         let rpc = net.rpc(0);
-        let key = |index| validator_key(&net.plan, &chain::ForeignKeys::new(), &format!("validator-{index}")).unwrap();
+        let key = |index| {
+            validator_key(
+                &net.plan,
+                &trialnet_chain::ForeignKeys::new(),
+                &format!("validator-{index}"),
+            )
+            .unwrap()
+        };
         let known: BTreeSet<String> = (0..3).map(|index| key(index).address).collect();
         let set = rpc.validators(None).await.unwrap();
         let seen: BTreeSet<String> = set.validators.iter().map(|one| one.address.clone()).collect();
@@ -96,21 +103,24 @@ async fn sealers_make_blocks_and_take_transfers() {
         assert!(known.contains(&rpc.leader().await.unwrap().address));
         peers(&rpc, &["validator-1", "validator-2"]).await;
 
-        let bytes = chain::tx_bytes(
-            chain::adapter(net.plan.network.chain),
+        let bytes = trialnet_chain::tx_bytes(
+            trialnet_chain::adapter(net.plan.network.chain),
             &net.plan,
-            &chain::ForeignKeys::new(),
+            &trialnet_chain::ForeignKeys::new(),
             &tx(),
             "1.13.15",
         )
         .unwrap();
         let hash = rpc.send_tx(&bytes).await.unwrap();
         let refused = rpc.send_tx(&bytes).await.unwrap_err();
-        assert!(matches!(refused, chain::rpc::RpcError::Refused { .. }), "{refused}");
+        assert!(
+            matches!(refused, trialnet_chain::rpc::RpcError::Refused { .. }),
+            "{refused}"
+        );
         let mut hashes = vec![hash];
         for n in 0..70 {
             hashes.push(
-                chain::adapter(ChainKind::Ethereum)
+                trialnet_chain::adapter(ChainKind::Ethereum)
                     .send_load(&net.plan, &load(), &rpc, n)
                     .await
                     .unwrap(),

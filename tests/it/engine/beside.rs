@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
-use trialnet::backend::{
-    Addresses, Bytes, Capabilities, Deployer, Dial, Job, JobOutput, LinkId, LinkShape, NodeOps, NodeSpec, Observer,
-    Teardown, Trouble, Wanted,
-};
-use trialnet::observe::pod::{Pod, Settings};
-use trialnet::observe::{Config, Target};
+use trialnet_chain::endpoint::{Bytes, Dial};
+use trialnet_chain::observe::pod::{Pod, Settings};
+use trialnet_chain::observe::{Config, Target};
+use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown};
+use trialnet_model::error::Trouble;
+use trialnet_model::link::{LinkId, LinkShape};
+use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeSpec, Wanted};
 
 use super::*;
 
@@ -137,21 +138,21 @@ where
     let records = Mutex::new(Vec::new());
     let mut sink = |event: Event| {
         if let Event::Record(stamped) = event {
-            if stamped.record == Record::Phase(trialnet::record::Phase::Running) {
+            if stamped.record == Record::Phase(trialnet_model::record::Phase::Running) {
                 running.cancel();
             }
             records.lock().unwrap().push(stamped);
         }
     };
-    let finished = engine::run(Setup {
+    let finished = trialnet_engine::run(Setup {
         plan,
         run: "test".to_owned(),
         deployer: Arc::new(beside),
         records: reports,
         events,
-        adapter: trialnet::chain::adapter(ChainKind::Devnode),
+        adapter: trialnet_chain::adapter(ChainKind::Devnode),
         cancel,
-        asked: engine::by_hand().1,
+        asked: trialnet_engine::by_hand().1,
         sink: &mut sink,
         keep: Keep::Never,
     })

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc;
-use trialnet::backend::memory::{Memory, Tamper};
-use trialnet::engine::{self, Cancel, Keep, Setup};
-use trialnet::model::verdict::{Finding, Verdict};
-use trialnet::model::*;
-use trialnet::record::{Event, FaultState, Record};
+use trialnet_engine::{Cancel, Keep, Setup};
+use trialnet_model::record::{Event, FaultState, Record};
+use trialnet_model::verdict::{Finding, Verdict};
+use trialnet_model::*;
+use trialnet_testkit::{Memory, Tamper};
 
 use super::{Ended, expect, plan, progress, two_against_two};
 
@@ -15,7 +15,7 @@ use super::{Ended, expect, plan, progress, two_against_two};
 async fn healed(plan: Plan) -> (Ended, Vec<Result<(), String>>) {
     let plan = Arc::new(plan);
     let (memory, reports, events) = Memory::new(Arc::clone(&plan), Tamper::None);
-    let (healer, asked) = engine::by_hand();
+    let (healer, asked) = trialnet_engine::by_hand();
     let (told, mut answers) = mpsc::unbounded_channel();
     let records = Mutex::new(Vec::new());
     let mut sink = |event: Event| {
@@ -31,13 +31,13 @@ async fn healed(plan: Plan) -> (Ended, Vec<Result<(), String>>) {
         }
         records.lock().unwrap().push(stamped);
     };
-    let finished = engine::run(Setup {
+    let finished = trialnet_engine::run(Setup {
         plan,
         run: "test".to_owned(),
         deployer: Arc::new(memory.clone()),
         records: reports,
         events,
-        adapter: trialnet::chain::adapter(ChainKind::Devnode),
+        adapter: trialnet_chain::adapter(ChainKind::Devnode),
         cancel: Cancel::default(),
         asked,
         sink: &mut sink,

@@ -1,6 +1,6 @@
 //! Damage to the files of nodes that are down.
 
-use trialnet::record::NodeEvent;
+use trialnet_model::record::NodeEvent;
 
 use super::*;
 

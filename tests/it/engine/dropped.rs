@@ -1,6 +1,6 @@
 //! Faults that are over where another pod or container takes a target's place.
 
-use trialnet::model::OnRestart;
+use trialnet_model::OnRestart;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Faults are looked at while they are on: an effect that somebody else takes away is infrastructure, and never held against the chain. And what nodes
 //! suffer is what the set of faults says, in whatever order they come and go.
 
-use trialnet::backend::Deployer as _;
+use trialnet_engine::backend::Deployer as _;
 
 use super::*;
 
@@ -228,5 +228,5 @@ async fn a_teardown_that_fails_is_an_internal_error_and_leaves_nothing() {
     let ended = run(plan(vec![("", progress(1))]), Tamper::PanicAtEnd).await;
     ended.verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/internal", None)]);
-    assert_eq!(trialnet::exit::of(&ended.finished.report), 1);
+    assert_eq!(trialnet_cli::exit::of(&ended.finished.report), 1);
 }

@@ -1,6 +1,6 @@
 //! Changes of validators on the double, whose chain never makes one.
 
-use trialnet::model::membership::{By, Membership, PowerChange};
+use trialnet_model::membership::{By, Membership, PowerChange};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! A link fault counts only if the nodes' own traffic takes the links on which it acts.
 
-use trialnet::backend::memory::Route;
-use trialnet::backend::traffic::Transport;
+use trialnet_model::traffic::Transport;
+use trialnet_testkit::Route;
 
 use super::*;
 

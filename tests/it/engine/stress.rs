@@ -1,7 +1,7 @@
 //! What is used beside the programs of nodes.
 
 use futures::FutureExt;
-use trialnet::backend::Deployer;
+use trialnet_engine::backend::Deployer;
 
 use super::*;
 

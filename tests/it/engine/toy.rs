@@ -1,8 +1,9 @@
 //! A chain that nobody has heard of, in one file: what an adapter has to say is all that the rest needs of it.
 
 use serde_json::Value;
-use trialnet::backend::{Addresses, Component, File, Job, JobOutput, LinkId, NodeSpec, Place, Port, Program, Write};
-use trialnet::chain::{ChainAdapter, ChainError, ConfigProblem, Dialect, RPC, Rendered};
+use trialnet_chain::{ChainAdapter, ChainError, ConfigProblem, Dialect, RPC, Rendered};
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Place, Port, Program, Write};
 
 use super::*;
 
@@ -59,9 +60,9 @@ impl ChainAdapter for Toy {
         &'a self,
         _plan: &'a Plan,
         _load: &'a Load,
-        _rpc: &'a trialnet::chain::rpc::Rpc,
+        _rpc: &'a trialnet_chain::rpc::Rpc,
         n: u64,
-    ) -> futures::future::BoxFuture<'a, Result<String, trialnet::chain::rpc::RpcError>> {
+    ) -> futures::future::BoxFuture<'a, Result<String, trialnet_chain::rpc::RpcError>> {
         Box::pin(async move { Ok(n.to_string()) })
     }
 
@@ -71,7 +72,7 @@ impl ChainAdapter for Toy {
     }
 
     /// But its nodes keep the one that they began with.
-    fn genesis_told<'a>(&'a self, _rpc: &'a trialnet::chain::rpc::Rpc) -> trialnet::chain::Answer<'a, String> {
+    fn genesis_told<'a>(&'a self, _rpc: &'a trialnet_chain::rpc::Rpc) -> trialnet_chain::Answer<'a, String> {
         Box::pin(async { Ok("rules of 0.1.0".to_owned()) })
     }
 
@@ -182,7 +183,7 @@ async fn a_load_is_sent_as_its_chain_says_and_has_to_be_committed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
-    let mut plan = upgrade::plan_of(&[&[0], &[1]], trialnet::model::upgrade::OnFailure::Rollback);
+    let mut plan = upgrade::plan_of(&[&[0], &[1]], trialnet_model::upgrade::OnFailure::Rollback);
     plan.network.links = Toy.topology(&plan.network.nodes);
     let ended = run_of(&Toy, plan, Tamper::None, |_, _, _| {}).await;
     assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);

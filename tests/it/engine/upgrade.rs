@@ -1,9 +1,9 @@
 //! Upgrades on the double: batches and gates, and each way in which one fails.
 
-use trialnet::backend::memory::Flaw;
-use trialnet::judge::Judge;
-use trialnet::model::upgrade::{Batch, Gate, KeyMove, OnFailure, Strategy, Upgrade};
-use trialnet::record::UpgradeState;
+use trialnet_judge::Judge;
+use trialnet_model::record::UpgradeState;
+use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Strategy, Upgrade};
+use trialnet_testkit::Flaw;
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         lasts: Lasts::Itself,
         component: None,
         wipe: false,
-        on_restart: trialnet::model::OnRestart::default(),
+        on_restart: trialnet_model::OnRestart::default(),
     };
     let batch = |(at, nodes): (usize, &&[usize])| Batch {
         forth: fault(format!("roll.{}", at + 1), nodes),
@@ -26,7 +26,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
     Action::Upgrade(Upgrade {
         id: "roll".to_owned(),
         to: NEW.to_owned(),
-        settings: trialnet::model::upgrade::Settings::default(),
+        settings: trialnet_model::upgrade::Settings::default(),
         undoes: None,
         keys: None,
         halt: None,
@@ -455,9 +455,9 @@ async fn a_key_that_was_used_meanwhile_does_not_start_elsewhere() {
 
 #[tokio::test(start_paused = true)]
 async fn an_upgraded_node_is_asked_for_a_transaction_anew() {
-    let tx = trialnet::model::Tx {
+    let tx = trialnet_model::Tx {
         id: "t".to_owned(),
-        body: trialnet::model::TxBody::Raw("a=b".to_owned()),
+        body: trialnet_model::TxBody::Raw("a=b".to_owned()),
         node: "validator-0".to_owned(),
     };
     let there = || expect(What::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(10)));
@@ -473,7 +473,7 @@ async fn an_upgraded_node_is_asked_for_a_transaction_anew() {
     let ended = run_with(plan, Tamper::None, |_, _, event| {
         if let Event::Record(stamped) = event
             && let Record::Tx { event, .. } = &stamped.record
-            && matches!(event, trialnet::record::TxEvent::Committed { node, .. } if node == "validator-1")
+            && matches!(event, trialnet_model::record::TxEvent::Committed { node, .. } if node == "validator-1")
         {
             *answers.lock().unwrap() += 1;
         }

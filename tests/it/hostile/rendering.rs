@@ -3,13 +3,13 @@
 //! Byte-level mutations rarely survive validation, so this module also mutates whole TOML values.
 
 use toml::Value;
-use trialnet::backend::kubernetes::objects::Image;
-use trialnet::backend::kubernetes::objects::images::images_of;
-use trialnet::chain::{self, ForeignKeys};
-use trialnet::cli::render::{PodImages, objects_with_images};
-use trialnet::judge::Judge;
-use trialnet::model::{Action, Plan, PullPolicy};
-use trialnet::scenario::Loaded;
+use trialnet_chain::ForeignKeys;
+use trialnet_cli::commands::render::{PodImages, objects_with_images};
+use trialnet_judge::Judge;
+use trialnet_kubernetes::objects::Image;
+use trialnet_kubernetes::objects::images::images_of;
+use trialnet_model::{Action, Plan, PullPolicy};
+use trialnet_scenario::Loaded;
 
 use super::{bear, files, passed_apart, read_scenario, seeds};
 use crate::trials::Dice;
@@ -17,7 +17,7 @@ use crate::trials::Dice;
 /// Renders the plan output, the node files of every revision, the Kubernetes objects, the transactions and an empty
 /// report. Any of them may be an error.
 pub(super) fn render(Loaded { plan, .. }: &Loaded) {
-    assert!(!trialnet::cli::plan::render_plan(plan).is_empty());
+    assert!(!trialnet_cli::commands::plan::render_plan(plan).is_empty());
     let stored: Plan = serde_json::from_slice(&serde_json::to_vec(plan).unwrap()).unwrap();
     drop(Judge::new(&stored).report());
     if plan.network.attach.is_some() {
@@ -38,10 +38,10 @@ pub(super) fn render(Loaded { plan, .. }: &Loaded) {
     for object in objects.into_iter().flat_map(|(objects, _)| objects) {
         drop(object.yaml());
     }
-    let adapter = chain::adapter(plan.network.chain);
+    let adapter = trialnet_chain::adapter(plan.network.chain);
     for step in &plan.steps {
         if let Action::Tx(tx) = &step.action {
-            drop(chain::tx_bytes(
+            drop(trialnet_chain::tx_bytes(
                 adapter,
                 plan,
                 &ForeignKeys::new(),

@@ -11,11 +11,11 @@ use kube::api::{DeleteParams, LogParams};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use trialnet::agent::packets::protocol::PROTOCOL;
-use trialnet::backend::kubernetes::api::{Api, Manifest};
-use trialnet::backend::kubernetes::objects::pod_name;
-use trialnet::backend::kubernetes::packets::{AGENTS, NAME, REGISTERED, SYSTEM};
-use trialnet::backend::kubernetes::tunnel;
+use trialnet_agent::packets::protocol::PROTOCOL;
+use trialnet_kubernetes::api::{Api, Manifest};
+use trialnet_kubernetes::objects::pod_name;
+use trialnet_kubernetes::packets::{AGENTS, NAME, REGISTERED, SYSTEM};
+use trialnet_kubernetes::tunnel;
 
 use super::cluster::until;
 use super::opt_in::cluster;

@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::ResourceExt;
 use serde_json::Value;
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::backend::kubernetes::image;
-use trialnet::env;
-use trialnet::model::verdict::Verdict;
+use trialnet_kubernetes::api::Api;
+use trialnet_kubernetes::image;
+use trialnet_model::env;
+use trialnet_model::verdict::Verdict;
 
 use super::cluster::until;
 use super::opt_in::{cluster, test_cluster, tool, trialnet};

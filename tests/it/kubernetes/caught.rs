@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
-use trialnet::backend::kubernetes::objects::pod_name;
+use trialnet_kubernetes::objects::pod_name;
 
 use super::cluster::until;
 use super::containers::{component_in, pod_of, supervisor_in};

@@ -10,13 +10,14 @@ use nix::sys::signal::Signal;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use trialnet::backend::kubernetes::provider::Flags;
-use trialnet::backend::kubernetes::{Kubernetes, KubernetesOptions};
-use trialnet::backend::{
-    Component, ComponentState, Deployer, LinkId, NodeOps, NodeSpec, Place, Port, Program, RunState, Teardown, Trouble,
-    Wanted,
-};
-use trialnet::model::{self, Ms, Persistence, Resources};
+use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
+use trialnet_kubernetes::provider::Flags;
+use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
+use trialnet_model::error::Trouble;
+use trialnet_model::link::LinkId;
+use trialnet_model::process::{ComponentState, RunState};
+use trialnet_model::spec::{Component, NodeSpec, Place, Port, Program, Wanted};
+use trialnet_model::{Ms, Persistence, Resources};
 
 use super::cluster::until;
 use super::containers::{component_in, pod_of};
@@ -40,7 +41,7 @@ fn options(place: &tempfile::TempDir) -> KubernetesOptions {
         run_dir: place.path().to_path_buf(),
         run_id: format!("{:08x}", rand::random::<u32>()),
         scenario: "six-components".to_owned(),
-        settings: model::Kubernetes::default(),
+        settings: trialnet_model::Kubernetes::default(),
         flags: Flags::default(),
         persistence: Persistence::Ephemeral,
         // The first half of the test takes less, and the second waits for it.
@@ -50,7 +51,7 @@ fn options(place: &tempfile::TempDir) -> KubernetesOptions {
         min_available: None,
         alone: std::collections::BTreeSet::new(),
         outages: false,
-        duties: model::Duties::default(),
+        duties: trialnet_model::Duties::default(),
     }
 }
 

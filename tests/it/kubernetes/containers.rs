@@ -5,9 +5,9 @@ use std::process::Stdio;
 
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::signal::Signal;
-use trialnet::agent::{COMPONENT_VARIABLE, SUPERVISE};
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::backend::kubernetes::objects::pod_name;
+use trialnet_agent::{COMPONENT_VARIABLE, SUPERVISE};
+use trialnet_kubernetes::api::Api;
+use trialnet_kubernetes::objects::pod_name;
 
 use super::opt_in::tool;
 

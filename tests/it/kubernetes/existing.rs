@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use trialnet::model::Provider;
+use trialnet_model::Provider;
 
 use super::opt_in::{self, test_cluster, tool};
 

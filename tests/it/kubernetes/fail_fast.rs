@@ -13,9 +13,9 @@ use kube::api::{DeleteParams, PostParams};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use trialnet::backend::kubernetes::access::{self, Who};
-use trialnet::backend::kubernetes::api::{Api, Manifest};
-use trialnet::backend::kubernetes::image;
+use trialnet_kubernetes::access::Who;
+use trialnet_kubernetes::api::{Api, Manifest};
+use trialnet_kubernetes::{access, image};
 
 use super::cluster::until;
 use super::opt_in::{self, cluster, test_cluster, tool};

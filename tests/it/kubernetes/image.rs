@@ -11,10 +11,11 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use kube::Client;
 use kube::api::{Api, DeleteParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
-use trialnet::backend::kubernetes::access::{self, NEEDS, Scope, Who};
-use trialnet::backend::kubernetes::image::{self, Made};
-use trialnet::backend::kubernetes::provider::{self, Cluster, Flags};
-use trialnet::model::{Kubernetes, Provider};
+use trialnet_kubernetes::access::{NEEDS, Scope, Who};
+use trialnet_kubernetes::image::Made;
+use trialnet_kubernetes::provider::{Cluster, Flags};
+use trialnet_kubernetes::{access, image, provider};
+use trialnet_model::{Kubernetes, Provider};
 
 use super::opt_in::{client_config, cluster, test_cluster, tool, trialnet};
 use crate::support::{self, require_binary};

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use trialnet::backend::kubernetes::objects::EXPIRES;
+use trialnet_kubernetes::objects::EXPIRES;
 
 use super::agent::leaves_the_agents;
 use super::opt_in::cluster;

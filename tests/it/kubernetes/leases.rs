@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 use rand::RngExt;
-use trialnet::backend::kubernetes::api::Api;
+use trialnet_kubernetes::api::Api;
 
 use super::agent::{ask, height, leaves_the_agents, outlasts};
 use super::cluster::until;

@@ -7,8 +7,8 @@ use kube::ResourceExt;
 use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
 use rand::RngExt;
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::backend::kubernetes::packets::{AGENTS, SYSTEM};
+use trialnet_kubernetes::api::Api;
+use trialnet_kubernetes::packets::{AGENTS, SYSTEM};
 
 use super::agent::{DEAF, agents, detail, height, leaves_the_agents};
 use super::attached::{self, Applied};

@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use trialnet::agent::{HOLD_MACHINES, table};
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::backend::kubernetes::machines::{CORDONED, OFF, room};
-use trialnet::backend::kubernetes::objects::{NODE, pod_name};
-use trialnet::record::{FaultState, Phase, Record};
+use trialnet_agent::{HOLD_MACHINES, table};
+use trialnet_kubernetes::api::Api;
+use trialnet_kubernetes::machines::{CORDONED, OFF, room};
+use trialnet_kubernetes::objects::{NODE, pod_name};
+use trialnet_model::record::{FaultState, Phase, Record};
 
 use super::agent::{leaves_the_agents, outlasts};
 use super::cluster::until;

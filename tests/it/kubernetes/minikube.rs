@@ -3,10 +3,10 @@
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use serde_json::json;
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::backend::kubernetes::image;
-use trialnet::model::Provider;
-use trialnet::model::verdict::Verdict;
+use trialnet_kubernetes::api::Api;
+use trialnet_kubernetes::image;
+use trialnet_model::Provider;
+use trialnet_model::verdict::Verdict;
 
 use super::opt_in::{cluster, test_cluster, tool, trialnet};
 use super::runs::{LIMIT, Run, four};

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::backend::kubernetes::provider::{self, Cluster, Flags};
-use trialnet::env;
-use trialnet::model::Kubernetes;
+use trialnet_kubernetes::api::Api;
+use trialnet_kubernetes::provider;
+use trialnet_kubernetes::provider::{Cluster, Flags};
+use trialnet_model::{Kubernetes, env};
 
 use crate::support;
 

@@ -8,7 +8,7 @@ use std::process::{Output, Stdio};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
-use trialnet::scenario::run_names;
+use trialnet_scenario::run_names;
 
 use super::opt_in::{test_cluster, tool};
 use crate::support::{self, is_full_suite};

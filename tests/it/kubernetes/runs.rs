@@ -11,9 +11,9 @@ use kube::ResourceExt;
 use kube::api::{ApiResource, DeleteParams, DynamicObject, ListParams};
 use kube::discovery::{Discovery, Scope, verbs};
 use serde_json::{Value, json};
-use trialnet::backend::kubernetes::api::{Api, Manifest};
-use trialnet::backend::kubernetes::objects::{MANAGED_BY, MANAGER, RUN};
-use trialnet::model::verdict::Verdict;
+use trialnet_kubernetes::api::{Api, Manifest};
+use trialnet_kubernetes::objects::{MANAGED_BY, MANAGER, RUN};
+use trialnet_model::verdict::Verdict;
 
 use super::opt_in::{tool, trialnet};
 use crate::killed::processes;
@@ -422,9 +422,7 @@ impl Drop for Others {
                 .build()
                 .unwrap();
             runtime.block_on(async move {
-                let client = trialnet::backend::kubernetes::provider::connect(None, &context)
-                    .await
-                    .unwrap();
+                let client = trialnet_kubernetes::provider::connect(None, &context).await.unwrap();
                 let api = Api::new(client.clone());
                 for number in 0..3 {
                     let space = format!("trialnet-others-{tag}-{number}");

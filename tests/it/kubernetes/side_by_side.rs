@@ -6,7 +6,7 @@ use std::time::Instant;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt;
 use serde_json::Value;
-use trialnet::backend::kubernetes::objects::OWNER;
+use trialnet_kubernetes::objects::OWNER;
 
 use super::cluster::until;
 use super::opt_in::{cluster, trialnet};

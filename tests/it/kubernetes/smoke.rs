@@ -1,9 +1,9 @@
 //! One short run for each basic capability of the Kubernetes backend. Every time limit in here is a hang guard.
 
 use nix::sys::signal::Signal;
-use trialnet::backend::kubernetes::api::Api;
-use trialnet::env;
-use trialnet::model::verdict::Verdict;
+use trialnet_kubernetes::api::Api;
+use trialnet_model::env;
+use trialnet_model::verdict::Verdict;
 
 use super::agent::{detail, leaves_the_agents};
 use super::opt_in::cluster;

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
-use trialnet::backend::kubernetes::api::Api;
+use trialnet_kubernetes::api::Api;
 
 use super::containers::{Process, processes_in};
 use super::opt_in::cluster;

@@ -17,11 +17,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use trialnet::backend::kubernetes::api;
-use trialnet::backend::kubernetes::logs::{self, Logs};
-use trialnet::backend::kubernetes::tunnel;
-use trialnet::backend::kubernetes::watch::{Pods, State, View};
-use trialnet::record::Silence;
+use trialnet_kubernetes::logs::Logs;
+use trialnet_kubernetes::watch::{Pods, State, View};
+use trialnet_kubernetes::{api, logs, tunnel};
+use trialnet_model::record::Silence;
 
 use super::opt_in::{client_config, cluster, tool};
 
@@ -431,11 +430,11 @@ async fn a_local_address_leads_to_whatever_pod_has_the_name() {
 
 /// Keeps a forward and gives its endpoint.
 trait Kept {
-    fn endpoint_kept(self) -> (tunnel::Forward, trialnet::backend::Endpoint);
+    fn endpoint_kept(self) -> (tunnel::Forward, trialnet_chain::endpoint::Endpoint);
 }
 
 impl Kept for tunnel::Forward {
-    fn endpoint_kept(self) -> (Self, trialnet::backend::Endpoint) {
+    fn endpoint_kept(self) -> (Self, trialnet_chain::endpoint::Endpoint) {
         let endpoint = self.endpoint();
         (self, endpoint)
     }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use trialnet::model::Provider;
-use trialnet::model::verdict::Verdict;
+use trialnet_model::Provider;
+use trialnet_model::verdict::Verdict;
 
 use super::opt_in::{cluster, test_cluster, tool};
 use super::runs::{LIMIT, Run};

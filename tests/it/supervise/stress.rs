@@ -1,7 +1,7 @@
 //! What a supervisor uses beside its program.
 
-use trialnet::backend::Stressed;
-use trialnet::model::{Fill, Stress};
+use trialnet_model::process::Stressed;
+use trialnet_model::{Fill, Stress};
 
 use super::*;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use trialnet::backend::memory::{Memory, Route};
-use trialnet::backend::traffic::Transport;
-use trialnet::model::verdict::{Report, Verdict};
-use trialnet::model::{BackendKind, Fault, FaultKind, LinkFaults, Plan, Start, Targets};
+use trialnet_model::traffic::Transport;
+use trialnet_model::verdict::{Report, Verdict};
+use trialnet_model::{BackendKind, Fault, FaultKind, LinkFaults, Plan, Start, Targets};
+use trialnet_testkit::{Memory, Route};
 
 use super::Dice;
 

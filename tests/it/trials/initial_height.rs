@@ -1,7 +1,7 @@
 //! Trials on a chain that does not start at height 1. The initial height changes no verdict, so the truth of such a
 //! trial is that of its script, with all heights shifted.
 
-use trialnet::model::{Action, Expect, Plan, What, When};
+use trialnet_model::{Action, Expect, Plan, What, When};
 
 use super::Dice;
 

@@ -6,10 +6,10 @@ use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use proptest::prelude::*;
+use trialnet_testutil::{HANG_GUARD, reserve_port};
 
 use super::super::*;
 use super::*;
-use crate::testing::{HANG_GUARD, reserve_port};
 
 /// What the programs of these versions answered (one validator, one transaction `a=b`).
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
@@ -17,7 +17,7 @@ const TX: &str = "42144F3939C3FFBBF0BF8B1F12AFFB5C23A4C5BD41E0FF672D54A5754F0620
 
 fn fixture(version: &str, name: &str) -> Vec<u8> {
     fs_err::read(format!(
-        "{}/fixtures/rpc/{version}/{name}.json",
+        "{}/../../fixtures/rpc/{version}/{name}.json",
         env!("CARGO_MANIFEST_DIR")
     ))
     .unwrap()
@@ -25,7 +25,7 @@ fn fixture(version: &str, name: &str) -> Vec<u8> {
 
 /// A server that gives every request to `answer`: path and query in, status and body out.
 async fn serve(answer: impl Fn(String) -> Response + Clone + Send + Sync + 'static) -> SocketAddr {
-    crate::chain::rpc::serve(move |uri: Uri| async move { answer(uri.to_string()) }).await
+    crate::rpc::serve(move |uri: Uri| async move { answer(uri.to_string()) }).await
 }
 
 fn body(status: u16, body: impl Into<Body>) -> Response {

@@ -2,11 +2,11 @@ use std::net::SocketAddr;
 
 use axum::body::Bytes;
 use proptest::prelude::*;
+use trialnet_testutil::HANG_GUARD;
 
 use super::*;
-use crate::chain::Dialect;
-use crate::chain::rpc::Client;
-use crate::testing::HANG_GUARD;
+use crate::Dialect;
+use crate::rpc::Client;
 
 /// A server that answers each request of a batch, or the only one, by its method and parameters; `None`: nothing at all.
 async fn serve(answer: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> SocketAddr {
@@ -24,7 +24,7 @@ async fn serve(answer: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + S
         };
         async move { said.to_string() }
     };
-    crate::chain::rpc::serve(handler).await
+    crate::rpc::serve(handler).await
 }
 
 fn rpc(address: SocketAddr) -> Rpc {
@@ -32,7 +32,7 @@ fn rpc(address: SocketAddr) -> Rpc {
 }
 
 async fn always(text: &'static str) -> Rpc {
-    rpc(crate::chain::rpc::serve(move || async move { text }).await)
+    rpc(crate::rpc::serve(move || async move { text }).await)
 }
 
 fn block(number: u64) -> Value {

@@ -1,6 +1,6 @@
 //! What the script itself has go wrong: a node is told to lie, or an expectation cannot be met. So it is known what has to be found.
 
-use trialnet::model::verdict::Class;
+use trialnet_model::verdict::Class;
 
 use super::Pen;
 

@@ -1,0 +1,239 @@
+//! Measures the resources of the local host. Where the system has no `/proc`, only file systems are measured.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
+use tokio::time::{Duration, Instant};
+use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::exhaustion::Resource;
+
+use crate::table;
+
+/// A file system with fewer free bytes is full: most of them reject writes before the last block is used.
+const MIN_FREE_BYTES: u128 = 1 << 20;
+/// An exit is attributed to an OOM kill that was observed at most this long before it.
+const OOM_WINDOW: Duration = Duration::from_secs(3);
+
+/// The capacity of a file system. A total of 0 means that it has no such limit.
+#[derive(Clone, Copy, Debug)]
+struct Capacity {
+    bytes: u128,
+    free_bytes: u128,
+    inodes: u128,
+    free_inodes: u128,
+}
+
+impl Capacity {
+    fn of(path: &Path) -> Option<Self> {
+        let stat = statvfs(path).ok()?;
+        // Root may use the reserved blocks.
+        let (blocks, inodes) = match nix::unistd::geteuid().is_root() {
+            true => (stat.blocks_free(), stat.files_free()),
+            false => (stat.blocks_available(), stat.files_available()),
+        };
+        let block = u128::from(stat.fragment_size());
+        Some(Self {
+            bytes: u128::from(stat.blocks()) * block,
+            free_bytes: u128::from(blocks) * block,
+            inodes: stat.files().into(),
+            free_inodes: inodes.into(),
+        })
+    }
+
+    /// The state of the file system and the numbers behind it, if it is exhausted.
+    fn shortage(self) -> Option<(&'static str, String)> {
+        if self.free_bytes < MIN_FREE_BYTES.min(self.bytes / 100) {
+            let (free, total) = (self.free_bytes >> 10, self.bytes >> 10);
+            return Some((
+                "is full (no disk space left)",
+                format!("{free} of {total} KiB are free"),
+            ));
+        }
+        (self.inodes > 0 && self.free_inodes == 0).then(|| {
+            (
+                "is full (no inodes left)",
+                format!("all {} inodes are in use", self.inodes),
+            )
+        })
+    }
+}
+
+/// Reports the file system of `directory` if it has no space or no inodes left.
+#[must_use]
+pub fn check_disk(directory: &Path) -> Option<Trouble> {
+    let (state, details) = Capacity::of(directory)?.shortage()?;
+    Some(disk_full(directory, state, &details))
+}
+
+/// Reports the file system of `directory` if it is the cause of this failed write.
+#[must_use]
+pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<Trouble> {
+    let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    full.then(|| check_disk(directory).unwrap_or_else(|| disk_full(directory, "is full", &error.to_string())))
+}
+
+fn disk_full(directory: &Path, state: &str, details: &str) -> Trouble {
+    trouble(
+        Resource::Disk.code(),
+        format!("free disk space and inodes for {}", directory.display()),
+        format!(
+            "the file system {} {state}; {details}; free some, or choose another --run-dir",
+            mount_point(directory).display()
+        ),
+    )
+}
+
+/// The topmost ancestor of `path` on the same device.
+fn mount_point(path: &Path) -> PathBuf {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let own = device(&path);
+    let same = path.ancestors().take_while(|ancestor| device(ancestor) == own);
+    same.last().unwrap_or(&path).to_owned()
+}
+
+/// Reports the first of `directories` whose file system is full. Otherwise reports this process, the `guard` process or
+/// a descendant of it (a node of `run`), if it has reached its limit of open files.
+pub async fn check(directories: Vec<PathBuf>, guard: Option<(u32, String)>) -> Option<Trouble> {
+    let measure = move || {
+        let disk = directories.iter().find_map(|directory| check_disk(directory));
+        disk.or_else(|| check_descriptors(std::process::id(), || None))
+            .or_else(|| {
+                let (guard, run) = guard?;
+                let mut processes = std::iter::once(guard).chain(table::descendants(guard));
+                processes.find_map(|pid| {
+                    let node = || table::members(&run, &[]).into_iter().find(|one| one.pid == pid)?.node;
+                    check_descriptors(pid, node)
+                })
+            })
+    };
+    tokio::task::spawn_blocking(measure).await.ok().flatten()
+}
+
+/// Reports a process that has reached its limit of open files. `node` returns the node that it belongs to.
+fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<Trouble> {
+    let details = match reached_descriptor_limit(pid) {
+        Ok(limit) => format!("process {pid} has reached its limit of {} open files", limit?),
+        // The measurement itself needs a descriptor.
+        Err(error)
+            if matches!(
+                error.raw_os_error().map(Errno::from_raw),
+                Some(Errno::EMFILE | Errno::ENFILE)
+            ) =>
+        {
+            error.to_string()
+        }
+        Err(_) => return None,
+    };
+    let node = node();
+    let seen = format!(
+        "{} is out of file descriptors; {details}; raise the limit with `ulimit -n`",
+        node.as_deref().unwrap_or("trialnet")
+    );
+    Some(Trouble {
+        node,
+        ..trouble(Resource::FileDescriptors.code(), "enough file descriptors", seen)
+    })
+}
+
+/// The soft limit of open files of a process, if the process has reached it.
+fn reached_descriptor_limit(pid: u32) -> io::Result<Option<usize>> {
+    let limits = std::fs::read_to_string(format!("/proc/{pid}/limits"))?;
+    let Some(limit) = number_after("Max open files", &limits) else {
+        return Ok(None);
+    };
+    // A new descriptor gets the lowest free number, so the full listing is needed only near the limit. The margin allows
+    // for descriptors that have just been closed.
+    let near = |fd: usize| Path::new(&format!("/proc/{pid}/fd/{fd}")).is_symlink();
+    if !(limit.saturating_sub(2)..limit).any(near) {
+        return Ok(None);
+    }
+    Ok((std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() >= limit).then_some(limit))
+}
+
+/// The first number on the line that starts with `label`.
+fn number_after(label: &str, text: &str) -> Option<usize> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
+    rest.split_whitespace().next()?.parse().ok()
+}
+
+/// Watches the kernel's count of OOM kills, which covers the whole host and every cgroup.
+#[derive(Debug, Default)]
+pub struct OomKills {
+    count: Option<usize>,
+    last: Option<Instant>,
+}
+
+impl OomKills {
+    /// Reads the count and returns whether it has risen in the last few seconds. Call it about once a second.
+    pub fn poll(&mut self) -> bool {
+        let vmstat = std::fs::read_to_string("/proc/vmstat").unwrap_or_default();
+        self.update(number_after("oom_kill ", &vmstat))
+    }
+
+    fn update(&mut self, count: Option<usize>) -> bool {
+        if self.count.is_some() && count > self.count {
+            self.last = Some(Instant::now());
+        }
+        self.count = count.or(self.count);
+        self.last.is_some_and(|last| last.elapsed() <= OOM_WINDOW)
+    }
+}
+
+/// Reports that the OOM killer has killed a process of `node`, or of trialnet itself.
+#[must_use]
+pub fn oom_killed(node: Option<&str>) -> Trouble {
+    let seen = format!(
+        "the host is out of memory and its OOM killer killed a process of {}; run fewer nodes, or raise the memory limit",
+        node.unwrap_or("trialnet")
+    );
+    Trouble {
+        node: node.map(str::to_owned),
+        ..trouble(Resource::Memory.code(), "enough memory", seen)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_is_full_without_space_or_without_inodes() {
+        for (bytes, free_bytes, inodes, free_inodes, expected) in [
+            (1 << 40, 1 << 20, 100, 1, None),
+            (1 << 40, 1 << 16, 100, 1, Some("is full (no disk space left)")),
+            (600 << 10, 1 << 16, 100, 1, None),
+            (600 << 10, 0, 100, 1, Some("is full (no disk space left)")),
+            (1 << 40, 1 << 30, 100, 0, Some("is full (no inodes left)")),
+            (0, 0, 0, 0, None),
+        ] {
+            let capacity = Capacity {
+                bytes,
+                free_bytes,
+                inodes,
+                free_inodes,
+            };
+            assert_eq!(capacity.shortage().map(|(state, _)| state), expected, "{capacity:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_write_names_the_file_system_only_if_it_is_full() {
+        let check = |kind: io::ErrorKind| check_write_error(Path::new("/proc/self"), &kind.into());
+        let full = check(io::ErrorKind::StorageFull).unwrap();
+        assert!(full.seen.starts_with("the file system /proc is full;"), "{full:?}");
+        assert_eq!(check(io::ErrorKind::PermissionDenied), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_recent_oom_kill_counts() {
+        let mut kills = OomKills::default();
+        assert!(!kills.update(number_after("oom_kill ", "pgfault 9\noom_kill 7\n")));
+        assert!(kills.update(Some(8)) && kills.update(Some(8)));
+        tokio::time::advance(2 * OOM_WINDOW).await;
+        assert!(!kills.update(Some(8)));
+    }
+}

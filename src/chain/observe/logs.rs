@@ -1,0 +1,413 @@
+//! Searches the nodes' log files for patterns as the files grow.
+//!
+//! One task samples the length of every file at a fixed interval, and another reads up to each sample in turn. A line is
+//! therefore dated by the time it was written, however far the search is behind. Memory use does not depend on the size
+//! of a file or the length of a line.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use memchr::memmem::Finder;
+use memchr::{memchr, memrchr};
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+use trialnet_model::record::Record;
+use trialnet_model::{Ms, NodeName};
+
+use crate::clock::Clock;
+
+/// The interval at which file lengths are sampled.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The number of samples that may wait for the search. Beyond it, lines are dated less precisely.
+const QUEUE: usize = 512;
+/// The number of bytes read at a time.
+const CHUNK: u64 = 256 * 1024;
+/// When a line is searched in pieces, they overlap by the longest pattern plus this many bytes for escape sequences.
+const OVERLAP: usize = 4096;
+/// The number of characters of a line that are recorded.
+const KEPT: usize = 400;
+/// The number of matches recorded per file, pattern and sample; one is enough for any expectation.
+const MAX_MATCHES: usize = 10;
+/// The first byte of a terminal escape sequence.
+const ESCAPE: u8 = 0x1b;
+
+/// A log file to search.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// The node that writes it.
+    pub node: NodeName,
+    /// The component of the node.
+    pub component: String,
+    /// The file; it need not exist yet.
+    pub path: PathBuf,
+    /// The texts to search for.
+    pub patterns: Vec<String>,
+}
+
+/// The reason why a node's log could not be read completely, by node.
+pub type Gaps = BTreeMap<NodeName, String>;
+
+/// A handle to the tasks that search the logs.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    requests: mpsc::UnboundedSender<oneshot::Sender<Gaps>>,
+}
+
+/// The length of each file at one moment.
+struct Sample {
+    at: Ms,
+    lengths: Vec<io::Result<u64>>,
+    reply: Option<oneshot::Sender<Gaps>>,
+}
+
+impl Reader {
+    /// Sends a [`Record::Log`] to `out` for matching lines until `cancel`. Must be called in a tokio runtime.
+    #[must_use]
+    pub fn spawn(
+        sources: Vec<Source>,
+        clock: Clock,
+        out: mpsc::UnboundedSender<Record>,
+        cancel: &CancellationToken,
+    ) -> Self {
+        let (requests, requested) = mpsc::unbounded_channel();
+        let (samples, sampled) = mpsc::channel(QUEUE);
+        let paths = sources.iter().map(|source| source.path.clone()).collect();
+        let tails = sources.into_iter().map(Tail::new).collect();
+        let sampling = sample_lengths(paths, clock, requested, samples);
+        tokio::spawn(cancel.clone().run_until_cancelled_owned(sampling));
+        tokio::spawn(search_samples(tails, sampled, out, cancel.clone()));
+        Self { requests }
+    }
+
+    /// Resolves when everything that the files hold now has been searched and its records have been sent, including
+    /// last lines without a newline. `None` if the reader has stopped.
+    pub async fn read_to_end(&self) -> Option<Gaps> {
+        let (reply, gaps) = oneshot::channel();
+        self.requests.send(reply).ok()?;
+        gaps.await.ok()
+    }
+}
+
+async fn sample_lengths(
+    paths: Vec<PathBuf>,
+    clock: Clock,
+    mut requests: mpsc::UnboundedReceiver<oneshot::Sender<Gaps>>,
+    samples: mpsc::Sender<Sample>,
+) {
+    let length = |path: &PathBuf| match fs_err::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        metadata => metadata.map(|metadata| metadata.len()),
+    };
+    loop {
+        let reply = tokio::select! {
+            biased;
+            Some(reply) = requests.recv() => Some(reply),
+            () = tokio::time::sleep(INTERVAL) => None,
+        };
+        let lengths = paths.iter().map(length).collect();
+        let at = clock.now();
+        if samples.send(Sample { at, lengths, reply }).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn search_samples(
+    mut tails: Vec<Tail>,
+    mut samples: mpsc::Receiver<Sample>,
+    out: mpsc::UnboundedSender<Record>,
+    cancel: CancellationToken,
+) {
+    while let Some(Sample { at, lengths, reply }) = samples.recv().await {
+        let is_current = |(tail, length): (&Tail, &io::Result<u64>)| length.as_ref().is_ok_and(|end| tail.is_at(*end));
+        if !tails.iter().zip(&lengths).all(is_current) {
+            let (out, stop, flush) = (out.clone(), cancel.clone(), reply.is_some());
+            let searching = tokio::task::spawn_blocking(move || {
+                for (tail, length) in tails.iter_mut().zip(lengths) {
+                    for record in tail.advance(length, at, flush, &stop) {
+                        // The receiver is gone only after the run.
+                        drop(out.send(record));
+                    }
+                }
+                tails
+            });
+            match searching.await {
+                Ok(searched) if !cancel.is_cancelled() => tails = searched,
+                _ => return,
+            }
+        }
+        if let Some(reply) = reply {
+            drop(reply.send(tails.iter().filter_map(Tail::gap).collect()));
+        }
+    }
+}
+
+/// The position of the search in one file.
+struct Tail {
+    source: Source,
+    /// One for each pattern.
+    finders: Vec<Finder<'static>>,
+    offset: u64,
+    /// The last line while it has no newline; of a long line, only the end.
+    partial: Vec<u8>,
+    /// How many bytes of `partial`, without escape sequences, have been searched.
+    searched: usize,
+    /// Whether `partial` has grown since it was searched.
+    unsearched: bool,
+    /// Why the last read failed. The next sample retries it.
+    error: Option<String>,
+    /// Whether the file has shrunk, so that lines may have been lost.
+    truncated: bool,
+}
+
+/// The matches of one sample in one file.
+struct Matches {
+    at: Ms,
+    /// By pattern.
+    counts: Vec<usize>,
+    records: Vec<Record>,
+}
+
+impl Tail {
+    fn new(source: Source) -> Self {
+        let finder = |pattern: &String| Finder::new(pattern).into_owned();
+        Self {
+            finders: source.patterns.iter().map(finder).collect(),
+            source,
+            offset: 0,
+            partial: Vec::new(),
+            searched: 0,
+            unsearched: false,
+            error: None,
+            truncated: false,
+        }
+    }
+
+    /// Whether a file of this length has been searched completely.
+    fn is_at(&self, length: u64) -> bool {
+        self.offset == length && !self.unsearched && self.error.is_none()
+    }
+
+    fn gap(&self) -> Option<(NodeName, String)> {
+        let truncated = || format!("{} was truncated or removed", self.source.path.display());
+        let reason = self.error.clone().or_else(|| self.truncated.then(truncated))?;
+        Some((self.source.node.clone(), reason))
+    }
+
+    /// Searches the file up to the `length` that it had at time `at`. An unfinished last line is searched once the
+    /// file has stopped growing, or at once if `flush` is set.
+    fn advance(&mut self, length: io::Result<u64>, at: Ms, flush: bool, cancel: &CancellationToken) -> Vec<Record> {
+        let mut matches = Matches {
+            at,
+            counts: vec![0; self.finders.len()],
+            records: Vec::new(),
+        };
+        let before = self.offset;
+        let read = length.and_then(|length| self.read(length, &mut matches, cancel));
+        self.error = read.err().map(|error| error.to_string());
+        if self.unsearched && (flush || self.offset == before) {
+            self.search_partial(&mut matches);
+        }
+        matches.records
+    }
+
+    fn read(&mut self, length: u64, matches: &mut Matches, cancel: &CancellationToken) -> io::Result<()> {
+        if length < self.offset {
+            self.search_partial(matches);
+            (self.offset, self.searched, self.truncated) = (0, 0, true);
+            self.partial.clear();
+        }
+        if length == self.offset {
+            return Ok(());
+        }
+        let mut file = fs_err::File::open(&self.source.path)?;
+        file.seek(SeekFrom::Start(self.offset))?;
+        let mut chunk = vec![0; usize::try_from(CHUNK.min(length - self.offset)).unwrap_or(OVERLAP)];
+        let mut file = file.take(length - self.offset);
+        while self.offset < length && !cancel.is_cancelled() {
+            let count = file.read(&mut chunk)?;
+            if count == 0 {
+                self.truncated = true;
+                break;
+            }
+            self.offset += count as u64;
+            self.feed(&chunk[..count], matches);
+        }
+        Ok(())
+    }
+
+    fn feed(&mut self, bytes: &[u8], matches: &mut Matches) {
+        let (lines, rest) = bytes.split_at(memrchr(b'\n', bytes).map_or(0, |newline| newline + 1));
+        if !lines.is_empty() {
+            self.partial.extend_from_slice(lines);
+            self.search_partial(matches);
+            self.partial.clear();
+            self.searched = 0;
+        }
+        self.partial.extend_from_slice(rest);
+        self.unsearched = !self.partial.is_empty();
+        let overlap = OVERLAP + self.source.patterns.iter().map(String::len).max().unwrap_or(0);
+        if self.partial.len() > 4 * overlap {
+            self.search_partial(matches);
+            self.partial.drain(..self.partial.len() - overlap);
+            self.searched = strip_escapes(&self.partial).len();
+        }
+    }
+
+    /// Records the matches in `partial` that end beyond the part that was searched before.
+    fn search_partial(&mut self, matches: &mut Matches) {
+        let text = strip_escapes(&self.partial);
+        let patterns = self.source.patterns.iter().zip(&self.finders);
+        for ((pattern, finder), count) in patterns.zip(&mut matches.counts) {
+            let mut from = (self.searched + 1).saturating_sub(pattern.len());
+            while *count < MAX_MATCHES
+                && let Some(found) = text.get(from..).and_then(|rest| finder.find(rest))
+            {
+                let (start, end) = (from + found, from + found + pattern.len());
+                let line_start = memrchr(b'\n', &text[..start]).map_or(0, |newline| newline + 1);
+                let line_end = memchr(b'\n', &text[end..]).map_or(text.len(), |newline| end + newline);
+                *count += 1;
+                matches.records.push(Record::Log {
+                    node: self.source.node.clone(),
+                    component: self.source.component.clone(),
+                    pattern: pattern.clone(),
+                    line: excerpt(&text[line_start..line_end], end - line_start),
+                    written: Some(matches.at),
+                });
+                from = line_end + 1;
+            }
+        }
+        self.searched = text.len();
+        self.unsearched = false;
+    }
+}
+
+/// Removes terminal escape sequences: the Cosmos SDK colours its output even in a file.
+fn strip_escapes(mut text: &[u8]) -> Cow<'_, [u8]> {
+    if memchr(ESCAPE, text).is_none() {
+        return Cow::Borrowed(text);
+    }
+    let mut plain = Vec::with_capacity(text.len());
+    while let Some(escape) = memchr(ESCAPE, text) {
+        // Line by line, so that an unterminated sequence cannot hide the following lines.
+        let end = memchr(b'\n', &text[escape..]).map_or(text.len(), |newline| escape + newline);
+        plain.extend_from_slice(&text[..escape]);
+        anstream::adapter::strip_bytes(&text[escape..end]).for_each(|part| plain.extend_from_slice(part));
+        text = &text[end..];
+    }
+    plain.extend_from_slice(text);
+    Cow::Owned(plain)
+}
+
+/// At most [`KEPT`] characters of a line: its beginning, or the characters up to byte `end` if the match ends later.
+fn excerpt(line: &[u8], end: usize) -> String {
+    // No character is longer than four bytes.
+    let (from, to) = (end.saturating_sub(4 * KEPT), line.len().min(end + 4 * KEPT));
+    let before = String::from_utf8_lossy(&line[from..end]).chars().count();
+    let window = String::from_utf8_lossy(&line[from..to]);
+    let characters = window.trim_end_matches('\r').chars();
+    characters.skip(before.saturating_sub(KEPT)).take(KEPT).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn source(path: &std::path::Path) -> Source {
+        Source {
+            node: "a".to_owned(),
+            component: "node".to_owned(),
+            path: path.to_owned(),
+            patterns: vec!["needle".to_owned(), "pin".to_owned()],
+        }
+    }
+
+    fn line(record: Record) -> String {
+        match record {
+            Record::Log { line, .. } => line,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    struct Log {
+        file: tempfile::NamedTempFile,
+        tail: Tail,
+    }
+
+    impl Log {
+        fn new() -> Self {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let tail = Tail::new(source(file.path()));
+            Self { file, tail }
+        }
+
+        /// Appends to the file and returns the lines that the next sample finds.
+        fn append(&mut self, text: impl AsRef<[u8]>) -> Vec<String> {
+            self.file.write_all(text.as_ref()).unwrap();
+            let length = self.file.path().metadata().map(|metadata| metadata.len());
+            let records = self.tail.advance(length, Ms(0), false, &CancellationToken::new());
+            records.into_iter().map(line).collect()
+        }
+    }
+
+    #[test]
+    fn a_match_is_recorded_once_whether_or_not_its_line_is_finished() {
+        let mut log = Log::new();
+        assert_eq!(log.append("hay\na needle\nhay and a nee"), ["a needle"]);
+        assert_eq!(log.append(""), [""; 0]);
+        assert_eq!(log.append("dle, a pin\r\n"), ["hay and a needle, a pin"; 2]);
+        assert_eq!(log.append("a last pin"), [""; 0]);
+        assert_eq!(log.append(""), ["a last pin"]);
+        assert_eq!(log.append("\n"), [""; 0]);
+        assert_eq!(log.append("\x1b]unterminated\n\x1b[36mnee\x1b[0mdle\n"), ["needle"]);
+        assert_eq!(log.append("pin\n".repeat(50)).len(), MAX_MATCHES);
+        assert_eq!(log.tail.gap(), None);
+    }
+
+    #[test]
+    fn a_long_line_is_searched_across_its_pieces_in_bounded_memory() {
+        let chunk = usize::try_from(CHUNK).unwrap();
+        for before in chunk - 7..=chunk {
+            let mut log = Log::new();
+            let found = log.append([vec![0xff; before], b"needle".to_vec(), vec![b'x'; 2 * chunk]].concat());
+            assert_eq!(found.len(), 1, "after {before} bytes");
+            assert!(found[0].ends_with("needle") && found[0].chars().count() == KEPT);
+            assert!(log.tail.partial.len() < chunk / 8);
+            assert_eq!(log.append("\n"), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_truncated_file_is_a_gap_and_is_read_again_from_its_start() {
+        let mut log = Log::new();
+        log.append("a long line of hay\n");
+        std::fs::write(log.file.path(), "pin\n").unwrap();
+        assert_eq!(log.append(""), ["pin"]);
+        assert!(log.tail.gap().unwrap().1.contains("truncated"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn read_to_end_covers_the_last_byte_and_reports_unreadable_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        let unreadable = Source {
+            node: "b".to_owned(),
+            ..source(&path.join("below-a-file"))
+        };
+        let (out, mut records) = mpsc::unbounded_channel();
+        let cancel = CancellationToken::new();
+        let reader = Reader::spawn(vec![source(&path), unreadable], Clock::start(), out, &cancel);
+        assert_eq!(reader.read_to_end().await, Some(Gaps::new()), "no file yet");
+        std::fs::write(&path, format!("{}\n", "x".repeat(999)).repeat(8000) + "a needle").unwrap();
+        let gaps = reader.read_to_end().await.unwrap();
+        assert_eq!(line(records.try_recv().unwrap()), "a needle");
+        assert_eq!(gaps.keys().collect::<Vec<_>>(), ["b"]);
+        cancel.cancel();
+        assert_eq!(reader.read_to_end().await, None);
+    }
+}

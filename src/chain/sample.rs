@@ -1,0 +1,121 @@
+//! Sample plans and addresses for tests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use indexmap::IndexMap;
+use trialnet_model::{Action, BackendKind, Invariants, Limits, Persistence, Start, Step, Tx};
+
+use super::*;
+
+/// A step for each of these transactions.
+pub fn sends(plan: &mut Plan, all: &[Tx]) {
+    plan.steps = (all.iter().enumerate())
+        .map(|(index, tx)| Step {
+            index,
+            id: Some(tx.id.clone()),
+            name: None,
+            when: None,
+            go_on: false,
+            background: false,
+            line: 1,
+            action: Action::Tx(tx.clone()),
+        })
+        .collect();
+}
+
+/// A plan of one group of validators and one of full nodes, without steps, with the adapter's own links.
+#[must_use]
+pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
+    let adapter = adapter(chain);
+    let version = adapter.default_version().to_owned();
+    let groups = [
+        ("validator", Role::Validator, validators, 10),
+        ("full", Role::Full, full, 0),
+    ];
+    let node = |group: &str, role, index: usize, power| Node {
+        name: format!("{group}-{index}"),
+        group: group.into(),
+        role,
+        power,
+        version: version.clone(),
+        config: BTreeMap::new(),
+        start: Start::Auto,
+        resources: trialnet_model::Resources::default(),
+        signs_as: None,
+        sync: trialnet_model::SyncBy::Blocks,
+    };
+    let nodes: Vec<Node> = groups
+        .iter()
+        .flat_map(|(group, role, count, power)| (0..*count).map(move |index| node(group, *role, index, *power)))
+        .collect();
+    let links = adapter.topology(&nodes);
+    Plan {
+        format: trialnet_model::FORMAT,
+        scenario: "a-test".into(),
+        about: None,
+        seed: 0x00c0_ffee,
+        backend: BackendKind::Local,
+        kubernetes: trialnet_model::Kubernetes::default(),
+        network: Network {
+            chain,
+            engine: adapter.engine(),
+            jails: false,
+            custom: None,
+            block_time: adapter.default_block_time(),
+            initial_height: Some(1),
+            persistence: Persistence::Volume,
+            config: BTreeMap::new(),
+            nodes,
+            links,
+            version: version.clone(),
+            app: None,
+            keys: trialnet_model::Keys::Seed,
+            attach: None,
+        },
+        versions: IndexMap::from([(version.clone(), adapter.version(&version).unwrap_or_default())]),
+        limits: Limits {
+            start: Ms::secs(60),
+            run: Ms::secs(600),
+            settle: Ms::secs(30),
+        },
+        invariants: Invariants {
+            max_stall: Ms::secs(10),
+            max_lag: 5,
+            off: BTreeSet::new(),
+        },
+        steps: Vec::new(),
+        outcome: None,
+        repeats: Vec::new(),
+        sums: Vec::new(),
+        matrix: indexmap::IndexMap::new(),
+        chaos: None,
+    }
+}
+
+/// Addresses as the local backend reserves them, without proxies.
+#[must_use]
+pub fn addresses(plan: &Plan) -> Addresses {
+    let ip = |index: usize| IpAddr::V4(Ipv4Addr::new(127, 99, 0, u8::try_from(index + 1).unwrap()));
+    let nodes = &plan.network.nodes;
+    let reserved = nodes.iter().enumerate().map(|(index, node)| {
+        let of = NodeAddresses {
+            ip: ip(index),
+            ports: BTreeMap::from([(P2P.to_owned(), 26656), (RPC.to_owned(), 26657)]),
+            volumes: BTreeMap::from([(HOME.to_owned(), format!("homes/{}/home", node.name).into())]),
+        };
+        (node.name.clone(), of)
+    });
+    let links = plan.network.links.iter().map(|(from, to)| {
+        let link = LinkId {
+            from: nodes[*from].name.clone(),
+            to: nodes[*to].name.clone(),
+            port: P2P.into(),
+        };
+        (link, SocketAddr::new(ip(*to), 26656))
+    });
+    Addresses {
+        nodes: reserved.collect(),
+        links: links.collect(),
+    }
+}

@@ -1,0 +1,298 @@
+//! Detects that a pod of the run, or its namespace, was deleted or evicted by something other than a step.
+//!
+//! The deletion has to be recorded before its consequences, such as the exit of the node: the judge attributes
+//! everything after it to the deletion. So [`Deletions::check`] is called before such an exit is recorded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Namespace;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use trialnet_model::NodeName;
+use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::exhaustion::EVICTED;
+use trialnet_model::record::Record;
+use trialnet_model::sync::lock;
+
+use super::api::Api;
+use super::objects::{observer, pod_name};
+use super::watch::{self, Pod, Pods, View};
+
+/// For the request that tells whether the whole namespace is being deleted.
+const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the cluster may take to report why it terminated a container. The kubelet reports an eviction only after
+/// the containers have exited.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Watches the pods of one run for external deletions and records each as an infrastructure error.
+pub(super) struct Deletions {
+    api: Api,
+    pods: Pods,
+    records: mpsc::UnboundedSender<Record>,
+    tracker: Mutex<Tracker>,
+    /// Held from detection to recording, so that no caller of [`Self::check`] overtakes the record.
+    reporting: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Tracker {
+    /// The live pods of the run, by UID.
+    live: BTreeMap<String, Pod>,
+    /// The UIDs of pods that a step deletes.
+    expected: BTreeSet<String>,
+    /// Nodes whose StatefulSet a step is rolling out.
+    replacing: BTreeSet<NodeName>,
+    /// Whether a deletion has been detected.
+    detected: bool,
+    stopped: bool,
+}
+
+impl Deletions {
+    pub(super) fn new(api: Api, pods: Pods, records: mpsc::UnboundedSender<Record>) -> Self {
+        let mut tracker = Tracker::default();
+        pods.look(|view| tracker.update(view));
+        Self {
+            api,
+            pods,
+            records,
+            tracker: Mutex::new(tracker),
+            reporting: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Runs `delete`, which deletes the pod `uid` for a step. Unless it fails, that deletion is not reported.
+    pub(super) async fn expect_while<E>(
+        &self,
+        uid: &str,
+        delete: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
+        let is_new = lock(&self.tracker).expected.insert(uid.to_owned());
+        let deleted = delete.await;
+        if deleted.is_err() && is_new {
+            lock(&self.tracker).expected.remove(uid);
+        }
+        deleted
+    }
+
+    /// Declares that a step may make the cluster delete the current pod of `node`.
+    pub(super) fn expect_current(&self, node: &str) {
+        let uid = self.pods.look(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
+        lock(&self.tracker).expected.extend(uid);
+    }
+
+    /// Declares that a rollout of `node` begins or has succeeded. During it, the cluster may delete any of its pods.
+    pub(super) fn set_replacing(&self, node: &str, is_replacing: bool) {
+        if is_replacing {
+            self.expect_current(node);
+            lock(&self.tracker).replacing.insert(node.to_owned());
+        } else {
+            lock(&self.tracker).replacing.remove(node);
+        }
+    }
+
+    /// Ends the reports, because the teardown begins.
+    pub(super) fn stop(&self) {
+        lock(&self.tracker).stopped = true;
+    }
+
+    /// Calls [`Self::check`] after every change of a pod. Never returns.
+    pub(super) async fn watch(&self) {
+        let mut pods = self.pods.clone();
+        loop {
+            self.check().await;
+            pods.changed().await;
+        }
+    }
+
+    /// Returns once every external deletion that the pod watch has seen is recorded.
+    pub(super) async fn check(&self) {
+        let _reporting = self.reporting.lock().await;
+        let deleted = self.pods.look(|view| lock(&self.tracker).update(view));
+        let Some(first) = deleted.first() else { return };
+        let namespace = &first.namespace;
+        let api = self.api.within(NAMESPACE_TIMEOUT);
+        let found = Box::pin(api.get::<Namespace>(None, namespace)).await;
+        let errors = if found.is_ok_and(|found| found.is_none_or(|found| found.metadata.deletion_timestamp.is_some())) {
+            vec![namespace_deleted(namespace)]
+        } else {
+            deleted.iter().map(pod_deleted).collect()
+        };
+        for error in errors {
+            // The receiver is closed only after the run.
+            drop(self.records.send(error.into()));
+        }
+    }
+
+    /// Like [`Self::check`], for a container of `node` that was terminated without a request of trialnet. The signal
+    /// can arrive before the pod watch shows its cause, so this waits for that, up to [`REPORT_TIMEOUT`].
+    pub(super) async fn await_cause(&self, node: &str, uid: &str) {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let mut pods = self.pods.clone();
+        loop {
+            self.check().await;
+            let is_explained = {
+                let tracker = lock(&self.tracker);
+                tracker.detected
+                    || tracker.stopped
+                    || tracker.expected.contains(uid)
+                    || tracker.replacing.contains(node)
+            };
+            if is_explained || tokio::time::timeout_at(deadline, pods.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl Tracker {
+    /// Takes in the current pods; returns those that were deleted or evicted unexpectedly since the last call.
+    fn update(&mut self, view: &View) -> Vec<Pod> {
+        let mut deleted = Vec::new();
+        for (uid, before) in std::mem::take(&mut self.live) {
+            let now = view.pods.get(&before.name).filter(|pod| pod.uid == uid);
+            let is_replaced = before.node.as_ref().is_some_and(|node| self.replacing.contains(node));
+            if self.stopped || is_replaced || self.expected.contains(&uid) || now.is_some_and(|pod| !is_removed(pod)) {
+                continue;
+            }
+            let last = || {
+                let last = view.gone.iter().rfind(|pod| pod.metadata.uid.as_ref() == Some(&uid))?;
+                Some(watch::read((**last).clone(), None))
+            };
+            deleted.push(Pod {
+                node: before.node.clone(),
+                ..now.cloned().or_else(last).unwrap_or(before)
+            });
+        }
+        // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
+        let is_live = |pod: &&Pod| !is_removed(pod) && !matches!(pod.phase.as_str(), "Succeeded" | "Failed");
+        let is_tracked =
+            |pod: &&Pod| pod.node.is_some() || view.seats.is_none() && pod.name == pod_name(observer::NAME);
+        let live = view.pods.values().filter(is_live).filter(is_tracked);
+        self.live = live.map(|pod| (pod.uid.clone(), pod.clone())).collect();
+        self.detected |= !deleted.is_empty();
+        deleted
+    }
+}
+
+fn is_removed(pod: &Pod) -> bool {
+    pod.deleting || pod.reason.is_some()
+}
+
+/// The error for the namespace of a run that was deleted externally.
+pub(super) fn namespace_deleted(namespace: &str) -> Trouble {
+    trouble(
+        "infra/namespace-gone",
+        format!("the namespace {namespace} exists until the run ends"),
+        format!("the namespace {namespace} was deleted externally"),
+    )
+}
+
+fn pod_deleted(pod: &Pod) -> Trouble {
+    let name = format!("the pod {}/{}", pod.namespace, pod.name);
+    let (code, observed) = match pod.reason.as_ref().or(pod.disruption.as_ref()) {
+        Some((reason, message)) => (
+            // Only the kubelet sets a reason, and it evicts because resources are exhausted.
+            if pod.reason.is_some() {
+                EVICTED
+            } else {
+                "infra/pod-evicted"
+            },
+            format!("{name} was evicted externally ({reason}: {message})"),
+        ),
+        None => ("infra/pod-deleted", format!("{name} was deleted externally")),
+    };
+    Trouble {
+        node: pod.node.clone(),
+        ..trouble(code, "only steps of the scenario delete or evict pods", observed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(uid: &str) -> Pod {
+        Pod {
+            name: "a-0".to_owned(),
+            namespace: "run".to_owned(),
+            uid: uid.to_owned(),
+            node: Some("a".to_owned()),
+            ..Pod::default()
+        }
+    }
+
+    /// The errors that `tracker` reports while the node's pod goes from `pod("1")` through `states`.
+    fn errors(mut tracker: Tracker, states: &[Option<Pod>]) -> Vec<String> {
+        let mut errors = Vec::new();
+        for state in [Some(pod("1"))].iter().chain(states) {
+            let view = View {
+                pods: state.iter().map(|pod| (pod.name.clone(), pod.clone())).collect(),
+                ..View::default()
+            };
+            let deleted = tracker.update(&view);
+            errors.extend(
+                deleted
+                    .iter()
+                    .map(pod_deleted)
+                    .map(|error| format!("{}: {}", error.code, error.seen)),
+            );
+        }
+        errors
+    }
+
+    fn deleting(uid: &str) -> Pod {
+        Pod {
+            deleting: true,
+            ..pod(uid)
+        }
+    }
+
+    #[test]
+    fn an_external_deletion_is_reported_once_however_it_is_observed() {
+        for states in [
+            &[Some(deleting("1")), None, Some(pod("2"))][..],
+            &[None],
+            &[Some(pod("2"))],
+        ] {
+            let expected = ["infra/pod-deleted: the pod run/a-0 was deleted externally"];
+            assert_eq!(errors(Tracker::default(), states), expected);
+        }
+    }
+
+    #[test]
+    fn an_eviction_is_reported_with_its_reason() {
+        let cause = Some(("Reason".to_owned(), "message".to_owned()));
+        let by_api = Pod {
+            disruption: cause.clone(),
+            ..deleting("1")
+        };
+        let by_kubelet = Pod {
+            reason: cause,
+            ..pod("1")
+        };
+        for (evicted, code) in [(by_api, "infra/pod-evicted"), (by_kubelet, EVICTED)] {
+            let expected = [format!(
+                "{code}: the pod run/a-0 was evicted externally (Reason: message)"
+            )];
+            assert_eq!(errors(Tracker::default(), &[Some(evicted), None]), expected);
+        }
+    }
+
+    #[test]
+    fn a_step_explains_the_deletion_of_its_pod_and_not_of_the_successor() {
+        let expecting = || Tracker {
+            expected: ["1".to_owned()].into(),
+            ..Tracker::default()
+        };
+        let states = [Some(deleting("1")), Some(pod("2")), None];
+        assert_eq!(errors(expecting(), &states[..2]).len(), 0);
+        assert_eq!(errors(expecting(), &states).len(), 1);
+        let failed = Pod {
+            phase: "Failed".to_owned(),
+            ..pod("1")
+        };
+        assert_eq!(errors(Tracker::default(), &[Some(failed), None]).len(), 0);
+    }
+}

@@ -1,0 +1,73 @@
+//! Reads an image's entry point from a cluster node's container runtime. The Kubernetes API does not expose it.
+
+use serde_json::Value;
+use trialnet_model::error::Trouble;
+use trialnet_model::{Provider, env};
+
+use super::load::{ctr, minikube_crictl};
+use crate::provider::Cluster;
+use crate::watch::Pod;
+
+/// Adds the image's entry point to `trouble` if a container of `pod` found no binary to run. The error stays as it is
+/// where the runtime cannot be reached, which is on any cluster but kind and minikube.
+pub async fn add_entry_point(cluster: &Cluster, pod: Option<Pod>, mut trouble: Trouble) -> Trouble {
+    if let Some(pod) = pod
+        && let Some(host) = &pod.host
+        && let Some(container) = pod.containers.iter().find(|one| one.missing_binary().is_some())
+        && let Some(config) = Box::pin(read_config(cluster, host, &container.image)).await
+        && let Some(command) = entry_point(&config)
+    {
+        let image = &container.image;
+        trouble.seen = format!("the entry point of {image} is `{command}`, and {}", trouble.seen);
+    }
+    trouble
+}
+
+/// The OCI configuration of an image that the cluster node `host` has.
+async fn read_config(cluster: &Cluster, host: &str, image: &str) -> Option<Value> {
+    match cluster.provider {
+        Provider::Kind => read_from_containerd(host, image).await,
+        Provider::Minikube => {
+            let printed = minikube_crictl(&cluster.name, host, &["inspecti", "--output=json", image]).await;
+            let mut inspected: Value = serde_json::from_str(&printed.ok()?).ok()?;
+            inspected.pointer_mut("/info/imageSpec").map(Value::take)
+        }
+        Provider::Existing => None,
+    }
+}
+
+/// Follows the image's index and manifest to its configuration. Of an index, only the node's own platform is present.
+async fn read_from_containerd(host: &str, image: &str) -> Option<Value> {
+    let docker = env::kind_provider();
+    let listed = ctr(&docker, host, &["images", "ls"]).await.ok()?;
+    let names = ["", "docker.io/", "docker.io/library/"].map(|registry| format!("{registry}{image}"));
+    // The columns are name, media type and digest.
+    let digest = listed.lines().find_map(|line| {
+        let mut columns = line.split_whitespace();
+        let name = columns.next()?;
+        columns.nth(1).filter(|_| names.iter().any(|known| known == name))
+    })?;
+    let mut pending = vec![digest.to_owned()];
+    while let Some(digest) = pending.pop() {
+        let Ok(printed) = ctr(&docker, host, &["content", "get", &digest]).await else {
+            continue;
+        };
+        let blob: Value = serde_json::from_str(&printed).ok()?;
+        if entry_point(&blob).is_some() {
+            return Some(blob);
+        }
+        let manifests = blob["manifests"].as_array().into_iter().flatten().rev();
+        let children = manifests.chain([&blob["config"]]);
+        pending.extend(children.filter_map(|child| child["digest"].as_str().map(str::to_owned)));
+    }
+    None
+}
+
+/// The image's `ENTRYPOINT`, or else its `CMD`.
+fn entry_point(image: &Value) -> Option<String> {
+    ["Entrypoint", "Cmd"].into_iter().find_map(|key| {
+        let words = image["config"][key].as_array()?;
+        let words: Vec<&str> = words.iter().filter_map(Value::as_str).collect();
+        (!words.is_empty()).then(|| words.join(" "))
+    })
+}

@@ -1,0 +1,197 @@
+//! Waits until a log file has caught up with its container, and detects lines that the kubelet has rotated away.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use kube::api::LogParams;
+use tokio::time::{Instant, sleep, timeout};
+use trialnet_model::sync::lock;
+
+use super::{Follower, OPEN, Where, stamped};
+
+/// The interval at which a stream's progress is checked.
+const POLL: Duration = Duration::from_millis(50);
+/// A stream that has delivered nothing for this long has no backlog.
+const IDLE: Duration = Duration::from_secs(2);
+/// A stream that is behind and delivers nothing for this long is given up.
+const STALLED: Duration = Duration::from_secs(15);
+/// By default the kubelet rotates a log of this many bytes (`containerLogMaxSize`).
+const ROTATION_BYTES: usize = 10 << 20;
+/// By default the kubelet rotates a log at most once in this many seconds (`containerLogMonitorInterval`).
+const ROTATION_SECS: i64 = 10;
+/// The number of bytes by which the end of a line is recognised.
+const SUFFIX: usize = 32;
+
+/// How far one log file has been written.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The latest timestamp of a line in the file.
+    newest: Option<Timestamp>,
+    /// The end of the last line.
+    suffix: Vec<u8>,
+    /// When the stream last delivered bytes.
+    received: Option<Instant>,
+    /// The bytes that the current stream has delivered.
+    bytes: usize,
+    /// The lowest delay of a line in the current stream, in seconds. It includes the offset between the clocks.
+    least_delay: Option<i64>,
+    /// By how many seconds the last delay exceeded the lowest.
+    lag: i64,
+    /// Why lines may be missing.
+    pub(super) gap: Option<String>,
+}
+
+impl Progress {
+    /// A new stream begins.
+    pub(super) fn begin(&mut self) {
+        (self.bytes, self.least_delay, self.lag) = (0, None, 0);
+    }
+
+    /// The stream has delivered `bytes` at time `now`, and all lines up to `newest` are in the file.
+    pub(super) fn advance(&mut self, bytes: &[u8], newest: Option<Timestamp>, now: Timestamp) {
+        self.received = Some(Instant::now());
+        self.bytes += bytes.len();
+        self.suffix
+            .extend_from_slice(&bytes[bytes.len().saturating_sub(SUFFIX)..]);
+        self.suffix.drain(..self.suffix.len().saturating_sub(SUFFIX));
+        let Some(time) = newest.filter(|_| newest > self.newest) else {
+            return;
+        };
+        self.newest = newest;
+        let delay = now.as_second() - time.as_second();
+        let least = self.least_delay.map_or(delay, |least| least.min(delay));
+        (self.least_delay, self.lag) = (Some(least), delay - least);
+        // After a rotation the kubelet continues with the current file, and skips any file in between.
+        if self.lag > ROTATION_SECS && self.bytes > ROTATION_BYTES {
+            self.lose("the stream fell so far behind that the kubelet may have rotated lines away");
+        }
+    }
+
+    /// The container is gone, and its stream was cut off.
+    pub(super) fn cut_off(&mut self) {
+        if self.lag > IDLE.as_secs().cast_signed() {
+            self.lose("the pod was removed before its log had been read");
+        }
+    }
+
+    /// Records the first reason why lines may be missing.
+    pub(super) fn lose(&mut self, reason: &str) {
+        self.gap.get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// Whether the file holds the container's last line, as the kubelet returns it with its timestamp.
+    fn has_reached(&self, last: &[u8]) -> bool {
+        let idle = self.received.is_none_or(|received| received.elapsed() >= IDLE);
+        match stamped(last) {
+            // The runtime stores a long line in pieces, and a stream shows only the timestamp of the first.
+            Some((time, _)) => self.newest >= Some(time) || idle && self.bytes > 0 && last.ends_with(&self.suffix),
+            // The log is empty, or has just been rotated.
+            None => idle,
+        }
+    }
+}
+
+/// The followers of a namespace, by node. Copies share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Followers(Arc<Mutex<BTreeMap<String, Vec<Follower>>>>);
+
+impl Followers {
+    pub(super) fn add(&self, follower: Follower) {
+        lock(&self.0).entry(follower.node.clone()).or_default().push(follower);
+    }
+
+    /// See [`super::Logs::sync`].
+    pub(super) async fn sync(self, node: String) -> Result<(), String> {
+        let followers = lock(&self.0).get(&node).cloned().unwrap_or_default();
+        for follower in followers {
+            Box::pin(follower.sync()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Follower {
+    async fn sync(&self) -> Result<(), String> {
+        let began = Instant::now();
+        let last = loop {
+            match self.last_line().await {
+                Ok(last) => break last,
+                Err(error) if began.elapsed() > STALLED => return Err(error),
+                Err(_) => sleep(super::AGAIN).await,
+            }
+        };
+        loop {
+            {
+                let progress = lock(&self.progress);
+                if progress.has_reached(&last) {
+                    return progress.gap.clone().map_or(Ok(()), Err);
+                }
+                if progress.received.unwrap_or(began).max(began).elapsed() > STALLED {
+                    let stalled = || format!("the log stream of {} stopped before the last line", self.pod);
+                    return Err(progress.gap.clone().unwrap_or_else(stalled));
+                }
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// The last line of the running container with its timestamp; empty if there is none.
+    async fn last_line(&self) -> Result<Vec<u8>, String> {
+        if self
+            .current()
+            .is_none_or(|current| self.place(&current.id) != Where::Live)
+        {
+            return Ok(Vec::new());
+        }
+        let params = LogParams {
+            container: Some(self.container.clone()),
+            tail_lines: Some(1),
+            since_time: self.from,
+            timestamps: true,
+            ..LogParams::default()
+        };
+        let read = async {
+            let stream = self.api.log_stream(&self.pod, &params).await;
+            let mut stream = std::pin::pin!(stream.map_err(|error| error.to_string())?);
+            let mut line = Vec::new();
+            let read = futures::AsyncReadExt::read_to_end(&mut stream, &mut line).await;
+            read.map(|_| line).map_err(|error| error.to_string())
+        };
+        let line = timeout(OPEN, Box::pin(read)).await;
+        line.map_err(|_| format!("the request for the log of {} timed out", self.pod))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_is_current_once_it_holds_the_last_line() {
+        let mut progress = Progress::default();
+        let last = format!("{} the end\n", at(5));
+        progress.advance(b"earlier\n", Some(at(4)), at(4));
+        assert!(!progress.has_reached(b""));
+        tokio::time::advance(IDLE).await;
+        assert!(progress.has_reached(b"") && !progress.has_reached(last.as_bytes()));
+        progress.advance(last.as_bytes(), Some(at(5)), at(5));
+        assert!(progress.has_reached(last.as_bytes()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_that_lags_across_two_rotations_has_a_gap() {
+        for (bytes, lag, lost) in [(ROTATION_BYTES, 11, true), (ROTATION_BYTES, 5, false), (100, 60, false)] {
+            let mut progress = Progress::default();
+            // The clocks differ by 100 s.
+            progress.advance(b"first\n", Some(at(0)), at(100));
+            progress.advance(&vec![0; bytes], Some(at(1)), at(101 + lag));
+            assert_eq!(progress.gap.is_some(), lost, "{bytes} bytes, {lag} s");
+        }
+    }
+}

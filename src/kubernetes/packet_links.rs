@@ -1,0 +1,159 @@
+//! Link faults that the node agents inject into packets: for attached pods, and with `link_faults = "packets"`.
+//!
+//! A cut drops all packets between two pods in both directions, and a delay queues them. Both act on any protocol and on
+//! any route between the pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Mutex;
+
+use futures::future::try_join_all;
+use trialnet_agent::packets::protocol::{Ask, Open, Reply};
+use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, PacketShape};
+use trialnet_model::sync::lock;
+use trialnet_model::{Ms, NodeName};
+
+use super::packets::{Packets, odd};
+use super::watch::Pods;
+use super::{PROMPT, datagrams};
+
+/// The link shapes and packet filters in force. The engine sets them separately, but the agents take them together.
+#[derive(Default)]
+pub(super) struct PacketRules(Mutex<(Vec<LinkShape>, Vec<PacketShape>)>);
+
+impl PacketRules {
+    /// Replaces the cuts and delays.
+    pub(super) fn set_shapes(&self, shapes: &[LinkShape]) {
+        lock(&self.0).0 = shapes.to_vec();
+    }
+
+    /// Replaces the packet losses and rate limits.
+    pub(super) fn set_filters(&self, filters: &[PacketShape]) {
+        lock(&self.0).1 = filters.to_vec();
+    }
+
+    /// The arguments of [`Packets::filter`]: the filters, cuts included, and the delayed links.
+    pub(super) fn merged(&self) -> (Vec<PacketShape>, Vec<LinkShape>) {
+        let (mut shapes, filters) = lock(&self.0).clone();
+        let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
+            from: from.clone(),
+            to: to.clone(),
+            loss: 1.0,
+            rate: None,
+        };
+        let cuts = (shapes.iter().filter(|shape| shape.cut))
+            .flat_map(|LinkShape { link, .. }| [drop_all(&link.from, &link.to), drop_all(&link.to, &link.from)]);
+        let filters = cuts.chain(filters).collect();
+        shapes.retain(|shape| shape.latency + shape.jitter > Ms(0));
+        (filters, shapes)
+    }
+}
+
+/// Probes links from inside the network namespaces of pods, through the node agents.
+pub(super) struct AgentProbe<'a> {
+    pub(super) agents: &'a Packets,
+    pub(super) pods: &'a Pods,
+}
+
+impl AgentProbe<'_> {
+    /// Sends a request about a node's pod, given by its UID, to the agent of that pod's cluster node.
+    pub(super) async fn request(&self, node: &str, request: impl FnOnce(String) -> Ask) -> Result<Reply, Trouble> {
+        let place = self.pods.look(|view| {
+            let pod = view.pod_of(node)?;
+            Some((pod.host.clone()?, pod.uid.clone()))
+        });
+        let none = || node_trouble("infra/io", node, "a pod to probe from", "there is none at the moment");
+        let (host, pod) = place.ok_or_else(none)?;
+        self.agents.ask(&host, &request(pod), PROMPT).await
+    }
+
+    /// Listens in a node's pod. Returns the addresses at which datagrams are counted and connections are accepted.
+    pub(super) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), Trouble> {
+        let (datagrams, connections) = match self.request(node, |pod| Ask::Listen { pod }).await? {
+            Reply::Listens { datagrams, connections } => (datagrams, connections),
+            other => return Err(odd(node, &other)),
+        };
+        let ip = self.pods.look(|view| view.pod_of(node)?.ip.clone());
+        let at = |port| datagrams::at(node, ip.as_deref(), port);
+        Ok((at(datagrams)?, at(connections)?))
+    }
+
+    /// Probes links. All connections between two pods count for their link, whichever side dialled.
+    pub(super) async fn links(&self, links: &[LinkId], look: &LinkLook) -> Result<Vec<LinkEvidence>, Trouble> {
+        let dialled: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
+        let listening = try_join_all(dialled.iter().map(|node| self.listen(node))).await?;
+        let listening: BTreeMap<&NodeName, SocketAddr> = dialled
+            .into_iter()
+            .zip(listening.into_iter().map(|(_, to)| to))
+            .collect();
+        let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
+        let (listening, limit) = (&listening, look.limit);
+        let reached = try_join_all(ends.iter().map(|node| async move {
+            let own: Vec<&LinkId> = links.iter().filter(|link| link.from == **node).collect();
+            let to = own.iter().map(|link| listening[&link.to]).collect();
+            match self.request(node, |pod| Ask::Reach { pod, to, limit }).await? {
+                Reply::Reached { answers, itself, open } => {
+                    let answers: BTreeMap<&NodeName, Option<Ms>> =
+                        own.into_iter().map(|link| &link.to).zip(answers).collect();
+                    Ok((answers, itself, open))
+                }
+                other => Err(odd(node, &other)),
+            }
+        }))
+        .await?;
+        let reached: BTreeMap<&NodeName, _> = ends.into_iter().zip(reached).collect();
+        let evidence = |link: &LinkId| {
+            let (answers, itself, open) = &reached[&link.from];
+            let accepted = &reached[&link.to].2;
+            Ok(LinkEvidence {
+                link: link.clone(),
+                first_byte: answers.get(&link.to).copied().flatten(),
+                past: itself.filter(|_| look.past),
+                open: received(open.as_deref(), &self.agents.addresses(&link.to)?),
+                accepted: received(accepted.as_deref(), &self.agents.addresses(&link.from)?),
+            })
+        };
+        links.iter().map(evidence).collect()
+    }
+}
+
+/// What connections have received whose other end is at one of these addresses, each by the higher of its ports: the lower may be that of a listener, which
+/// many have.
+fn received(open: Option<&[Open]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
+    let mut received = BTreeMap::new();
+    for Open {
+        port,
+        peer,
+        received: bytes,
+    } in open?
+    {
+        if from.iter().any(|address| peer.ip() == IpAddr::V4(*address)) {
+            *received.entry(peer.port().max(*port)).or_default() += bytes;
+        }
+    }
+    Some(received)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_belong_to_the_node_at_the_other_end() {
+        let open = |port, peer: &str, received| Open {
+            port,
+            peer: peer.parse().unwrap(),
+            received,
+        };
+        let all = [
+            open(40_000, "10.0.0.1:26656", 5),
+            open(26_656, "10.0.0.1:50000", 7),
+            open(26_656, "10.0.0.2:50001", 9),
+        ];
+        let of = |ip: &str| received(Some(&all), &[ip.parse().unwrap()]).unwrap();
+        assert_eq!(of("10.0.0.1"), BTreeMap::from([(40_000, 5), (50_000, 7)]));
+        assert_eq!(of("10.0.0.3"), BTreeMap::new());
+        assert_eq!(received(None, &[]), None);
+    }
+}

@@ -1,0 +1,141 @@
+//! Storage classes whose volumes work on one cluster node only.
+//!
+//! minikube's default provisioner creates a volume's directory on the primary node and gives the volume no node
+//! affinity (minikube issues 9305 and 11765). On any other node the kubelet creates an empty directory that only root
+//! can write to, so trialnet pins its pods to the primary node.
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use trialnet_model::Persistence;
+use trialnet_model::error::{Trouble, trouble};
+
+use super::api::{Api, Cause, Failure};
+use super::machines::{CONTROL_PLANE, HOSTNAME};
+use super::survey::is_default_class;
+
+const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
+/// The label that is `true` on the node where minikube runs its provisioner.
+const PRIMARY: &str = "minikube.k8s.io/primary";
+
+/// How a scenario can use all cluster nodes.
+pub const REMEDY: &str = "to use all cluster nodes, set `storage_class` in [backend.kubernetes] to a class with node \
+    affinity (`minikube addons enable storage-provisioner-rancher` adds `local-path`), or set \
+    `persistence = \"ephemeral\"` in [network]";
+
+/// A restriction of all pods to one of several cluster nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pin {
+    /// The storage class that causes it.
+    pub class: String,
+    /// The cluster node's `kubernetes.io/hostname`.
+    pub hostname: String,
+}
+
+impl Pin {
+    /// The pin that volumes of `class` (`None`: the default class) need. There is none without volumes, on a cluster of
+    /// one node, or if the credentials may not list storage classes and nodes, which runs do not require.
+    ///
+    /// # Errors
+    /// Any other failure of the API server.
+    pub async fn find(api: &Api, persistence: Persistence, class: Option<&str>) -> Result<Option<Self>, Trouble> {
+        if persistence != Persistence::Volume {
+            return Ok(None);
+        }
+        match Self::read(api, class).await {
+            Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
+            found => found.map_err(Failure::trouble),
+        }
+    }
+
+    async fn read(api: &Api, wanted: Option<&str>) -> Result<Option<Self>, Failure> {
+        let classes = api.list::<StorageClass>(None, "").await?.into_iter();
+        // Of several defaults, Kubernetes takes the newest.
+        let class = classes
+            .filter(|class| wanted.map_or_else(|| is_default_class(class), |name| class.name_any() == name))
+            .max_by_key(ResourceExt::creation_timestamp);
+        let Some(class) = class.filter(|class| class.provisioner == MINIKUBE_HOSTPATH) else {
+            return Ok(None);
+        };
+        let nodes = api.list::<Node>(None, "").await?;
+        let is_primary = |node: &&Node| node.labels().get(PRIMARY).is_some_and(|value| value == "true");
+        let primary = (nodes.iter().find(is_primary))
+            .or_else(|| nodes.iter().find(|node| node.labels().contains_key(CONTROL_PLANE)));
+        Ok(primary.filter(|_| nodes.len() > 1).map(|node| Self {
+            class: class.name_any(),
+            hostname: node.labels().get(HOSTNAME).cloned().unwrap_or_else(|| node.name_any()),
+        }))
+    }
+
+    /// The error for a scenario that drains or cordons a cluster node: its targets need nodes of their own.
+    #[must_use]
+    pub fn conflict(&self) -> Trouble {
+        trouble(
+            "infra/machines-few",
+            "a cluster node of its own for each target of `drain` and `cordon`",
+            format!("{self}; {REMEDY}"),
+        )
+    }
+}
+
+impl std::fmt::Display for Pin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { class, hostname } = self;
+        write!(
+            f,
+            "volumes of the storage class {class} ({MINIKUBE_HOSTPATH}) are writable only on {hostname}, so all pods \
+             run there"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::super::mock::{Answer, server, status};
+    use super::*;
+
+    /// A cluster with minikube's default class, a class `local-path`, and this many nodes.
+    fn minikube(nodes: usize) -> Api {
+        let default = json!({ "storageclass.kubernetes.io/is-default-class": "true" });
+        let classes = json!([
+            { "metadata": { "name": "standard", "annotations": default }, "provisioner": MINIKUBE_HOSTPATH },
+            { "metadata": { "name": "local-path" }, "provisioner": "rancher.io/local-path" },
+        ]);
+        let node = |index: usize| {
+            let labels = json!({ PRIMARY: (index == 0).to_string(), HOSTNAME: format!("host-{index}") });
+            json!({ "metadata": { "name": format!("node-{index}"), "labels": labels } })
+        };
+        let nodes: Value = (0..nodes).rev().map(node).collect();
+        let (client, _) = server(move |asked| {
+            let items = if asked.path.contains("/nodes") {
+                &nodes
+            } else {
+                &classes
+            };
+            Answer::Json(200, json!({ "items": items }))
+        });
+        Api::new(client)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_hostpath_volumes_on_several_nodes_pin_the_pods() {
+        let pin = Pin {
+            class: "standard".into(),
+            hostname: "host-0".into(),
+        };
+        for (nodes, persistence, class, expected) in [
+            (3, Persistence::Volume, None, Some(&pin)),
+            (3, Persistence::Volume, Some("standard"), Some(&pin)),
+            (3, Persistence::Volume, Some("local-path"), None),
+            (3, Persistence::Ephemeral, None, None),
+            (1, Persistence::Volume, None, None),
+        ] {
+            let found = Pin::find(&minikube(nodes), persistence, class).await.unwrap();
+            assert_eq!(found.as_ref(), expected, "{nodes} nodes, {persistence:?}, {class:?}");
+        }
+        let (client, _) = server(|_| status(403, "Forbidden", r#"User "ci" cannot list resource "storageclasses""#));
+        assert_eq!(Pin::find(&Api::new(client), Persistence::Volume, None).await, Ok(None));
+    }
+}

@@ -1,0 +1,61 @@
+//! Helpers for unit tests: virtual time beside real I/O, reserved ports and a private state directory.
+//!
+//! A test without real I/O needs only `#[tokio::test(start_paused = true)]`. With real I/O that is not enough: tokio
+//! advances a paused clock to the next timer whenever all tasks wait, so every timeout would fire before the I/O
+//! completes. Such a test also calls [`step_clock`] or [`freeze_clock`].
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use tokio::net::TcpSocket;
+use trialnet_model::Ms;
+
+/// The limit of a wait that only a failing test reaches.
+pub const HANG_GUARD: Ms = Ms::secs(60);
+
+/// Makes the paused clock advance in small steps, with a poll for I/O between them, until the runtime ends.
+///
+/// Virtual time then counts turns of the scheduler, so it does not pass while the test is starved of CPU. Both ends of
+/// each connection must run on the test's runtime.
+pub fn step_clock() {
+    const STEP: Duration = Duration::from_millis(5);
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(STEP).await;
+            // Gives the kernel time to deliver loopback packets: virtual time runs at most ten times as fast.
+            std::thread::sleep(STEP / 10);
+        }
+    });
+}
+
+/// Stops the paused clock until the returned guard is dropped or [`HANG_GUARD`] has passed in real time.
+///
+/// No timeout fires meanwhile, however slow a child process or another thread is.
+#[must_use]
+pub fn freeze_clock() -> impl Sized {
+    let (guard, dropped) = mpsc::channel::<()>();
+    // Tokio does not advance a paused clock while a blocking task runs.
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(HANG_GUARD.duration()));
+    guard
+}
+
+/// A loopback address that refuses connections, and the socket that keeps parallel tests from being assigned its port.
+///
+/// On Linux a listener with `SO_REUSEADDR` can still bind the address explicitly.
+pub fn reserve_port() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    let address = socket.local_addr().unwrap();
+    (socket, address)
+}
+
+/// The state directory of the calling test, which replaces the user's. It is removed when the test's thread ends.
+pub fn state_dir() -> PathBuf {
+    thread_local! {
+        static PARENT: tempfile::TempDir = tempfile::tempdir().unwrap();
+    }
+    PARENT.with(|parent| parent.path().join("state"))
+}
