@@ -16,11 +16,11 @@ use fs_err as fs;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_cli::run;
 use trialnet_judge::Judge;
-use trialnet_model::record::{Record, Stamped};
+use trialnet_model::record::{Record, TimedRecord};
 use trialnet_model::verdict::Report;
 use trialnet_model::{BackendKind, env};
-use trialnet_report::folder::RECORDS;
-use trialnet_scenario::Look;
+use trialnet_report::run_dir::RECORDS;
+use trialnet_scenario::RenderStyle;
 
 const SCENARIOS: &str = "scenarios";
 const RECORDINGS: &str = "fixtures/recordings";
@@ -70,11 +70,11 @@ fn replay(scenario: &Path) -> Result<(), Failed> {
 
 /// Judges `records` and checks the report against the scenario's `outcome`.
 fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
-    let records: Vec<Stamped> = records.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    let records: Vec<TimedRecord> = records.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let Some(&Record::Begin { seed, backend, .. }) = records.first().map(|first| &first.record) else {
         return Err("the recording does not start with a `begin` record".into());
     };
-    let loaded = run::load(scenario, backend, Some(seed)).map_err(|errors| errors.render(Look::PLAIN))?;
+    let loaded = run::load(scenario, backend, Some(seed)).map_err(|errors| errors.render(RenderStyle::PLAIN))?;
     let mut judge = Judge::new(&loaded.plan);
     for record in &records {
         judge.feed(record);

@@ -1,4 +1,4 @@
-//! One test for each shipped scenario; `TRIALNET_SCENARIOS` names other files and folders, with colons between them.
+//! One test for each shipped scenario. `TRIALNET_SCENARIOS` selects other files and directories, separated by colons.
 
 use trialnet_kubernetes::provider;
 use trialnet_kubernetes::provider::Flags;
@@ -6,7 +6,7 @@ use trialnet_model::{BackendKind, Kubernetes, env};
 
 fn main() -> std::process::ExitCode {
     // The helper processes of a run are started from this binary too.
-    if let Some(code) = trialnet_cli::hidden::answer() {
+    if let Some(code) = trialnet_cli::process::run_subcommand() {
         return code;
     }
     if env::backend() == Ok(BackendKind::Kubernetes) {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-/// A `cargo` command with these arguments.
+/// Returns a `cargo` command with these arguments.
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new("cargo");
     remove_package_variables(&mut command).args(arguments);

@@ -13,7 +13,7 @@ use crate::{bench, tiers};
 /// A part of the suite.
 struct Part {
     name: &'static str,
-    about: &'static str,
+    description: &'static str,
     /// Takes the seed. Returns the details for the summary table.
     run: fn(&str) -> Result<String, String>,
 }
@@ -21,57 +21,57 @@ struct Part {
 const PARTS: &[Part] = &[
     Part {
         name: "seeded",
-        about: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
-        run: |seed| run_tests(seeded(seed).args(&["--cargo-profile=checked"])),
+        description: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
+        run: |seed| run_tests(seeded_tests(seed).args(&["--cargo-profile=checked"])),
     },
     Part {
         name: "local",
-        about: "all tests on real processes, including kill storms and the browser",
-        run: |seed| run_tests(ignored(seed, "not test(/^kubernetes::/)")),
+        description: "all tests on real processes, including kill storms and the browser",
+        run: |seed| run_tests(ignored_tests(seed, "not test(/^kubernetes::/)")),
     },
     Part {
         name: "local-scenarios",
-        about: "all scenarios on the local backend",
-        run: |_| run_tests(scenarios("local", "chains", "all()")),
+        description: "all scenarios on the local backend",
+        run: |_| run_tests(scenario_tests("local", "chains", "all()")),
     },
     Part {
         name: "cluster",
-        about: "all tests on a cluster, except those of multi-node and minikube",
+        description: "all tests on a cluster, except those of multi-node and minikube",
         run: |seed| {
-            let filter = "test(/^kubernetes::/) - test(/^kubernetes::(machines|minikube)::/)";
-            run_on_cluster(ignored(seed, filter))
+            let filter = "test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube)::/)";
+            run_on_cluster(ignored_tests(seed, filter))
         },
     },
     Part {
         name: "cluster-scenarios",
-        about: "all scenarios on the Kubernetes backend, except those of multi-node-scenarios",
+        description: "all scenarios on the Kubernetes backend, except those of multi-node-scenarios",
         // The chain of `custom/majority` is a Python script, from which trialnet cannot build an image.
         run: |_| {
             let filter = "not (test(scenarios/machines/) | test(scenarios/custom/majority))";
-            run_on_cluster(scenarios("kubernetes", "chains,cluster", filter))
+            run_on_cluster(scenario_tests("kubernetes", "chains,cluster", filter))
         },
     },
     Part {
         name: "multi-node",
-        about: "tests that drain and stop cluster nodes; needs three workers",
-        run: |seed| run_on_cluster(ignored(seed, "test(/^kubernetes::machines::/)")),
+        description: "tests that drain and stop cluster nodes; needs three workers",
+        run: |seed| run_on_cluster(ignored_tests(seed, "test(/^kubernetes::kube_nodes::/)")),
     },
     Part {
         name: "multi-node-scenarios",
-        about: "scenarios that drain and stop cluster nodes; needs three workers",
+        description: "scenarios that drain and stop cluster nodes; needs three workers",
         run: |_| {
             let filter = "test(scenarios/machines/)";
-            run_on_cluster(scenarios("kubernetes", "chains,cluster,machines", filter))
+            run_on_cluster(scenario_tests("kubernetes", "chains,cluster,machines", filter))
         },
     },
     Part {
         name: "minikube",
-        about: "tests on minikube; needs a profile with at least two nodes",
-        run: |seed| run_on_cluster(ignored(seed, "test(/^kubernetes::minikube::/)")),
+        description: "tests on minikube; needs a profile with at least two nodes",
+        run: |seed| run_on_cluster(ignored_tests(seed, "test(/^kubernetes::minikube::/)")),
     },
     Part {
         name: "mutants",
-        about: "mutation testing of the judge and the quorum calculation",
+        description: "mutation testing of the judge and the quorum calculation",
         run: |_| {
             command::require_subcommand("mutants")?;
             run(&mut cargo(&["mutants", "--workspace", "--output", "target"])).map(|()| String::new())
@@ -79,12 +79,12 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "benchmarks",
-        about: "the benchmarks; those on Kubernetes only if a cluster is allowed",
+        description: "the benchmarks; those on Kubernetes only if a cluster is allowed",
         run: |_| bench::run(&[]).map(|()| String::new()),
     },
     Part {
         name: "portable",
-        about: "type-check for a system other than Linux",
+        description: "type-check for a system other than Linux",
         run: |_| check_portable().map(|()| String::new()),
     },
 ];
@@ -103,7 +103,7 @@ pub(crate) fn run_parts(names: &[&str]) -> Result<(), String> {
         if !names.is_empty() && !names.contains(&part.name) {
             continue;
         }
-        println!("\n=== {}: {}", part.name, part.about);
+        println!("\n=== {}: {}", part.name, part.description);
         let start = Instant::now();
         let (result, details) = match (part.run)(&seed) {
             Ok(details) => ("passed", details),
@@ -125,28 +125,30 @@ pub(crate) fn run_parts(names: &[&str]) -> Result<(), String> {
     ))
 }
 
-/// The names and descriptions of the parts, for help and error messages.
+/// Returns the names and descriptions of the parts, for help and error messages.
 pub(crate) fn list_parts() -> String {
-    let rows = PARTS.iter().map(|part| format!("\n  {:<22} {}", part.name, part.about));
+    let rows = PARTS
+        .iter()
+        .map(|part| format!("\n  {:<22} {}", part.name, part.description));
     format!("Parts of the full suite:{}", rows.collect::<String>())
 }
 
-/// Tests with this seed and their full number of repetitions.
-fn seeded(seed: &str) -> Nextest {
+/// Returns a test run with this seed and the full number of repetitions.
+fn seeded_tests(seed: &str) -> Nextest {
     Nextest::new("full")
         .env("TRIALNET_TEST_FULL", "1")
         .env("TRIALNET_SEED", seed)
         .env("PROPTEST_RNG_SEED", seed)
 }
 
-/// The `#[ignore]`d tests that match a filterset, one at a time.
-fn ignored(seed: &str, filter: &str) -> Nextest {
-    seeded(seed).args(&["--run-ignored=only", "--test-threads=1", "--filterset", filter])
+/// Selects the `#[ignore]`d tests that match a filterset, to run one at a time.
+fn ignored_tests(seed: &str, filter: &str) -> Nextest {
+    seeded_tests(seed).args(&["--run-ignored=only", "--test-threads=1", "--filterset", filter])
 }
 
-/// The scenarios that match a filterset. Each run draws its own seed and prints it if it fails. A scenario is left out
-/// only if it is written for the other backend: a missing prerequisite that `required` names is a failure.
-fn scenarios(backend: &str, required: &str, filter: &str) -> Nextest {
+/// Selects the scenarios that match a filterset. Each run generates its own seed and prints it on failure. A scenario
+/// is skipped only if it is written for the other backend; a missing prerequisite listed in `required` is a failure.
+fn scenario_tests(backend: &str, required: &str, filter: &str) -> Nextest {
     Nextest::new("full")
         .args(&["--test=scenarios", "--filterset", filter])
         .env("TRIALNET_BACKEND", backend)
@@ -164,7 +166,7 @@ fn run_tests(tests: Nextest) -> Result<String, String> {
     Ok(format!("{} tests", results.len()))
 }
 
-/// Nothing is linked, so the host's C compiler can stand in for a cross compiler.
+/// Type-checks for FreeBSD. Nothing is linked, so the host's C compiler can replace a cross compiler.
 fn check_portable() -> Result<(), String> {
     let target = "x86_64-unknown-freebsd";
     run(Command::new("rustup").args(["target", "add", target]))?;

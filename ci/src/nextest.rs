@@ -24,7 +24,7 @@ pub(crate) struct Nextest {
 /// The result of one test.
 pub(crate) struct TestResult {
     pub(crate) name: String,
-    /// What the test printed, if it failed.
+    /// The test's output if it failed; `None` if it passed.
     pub(crate) failure: Option<String>,
 }
 
@@ -142,14 +142,14 @@ fn parse_junit(xml: &str) -> Result<Vec<TestResult>, String> {
     Ok(cases.map(result).collect())
 }
 
-/// The verdict that allows a retry, if the output reports one and reports no other unexpected verdict.
+/// Returns the verdict that allows a retry, if the output reports one and no other unexpected verdict.
 fn retryable_verdict(output: &str) -> Option<&'static str> {
     let verdicts = output.lines().filter_map(|line| line.strip_prefix(UNEXPECTED_VERDICT));
     let retryable = verdicts.map(|text| RETRYABLE_VERDICTS.into_iter().find(|verdict| text.starts_with(verdict)));
     retryable.collect::<Option<Vec<_>>>()?.pop()
 }
 
-/// The arguments of the `test(=NAME)` predicates in `filter` that have no result.
+/// Returns the arguments of the `test(=NAME)` predicates in `filter` that have no result.
 fn unmatched_names<'a>(filter: &'a str, results: &[TestResult]) -> Vec<&'a str> {
     let names = filter.split("test(=").skip(1).filter_map(|rest| rest.split(')').next());
     names

@@ -59,7 +59,8 @@ pub(crate) fn require_cluster() -> Result<(), String> {
     let current = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     if current.is_empty() || current != allowed {
         return Err(format!(
-            "{CONTEXT} is `{allowed}`, but the current context is `{current}`; run `kubectl config use-context {allowed}`"
+            "{CONTEXT} is `{allowed}`, but the current context is `{current}`; run `kubectl config use-context \
+             {allowed}`"
         ));
     }
     Ok(())

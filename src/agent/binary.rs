@@ -2,20 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-/// The path of a program: as it stands where it holds a slash, else looked for on PATH. `None`: there is none that can be run.
+/// Resolves a binary as a path if it contains a slash, otherwise on PATH. Returns `None` if no executable is found.
 #[must_use]
-pub fn find_program(binary: &str) -> Option<PathBuf> {
+pub fn find_binary(binary: &str) -> Option<PathBuf> {
     if binary.contains('/') {
-        return std::path::absolute(binary).ok().filter(|path| executable(path));
+        return std::path::absolute(binary).ok().filter(|path| is_executable(path));
     }
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)
         .map(|dir| dir.join(binary))
-        .find(|path| executable(path))
+        .find(|path| is_executable(path))
 }
 
-/// Whether a path can be run by this user.
+/// Returns whether `path` is a file that this user can execute.
 #[must_use]
-pub fn executable(path: &Path) -> bool {
+pub fn is_executable(path: &Path) -> bool {
     path.is_file() && nix::unistd::access(path, nix::unistd::AccessFlags::X_OK).is_ok()
 }

@@ -1,48 +1,52 @@
-//! Trialnet's end of a guard: how it is asked, and how its end is seen, the same on every backend.
+//! The client side of the local supervisor and the reaper: sending requests and waiting for the process to exit.
 
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
 use trialnet_model::Ms;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 
-use super::table;
+use super::process_table;
 
-/// Questions on their way to a guard, each with where the answer goes.
-pub type Questions<Ask, Reply> = mpsc::UnboundedSender<(Ask, oneshot::Sender<Result<Reply, Trouble>>)>;
+/// A queue of outgoing requests, each with a channel for its response.
+pub type RequestSender<Ask, Reply> = mpsc::UnboundedSender<(Ask, oneshot::Sender<Result<Reply, InfraError>>)>;
 
-/// Asks the guard that is process `pid`, and waits for the answer at most `limit`. `gone` is what it means that the guard is no more.
+/// Sends a request to process `pid` and waits up to `limit` for the response. `gone` is the error text if the process
+/// has exited.
 ///
 /// # Errors
-/// `infra/guard-died`, `infra/guard-silent`, and what the guard answers.
-pub async fn ask<Ask, Reply>(
-    questions: &Questions<Ask, Reply>,
-    ask: Ask,
+/// `infra/guard-died`, `infra/guard-silent`, or the error in the response.
+pub async fn send_request<Ask, Reply>(
+    requests: &RequestSender<Ask, Reply>,
+    request: Ask,
     pid: u32,
     limit: Duration,
     gone: &str,
-) -> Result<Reply, Trouble> {
-    let dead = || trouble("infra/guard-died", "a guard that lives as long as the run", gone);
-    let (answer, answered) = oneshot::channel();
-    if questions.send((ask, answer)).is_err() {
+) -> Result<Reply, InfraError> {
+    let dead = || infra_error("infra/guard-died", "a running local supervisor or reaper", gone);
+    let (response, receiver) = oneshot::channel();
+    if requests.send((request, response)).is_err() {
         return Err(dead());
     }
-    match tokio::time::timeout(limit, answered).await {
-        Ok(answer) => answer.unwrap_or_else(|_| Err(dead())),
-        Err(_) => Err(trouble(
+    match tokio::time::timeout(limit, receiver).await {
+        Ok(response) => response.unwrap_or_else(|_| Err(dead())),
+        Err(_) => Err(infra_error(
             "infra/guard-silent",
-            format!("an answer of the guard within {}", Ms::from(limit)),
             format!(
-                "none came; its process {pid} is {:?}",
-                table::look(pid).map(|seen| seen.run)
+                "a response from the local supervisor or reaper within {}",
+                Ms::from(limit)
+            ),
+            format!(
+                "no response; process {pid} is {:?}",
+                process_table::process_status(pid).map(|status| status.run)
             ),
         )),
     }
 }
 
-/// Waits until the guard is gone. It is ended when that takes longer than `patience`; at once where there is none.
-pub async fn see_end(pid: u32, gone: &watch::Receiver<bool>, patience: Option<Duration>) {
+/// Waits for the process to exit. Kills it after `patience`, or immediately if that is `None`.
+pub async fn wait_or_kill(pid: u32, gone: &watch::Receiver<bool>, patience: Option<Duration>) {
     let mut gone = gone.clone();
     let is_gone = |flag: &bool| *flag;
     if let Some(patience) = patience
@@ -50,9 +54,9 @@ pub async fn see_end(pid: u32, gone: &watch::Receiver<bool>, patience: Option<Du
     {
         return;
     }
-    // Its process id is ours to use until the task has waited for it.
+    // The PID cannot be reused until the task has reaped the process.
     if !*gone.borrow() {
-        table::signal(pid, Signal::SIGKILL);
+        process_table::signal(pid, Signal::SIGKILL);
     }
     drop(gone.wait_for(is_gone).await);
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use tokio::time::{Duration, Instant};
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::exhaustion::Resource;
 
-use crate::table;
+use crate::process_table;
 
 /// A file system with fewer free bytes is full: most of them reject writes before the last block is used.
 const MIN_FREE_BYTES: u128 = 1 << 20;
@@ -63,20 +63,20 @@ impl Capacity {
 
 /// Reports the file system of `directory` if it has no space or no inodes left.
 #[must_use]
-pub fn check_disk(directory: &Path) -> Option<Trouble> {
+pub fn check_disk(directory: &Path) -> Option<InfraError> {
     let (state, details) = Capacity::of(directory)?.shortage()?;
     Some(disk_full(directory, state, &details))
 }
 
 /// Reports the file system of `directory` if it is the cause of this failed write.
 #[must_use]
-pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<Trouble> {
+pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraError> {
     let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
     full.then(|| check_disk(directory).unwrap_or_else(|| disk_full(directory, "is full", &error.to_string())))
 }
 
-fn disk_full(directory: &Path, state: &str, details: &str) -> Trouble {
-    trouble(
+fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
+    infra_error(
         Resource::Disk.code(),
         format!("free disk space and inodes for {}", directory.display()),
         format!(
@@ -95,17 +95,22 @@ fn mount_point(path: &Path) -> PathBuf {
     same.last().unwrap_or(&path).to_owned()
 }
 
-/// Reports the first of `directories` whose file system is full. Otherwise reports this process, the `guard` process or
-/// a descendant of it (a node of `run`), if it has reached its limit of open files.
-pub async fn check(directories: Vec<PathBuf>, guard: Option<(u32, String)>) -> Option<Trouble> {
+/// Reports the first of `directories` whose file system is full. Otherwise reports this process, the local supervisor
+/// (`guard`) or a descendant of it (a node of `run`), if it has reached its limit of open files.
+pub async fn check(directories: Vec<PathBuf>, guard: Option<(u32, String)>) -> Option<InfraError> {
     let measure = move || {
         let disk = directories.iter().find_map(|directory| check_disk(directory));
         disk.or_else(|| check_descriptors(std::process::id(), || None))
             .or_else(|| {
                 let (guard, run) = guard?;
-                let mut processes = std::iter::once(guard).chain(table::descendants(guard));
+                let mut processes = std::iter::once(guard).chain(process_table::descendants(guard));
                 processes.find_map(|pid| {
-                    let node = || table::members(&run, &[]).into_iter().find(|one| one.pid == pid)?.node;
+                    let node = || {
+                        process_table::members(&run, &[])
+                            .into_iter()
+                            .find(|one| one.pid == pid)?
+                            .node
+                    };
                     check_descriptors(pid, node)
                 })
             })
@@ -114,7 +119,7 @@ pub async fn check(directories: Vec<PathBuf>, guard: Option<(u32, String)>) -> O
 }
 
 /// Reports a process that has reached its limit of open files. `node` returns the node that it belongs to.
-fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<Trouble> {
+fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<InfraError> {
     let details = match reached_descriptor_limit(pid) {
         Ok(limit) => format!("process {pid} has reached its limit of {} open files", limit?),
         // The measurement itself needs a descriptor.
@@ -133,9 +138,9 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
         "{} is out of file descriptors; {details}; raise the limit with `ulimit -n`",
         node.as_deref().unwrap_or("trialnet")
     );
-    Some(Trouble {
+    Some(InfraError {
         node,
-        ..trouble(Resource::FileDescriptors.code(), "enough file descriptors", seen)
+        ..infra_error(Resource::FileDescriptors.code(), "enough file descriptors", seen)
     })
 }
 
@@ -145,8 +150,8 @@ fn reached_descriptor_limit(pid: u32) -> io::Result<Option<usize>> {
     let Some(limit) = number_after("Max open files", &limits) else {
         return Ok(None);
     };
-    // A new descriptor gets the lowest free number, so the full listing is needed only near the limit. The margin allows
-    // for descriptors that have just been closed.
+    // A new descriptor gets the lowest free number, so the full listing is needed only near the limit. The margin
+    // allows for descriptors that have just been closed.
     let near = |fd: usize| Path::new(&format!("/proc/{pid}/fd/{fd}")).is_symlink();
     if !(limit.saturating_sub(2)..limit).any(near) {
         return Ok(None);
@@ -185,14 +190,15 @@ impl OomKills {
 
 /// Reports that the OOM killer has killed a process of `node`, or of trialnet itself.
 #[must_use]
-pub fn oom_killed(node: Option<&str>) -> Trouble {
+pub fn oom_killed(node: Option<&str>) -> InfraError {
     let seen = format!(
-        "the host is out of memory and its OOM killer killed a process of {}; run fewer nodes, or raise the memory limit",
+        "the host is out of memory and its OOM killer killed a process of {}; run fewer nodes, or raise the memory \
+         limit",
         node.unwrap_or("trialnet")
     );
-    Trouble {
+    InfraError {
         node: node.map(str::to_owned),
-        ..trouble(Resource::Memory.code(), "enough memory", seen)
+        ..infra_error(Resource::Memory.code(), "enough memory", seen)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Starts a binary inside an image that trialnet did not build. Nodes (through the supervisor) and jobs share this code.
+//! Starts a binary inside an image that trialnet did not build. Nodes (through the supervisor) and jobs share this
+//! code.
 //!
 //! The image's entry point never runs. Its environment is inherited, except for the variables that would override the
 //! configuration that trialnet renders.

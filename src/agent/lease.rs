@@ -1,42 +1,42 @@
-//! The lease under which faults are held: they end when nobody renews it.
+//! The fault lease: faults are reverted unless it is renewed in time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-/// What whoever renews it is given when it ran out while the machine stood still: more than the time between two renewals.
-const ONE_MORE: Duration = Duration::from_secs(3);
-/// Who is woken so much too late had no processor, and nor had whoever renews.
-const STOOD_STILL: Duration = Duration::from_millis(100);
+/// The extension for a lease that expired while the system was stalled. Longer than the renewal interval.
+const STALL_EXTENSION: Duration = Duration::from_secs(3);
+/// A timer that fires this late indicates a system stall, during which the lease holder could not run either.
+const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// A deadline that is extended by each renewal.
 #[derive(Debug, Default)]
 pub struct Lease {
-    /// When it runs out; `None`: it has, or was never held.
-    ends: Option<Instant>,
-    /// It ran out while the machine stood still, and was prolonged once.
-    prolonged: bool,
+    /// The expiry time; `None` if the lease has expired or was never acquired.
+    deadline: Option<Instant>,
+    /// Whether the lease was already extended once because of a stall.
+    extended: bool,
 }
 
 impl Lease {
-    /// Holds it from now on for so long.
-    pub fn hold(&mut self, lasts: Ms) {
-        self.ends = Some(Instant::now() + lasts.duration());
-        self.prolonged = false;
+    /// Acquires or renews the lease for the given duration.
+    pub fn renew(&mut self, duration: Ms) {
+        self.deadline = Some(Instant::now() + duration.duration());
+        self.extended = false;
     }
 
-    /// When to ask whether it is over, if it is held.
-    pub const fn ends(&self) -> Option<Instant> {
-        self.ends
+    /// Returns when to call [`Self::try_expire`]; `None` if the lease is not held.
+    pub const fn deadline(&self) -> Option<Instant> {
+        self.deadline
     }
 
-    /// Its time has come: whether the faults are to end.
-    pub fn is_over(&mut self) -> bool {
-        let late = self.ends.take().is_some_and(|due| due.elapsed() > STOOD_STILL);
-        if late && !self.prolonged {
-            self.ends = Some(Instant::now() + ONE_MORE);
-            self.prolonged = true;
+    /// Expires the lease and returns `true`, unless a stall earns it one extension. Call it at the deadline.
+    pub fn try_expire(&mut self) -> bool {
+        let late = self.deadline.take().is_some_and(|due| due.elapsed() > STALL_THRESHOLD);
+        if late && !self.extended {
+            self.deadline = Some(Instant::now() + STALL_EXTENSION);
+            self.extended = true;
             return false;
         }
         true
@@ -48,18 +48,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_machine_that_stood_still_gets_one_more_renewal() {
+    async fn lease_is_extended_once_after_a_stall() {
         let mut lease = Lease::default();
-        lease.hold(Ms::secs(10));
+        lease.renew(Ms::secs(10));
         tokio::time::advance(Duration::from_secs(10)).await;
-        assert!(lease.is_over() && lease.ends().is_none());
+        assert!(lease.try_expire() && lease.deadline().is_none());
         for _ in 0..2 {
-            lease.hold(Ms::secs(10));
+            lease.renew(Ms::secs(10));
             tokio::time::advance(Duration::from_secs(18)).await;
-            assert!(!lease.is_over(), "nobody could renew it");
-            assert_eq!(lease.ends(), Some(Instant::now() + ONE_MORE));
+            assert!(!lease.try_expire(), "the lease could not be renewed during the stall");
+            assert_eq!(lease.deadline(), Some(Instant::now() + STALL_EXTENSION));
         }
         tokio::time::advance(Duration::from_secs(18)).await;
-        assert!(lease.is_over(), "once is enough");
+        assert!(lease.try_expire(), "the lease is extended only once");
     }
 }

@@ -1,72 +1,74 @@
-//! What runs next to the nodes: the guard that owns them on this machine, the supervisor that owns one in its container, the shim that
-//! every node starts through, the proxies of the links, and the leases under which faults are held.
+//! Components that run alongside the nodes: the local supervisor (`guard`), the in-container supervisor, the node
+//! agent, the shim that starts every node, the link proxies, and fault leases.
 //!
-//! The guard is a process of its own, so that it outlives trialnet by the moment that it takes to put everything back.
-//! It decides nothing: it does what it is told over its standard input, and reverts when nobody tells it any more.
+//! The local supervisor is a separate process, so that it can outlive trialnet long enough to clean up. It makes no
+//! decisions: it executes the requests on its standard input, and reverts all faults when they stop.
 
 pub mod binary;
-pub mod guard;
 pub mod host;
 pub mod launch;
-pub mod packets;
+pub mod local_supervisor;
+pub mod node_agent;
+pub mod process_table;
 pub mod protocol;
 pub mod proxy;
 pub mod registry;
 pub mod shim;
 pub mod stress;
 pub mod supervise;
-pub mod table;
 pub mod tamper;
 pub mod testnode;
 
-pub mod apart;
 pub mod client;
-pub mod damage;
-mod datagrams;
+pub mod corrupt;
 pub mod lease;
+pub mod link_probe;
 mod nodes;
 pub mod ownership;
-pub mod reach;
+pub mod process_group;
 pub mod snapshots;
 #[cfg(target_os = "linux")]
 mod sockets;
+mod udp_probe;
 
-pub use guard::GuardArgs;
-pub use packets::AgentArgs;
+pub use local_supervisor::GuardArgs;
+pub use node_agent::AgentArgs;
 pub use shim::ShimArgs;
 pub use stress::StressArgs;
 pub use supervise::{InstallArgs, SuperviseArgs};
 pub use testnode::TestnodeArgs;
 
-/// The environment variable that every process of a run carries, with the id of the run: how leftovers are recognised.
+/// The environment variable that holds the run ID in every process of a run. Used to find leftover processes.
 pub const RUN_VARIABLE: &str = "TRIALNET_RUN";
 
 /// The environment variable that names the node to which a process belongs.
 pub const NODE_VARIABLE: &str = "TRIALNET_NODE";
 
-/// The environment variable that names the component of the node, where a supervisor started it.
+/// The environment variable that names the node's component. Set by the supervisor.
 pub const COMPONENT_VARIABLE: &str = "TRIALNET_COMPONENT";
 
-/// How a supervisor is started: what stands before the path of its [`supervise::protocol::Spec`].
+/// The arguments that start a supervisor, followed by the path of its [`supervise::protocol::Spec`].
 pub const SUPERVISE: [&str; 2] = ["supervise", "--spec"];
 
-/// How trialnet's own program is copied for other containers of the pod: what stands before the path of the folder.
+/// The subcommand that copies the trialnet binary for the pod's other containers, followed by the destination
+/// directory.
 pub const INSTALL: &str = "supervise-install";
 
-/// How what is used beside a program is started: what stands before the number of threads, and before the number of bytes.
+/// The subcommand that starts a stressor, and its flags for the thread count and the memory size in bytes.
 pub const STRESS: [&str; 3] = ["stress", "--cpu", "--memory"];
 
-/// What follows where it also fills the folder that it is started in: what stands before how full, in percent, and before the size of its file system.
+/// The stressor flags for filling its working directory: the target usage in percent, and the file system size in
+/// bytes.
 pub const FILL: [&str; 2] = ["--fill", "--size"];
 
-/// How an observer in a pod is started: what stands before the path of its [`trialnet_model::spec::ObserverFile`].
+/// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
-/// How the holder of a cluster's struck machines is started: what stands before the namespace of the run.
+/// The arguments that start the lease holder for cluster node faults, followed by the run's namespace.
 pub const HOLD_MACHINES: [&str; 2] = ["hold-machines", "--namespace"];
 
-/// Whether these arguments (without the program's own name) call the guard, the shim or the supervisor. A program that embeds trialnet
-/// must answer such a call before anything else, since trialnet starts its own executable for all of them.
+/// Returns whether `args` (without the binary name) invoke an internal subcommand such as a supervisor or the shim. A
+/// binary that embeds trialnet must handle these first, because trialnet re-executes itself for all of them.
 #[must_use]
 pub fn is_hidden_call(args: &[&str]) -> bool {
     matches!(
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_filter_is_not_a_hidden_call() {
+    fn test_filter_is_not_a_hidden_call() {
         assert!(is_hidden_call(&["guard", "--protocol", "1"]));
         assert!(is_hidden_call(&["guard-kubernetes", "--protocol", "1"]));
         assert!(is_hidden_call(&["shim", "--guard", "7", "--", "true"]));

@@ -1,4 +1,4 @@
-//! The guard's nodes: starting their processes and signalling them.
+//! Starts and signals the node processes of the local supervisor.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -11,36 +11,36 @@ use nix::sys::signal::Signal;
 use tokio::process::Child;
 use trialnet_model::crash::ExitLog;
 
+use super::process_table::{self, Member};
 use super::protocol::{ComponentDef, NodeDef};
-use super::table::{self, Member};
 
-/// A node that the guard owns.
+/// A node owned by the local supervisor.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) def: NodeDef,
-    /// In the order of the definition.
+    /// One entry per component, in definition order.
     pub(super) processes: Vec<Process>,
     pub(super) paused: bool,
-    /// Questions that are answered when no process of the node is left, or of one component, by its index.
-    pub(super) awaited_by: Vec<(u64, Option<usize>)>,
+    /// Requests that wait for an exit: the request ID and the component index (`None` for the whole node).
+    pub(super) exit_waiters: Vec<(u64, Option<usize>)>,
 }
 
-/// A component's process, over all its generations.
+/// The process state of a component, across restarts.
 #[derive(Debug, Default)]
 pub(super) struct Process {
-    /// Of the last generation, while it runs.
+    /// The PID of the latest generation, while it is running.
     pub(super) pid: Option<u32>,
-    /// Of the last generation, also when it is gone.
+    /// The PID of the latest generation, even after it has exited.
     pub(super) last_pid: Option<u32>,
     pub(super) generation: u32,
-    /// Whether somebody wants it gone.
-    pub(super) asked: bool,
+    /// Whether its exit was requested.
+    pub(super) exit_requested: bool,
     /// Whether it has received SIGTERM and its grace period is running.
     pub(super) in_grace: bool,
     /// The exit code and signal of the group leader, if it has exited during the grace period. The exit is reported
     /// when the node's other processes have exited too.
     pub(super) leader_exit: Option<(Option<i32>, Option<i32>)>,
-    /// Where the log of this generation begins.
+    /// The byte offset at which this generation's log starts.
     log_from: u64,
 }
 
@@ -51,11 +51,11 @@ impl Node {
             def,
             processes,
             paused: false,
-            awaited_by: Vec::new(),
+            exit_waiters: Vec::new(),
         }
     }
 
-    /// Takes a new definition while nothing runs. The generations of components that stay go on counting.
+    /// Replaces the definition of a node that is down. Components that remain keep their generation counters.
     pub(super) fn redefine(&mut self, def: NodeDef) {
         let before = std::mem::replace(self, Self::new(def));
         let names = before.def.components.into_iter().map(|component| component.name);
@@ -66,32 +66,32 @@ impl Node {
         }
     }
 
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.processes.iter().any(|process| process.pid.is_some())
     }
 
-    /// Signals all processes of the node: each is the leader of its group.
+    /// Signals the process group of every component.
     pub(super) fn signal(&self, signal: Signal) {
-        self.signal_some(None, signal);
+        self.signal_selected(None, signal);
     }
 
-    /// Whether any process runs of those that are meant: all, or one component's.
-    pub(super) fn any_runs(&self, which: Option<usize>) -> bool {
-        self.meant(which).any(|process| process.pid.is_some())
+    /// Returns whether the selected component is running, or any component if `None`.
+    pub(super) fn is_any_running(&self, which: Option<usize>) -> bool {
+        self.selected(which).any(|process| process.pid.is_some())
     }
 
-    fn meant(&self, which: Option<usize>) -> impl Iterator<Item = &Process> {
-        let meant = move |index: usize| which.is_none_or(|which| which == index);
+    fn selected(&self, which: Option<usize>) -> impl Iterator<Item = &Process> {
+        let is_selected = move |index: usize| which.is_none_or(|which| which == index);
         let processes = self.processes.iter().enumerate();
         processes
-            .filter(move |(index, _)| meant(*index))
+            .filter(move |(index, _)| is_selected(*index))
             .map(|(_, process)| process)
     }
 
-    /// Signals all processes, or that of one component.
-    fn signal_some(&self, which: Option<usize>, signal: Signal) {
-        for pid in self.meant(which).filter_map(|process| process.pid) {
-            table::signal_group(pid, signal);
+    /// Signals the selected component, or all if `None`.
+    fn signal_selected(&self, which: Option<usize>, signal: Signal) {
+        for pid in self.selected(which).filter_map(|process| process.pid) {
+            process_table::signal_group(pid, signal);
         }
     }
 
@@ -105,14 +105,15 @@ impl Node {
         member.node.as_ref() == Some(&self.def.name) || self.groups().any(|group| group == member.group)
     }
 
-    /// Starts the grace period: sends one SIGTERM to every process, including those `members` that have left their group.
+    /// Starts the grace period: sends one SIGTERM to every process, including those `members` that have left their
+    /// group.
     pub(super) fn terminate(&mut self, members: &[Member]) {
         let detached = |member: &&Member| self.owns(member) && self.groups().all(|group| group != member.group);
         // A paused process handles SIGTERM only after SIGCONT.
         for signal in [Signal::SIGTERM, Signal::SIGCONT] {
             self.signal(signal);
             for member in members.iter().filter(detached) {
-                table::signal(member.pid, signal);
+                process_table::signal(member.pid, signal);
             }
         }
         for process in &mut self.processes {
@@ -122,7 +123,7 @@ impl Node {
 
     /// Sends SIGKILL to all components, or to the one with this index, which also ends a grace period.
     pub(super) fn kill(&mut self, which: Option<usize>) {
-        self.signal_some(which, Signal::SIGKILL);
+        self.signal_selected(which, Signal::SIGKILL);
         for (index, process) in self.processes.iter_mut().enumerate() {
             if which.is_none_or(|which| which == index) {
                 process.in_grace = false;
@@ -132,41 +133,41 @@ impl Node {
         }
     }
 
-    /// From now on its exits are wanted; or those of one component.
+    /// Marks the exit of the selected component, or of all if `None`, as requested.
     pub(super) fn expect_exit(&mut self, which: Option<usize>) {
         for (index, process) in self.processes.iter_mut().enumerate() {
-            process.asked |= process.pid.is_some() && which.is_none_or(|which| which == index);
+            process.exit_requested |= process.pid.is_some() && which.is_none_or(|which| which == index);
         }
     }
 
-    /// Whether it, or a component of it, was told to end, and has.
-    pub(super) fn was_ended(&self) -> bool {
+    /// Returns whether any component has exited on request.
+    pub(super) fn has_exited_on_request(&self) -> bool {
         self.processes
             .iter()
-            .any(|process| process.asked && process.pid.is_none())
+            .any(|process| process.exit_requested && process.pid.is_none())
     }
 
-    /// Whether it, or a component of it, was told to end, and is about to.
-    pub(super) fn is_ending(&self) -> bool {
+    /// Returns whether any component was requested to exit but is still running.
+    pub(super) fn is_exiting(&self) -> bool {
         self.processes
             .iter()
-            .any(|process| process.asked && process.pid.is_some())
+            .any(|process| process.exit_requested && process.pid.is_some())
     }
 
-    /// Takes the questions whose processes are gone.
-    pub(super) fn answered(&mut self) -> Vec<u64> {
-        let awaited = std::mem::take(&mut self.awaited_by);
-        let (left, done) = awaited.into_iter().partition(|(_, which)| self.any_runs(*which));
-        self.awaited_by = left;
+    /// Removes and returns the IDs of the requests whose processes have exited.
+    pub(super) fn take_completed_requests(&mut self) -> Vec<u64> {
+        let awaited = std::mem::take(&mut self.exit_waiters);
+        let (left, done) = awaited.into_iter().partition(|(_, which)| self.is_any_running(*which));
+        self.exit_waiters = left;
         done.into_iter().map(|(id, _): (u64, _)| id).collect()
     }
 
-    /// Starts the next generation of a component. Does not wait for anything.
+    /// Starts the next generation of a component, without waiting for it.
     pub(super) fn spawn(&mut self, index: usize, exe: &Path) -> io::Result<Child> {
         let component = &self.def.components[index];
         let process = &mut self.processes[index];
         let (log, log_from) = open_log(component, process.generation + 1)?;
-        let child = tokio::process::Command::from(through_shim(exe, &[], &component.program, &component.args))
+        let child = tokio::process::Command::from(shim_command(exe, &[], &component.program, &component.args))
             .env_clear()
             .envs(&component.env)
             .current_dir(&self.def.home)
@@ -176,32 +177,32 @@ impl Node {
         process.pid = child.id();
         process.last_pid = process.pid;
         process.generation += 1;
-        process.asked = false;
+        process.exit_requested = false;
         process.log_from = log_from;
         Ok(child)
     }
 
-    /// Notes that a process ended. What it left of its group is ended with it: a component is one thing, and a child that
-    /// lives on would hold its ports and files.
-    pub(super) fn ended(&mut self, index: usize, pid: u32) {
-        table::signal_group(pid, Signal::SIGKILL);
+    /// Records an exit and kills the rest of the process group, because a surviving child would keep the component's
+    /// ports and files open.
+    pub(super) fn mark_exited(&mut self, index: usize, pid: u32) {
+        process_table::signal_group(pid, Signal::SIGKILL);
         let process = &mut self.processes[index];
         (process.pid, process.in_grace, process.leader_exit) = (None, false, None);
-        if !self.runs() {
+        if !self.is_running() {
             self.paused = false;
         }
     }
 
-    /// The end of the output that a component wrote in this generation.
+    /// Returns the tail of the component's output in this generation.
     pub(super) fn exit_log(&self, index: usize) -> ExitLog {
-        // An exit without its output is better than none.
+        // Report the exit even if the log is unreadable.
         ExitLog::from_file(&self.def.components[index].log, self.processes[index].log_from).unwrap_or_default()
     }
 }
 
-/// A program of its own process group that dies with the main thread of this process. `exe` and `first` are the command that
-/// runs trialnet itself.
-pub(super) fn through_shim(exe: &Path, first: &[String], program: &Path, args: &[String]) -> std::process::Command {
+/// Builds a command that runs `program` in its own process group and is killed when this process's main thread exits.
+/// `exe` and `first` are the command that runs trialnet itself.
+pub(super) fn shim_command(exe: &Path, first: &[String], program: &Path, args: &[String]) -> std::process::Command {
     let mut command = std::process::Command::new(exe);
     command
         .args(first)
@@ -213,14 +214,14 @@ pub(super) fn through_shim(exe: &Path, first: &[String], program: &Path, args: &
     command
 }
 
-/// The code and the signal of an exit.
-pub(super) fn exit(status: ExitStatus) -> (Option<i32>, Option<i32>) {
+/// Returns the exit code and the terminating signal.
+pub(super) fn code_and_signal(status: ExitStatus) -> (Option<i32>, Option<i32>) {
     use std::os::unix::process::ExitStatusExt;
     (status.code(), status.signal())
 }
 
-/// Opens a log for another generation, with a line that says so. The process writes to the file itself: nothing has to be
-/// drained, and nothing is lost when anybody dies.
+/// Opens the log and appends a generation marker. The process writes to the file directly, so there is no pipe to drain
+/// and no output is lost in a crash.
 fn open_log(component: &ComponentDef, generation: u32) -> io::Result<(File, u64)> {
     let mut log = OpenOptions::new()
         .create(true)
@@ -239,7 +240,7 @@ fn open_log(component: &ComponentDef, generation: u32) -> io::Result<(File, u64)
     Ok((log, begins))
 }
 
-/// The line that stands before the output of each generation.
+/// Returns the line that precedes each generation's output.
 pub(super) fn marker(component: &str, version: &str, generation: u32) -> String {
     format!("=== trialnet: {component} {version}, generation {generation} ===")
 }
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn generations_outlive_a_new_definition() {
+    fn generations_survive_redefinition() {
         let def = |names: &[&str]| NodeDef {
             name: "n".to_owned(),
             home: "/h".into(),

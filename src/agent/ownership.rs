@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::traffic::Socket;
 
-use super::table;
+use super::process_table;
 
 /// All TCP and UDP sockets, closed connections included; `None` if the operating system does not list them. Blocks.
 pub fn socket_table() -> Option<Vec<Socket>> {
@@ -46,7 +46,7 @@ fn processes() -> BTreeMap<u32, Process> {
     let process = |entry: std::fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        let mut fields = table::fields(&stat)?.skip(1);
+        let mut fields = process_table::stat_fields(&stat)?.skip(1);
         let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         Some((pid, Process { parent, group }))
     };

@@ -1,241 +1,242 @@
-//! What trialnet and its guard say to each other: one JSON value on each line.
+//! The protocol between trialnet and the local supervisor: newline-delimited JSON.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::record::NodeEvent;
-use trialnet_model::volume::{Copying, Damage};
+use trialnet_model::volume::{Damage, SnapshotOp};
 use trialnet_model::{Ms, NodeName};
 
 use super::tamper::Tamper;
 
-/// The version of what is said. Both ends are the same executable, except when it was replaced in the middle of a run.
+/// The protocol version. Both ends run the same executable, unless it was replaced during a run.
 pub const PROTOCOL: u32 = 4;
 
-/// Trialnet asks.
+/// A request with its ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Call {
-    /// Given back with the reply.
+    /// Echoed in the response.
     pub id: u64,
-    /// What is asked.
-    pub ask: Ask,
+    /// The request.
+    pub ask: LocalRequest,
 }
 
-/// What can be asked of the guard.
+/// A request to the local supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Ask {
-    /// The first question: whose guard it is.
+pub enum LocalRequest {
+    /// Identifies the run. Must be the first request.
     Setup(Setup),
-    /// Takes the first free slot that is none of these, and gives one up that it holds. Answered with [`Reply::Slot`].
+    /// Releases the current address slot and claims the first free one. Returns [`Reply::Slot`].
     Claim {
-        /// Slots in which addresses turned out to be taken.
+        /// Slots to skip because their addresses are in use.
         except: Vec<u8>,
     },
-    /// What nodes are made of. A node that does not run may be defined anew.
+    /// Defines nodes. A node that is down can be redefined.
     Define(Vec<NodeDef>),
     /// Opens the proxies of these links.
     Link(Vec<LinkDef>),
-    /// Starts those components of these nodes that are down.
+    /// Starts the components of these nodes that are down.
     Start(Vec<NodeName>),
-    /// SIGKILL, for all components or one. Answered when the processes are gone.
+    /// Sends SIGKILL to one component, or to all if `None`. Responds when the processes have exited.
     Kill(NodeName, Option<String>),
-    /// SIGTERM, and SIGKILL after the grace. Answered when all processes of the node are gone.
+    /// Sends SIGTERM, then SIGKILL after the grace period. Responds when all of the node's processes have exited.
     Stop(NodeName, Ms),
-    /// Damages files of a node that is down.
+    /// Corrupts files of a node that is down.
     Corrupt(NodeName, Vec<Damage>),
-    /// Copies the data of a node that is down, or puts a copy in their place.
-    Copy(NodeName, Copying),
-    /// SIGSTOP.
+    /// Creates or restores a snapshot, or writes a file, on a node that is down.
+    Copy(NodeName, SnapshotOp),
+    /// Sends SIGSTOP.
     Pause(NodeName),
-    /// SIGCONT.
+    /// Sends SIGCONT.
     Resume(NodeName),
     /// Sets the state of all links.
     Shape(Vec<LinkShape>),
-    /// Sets how much passes from node to node.
-    Bound(Vec<Bound>),
-    /// Keeps the leases alive.
+    /// Sets all rate limits between nodes.
+    Bound(Vec<LinkRateLimit>),
+    /// Renews the fault lease.
     Renew,
-    /// Outlives whoever began it, for this time at most: from now on the guard is also reached at the run's socket, and what is said there
-    /// has the same form.
+    /// Detaches: the local supervisor outlives its parent for at most this long, and also serves this protocol on the
+    /// run's Unix socket.
     Stay(Ms),
-    /// What processes there are. Answered with [`Reply::Nodes`].
+    /// Lists the node processes. Returns [`Reply::Nodes`].
     Describe,
-    /// Runs a program to its end. Answered with [`Reply::Job`].
+    /// Runs a job to completion. Returns [`Reply::Job`].
     Job(JobDef),
-    /// Puts everything back and ends. Answered with [`Reply::Left`].
+    /// Cleans up and exits. Returns [`Reply::Left`].
     Teardown {
-        /// Between SIGTERM and SIGKILL.
+        /// The time between SIGTERM and SIGKILL.
         grace: Ms,
-        /// Whether the node homes stay.
+        /// Whether to keep the node home directories.
         keep_homes: bool,
     },
 }
 
-/// Whose guard it is.
+/// The run that a local supervisor serves.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Setup {
-    /// The id of the run.
+    /// The run ID.
     pub run: String,
     /// The scenario's name.
     pub scenario: String,
-    /// Trialnet's own process id.
+    /// Trialnet's PID.
     pub owner: u32,
     /// Trialnet's executable, which is also the shim.
     pub exe: PathBuf,
-    /// The run folder.
+    /// The run directory.
     pub run_dir: PathBuf,
-    /// The folder of the node homes, removed at the end.
+    /// The parent directory of the node homes, removed at teardown.
     pub homes: PathBuf,
-    /// The folder of the registry.
+    /// The registry directory.
     pub state_dir: PathBuf,
-    /// How long faults stay without a renewal.
+    /// How long faults stay active without a lease renewal.
     pub lease: Ms,
-    /// How to be wrong on purpose.
+    /// A deliberate malfunction, for trialnet's own tests.
     pub tamper: Option<Tamper>,
 }
 
-/// A node as the guard sees it.
+/// The definition of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeDef {
-    /// Its name.
+    /// The node name.
     pub name: NodeName,
-    /// Where its processes start.
+    /// The working directory of its processes.
     pub home: PathBuf,
-    /// Where its first volume is; `None`: it has none.
+    /// The path of its first volume, if any.
     #[serde(default)]
     pub data: Option<PathBuf>,
     /// Its processes.
     pub components: Vec<ComponentDef>,
 }
 
-/// A process of a node as the guard sees it.
+/// The definition of one process of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ComponentDef {
-    /// Its name.
+    /// The component name.
     pub name: String,
-    /// For records.
+    /// The version name, for records.
     pub version: String,
-    /// The program's path.
+    /// The path of the binary.
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
-    /// Its whole environment.
+    /// Its complete environment.
     pub env: BTreeMap<String, String>,
-    /// Where its output goes.
+    /// The log file for its standard output and standard error.
     pub log: PathBuf,
 }
 
-/// A link as the guard sees it.
+/// The definition of a link proxy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkDef {
-    /// Which link.
+    /// The link ID.
     pub link: LinkId,
-    /// Where the dialling node reaches it.
+    /// The proxy address that the dialing node connects to.
     pub listen: SocketAddr,
-    /// Where the dialled node listens.
+    /// The listen address of the dialed node.
     pub target: SocketAddr,
-    /// The address that the dialled node sees as its peer's.
+    /// The source address that the dialed node sees.
     pub source: Option<IpAddr>,
-    /// Who may measure the link; `None`: nobody can.
-    pub meter: Option<Meter>,
+    /// The addresses for throughput probes; `None` if the link cannot be measured.
+    pub meter: Option<ThroughputProbe>,
 }
 
-/// Who measures a link: his connections suffer what those of the nodes do, and are led to himself, at the port that he dials from.
+/// The addresses of a throughput probe. Its connections are shaped like the nodes', but the proxy routes them back to
+/// the probe, at their source port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meter {
-    /// Where he dials from.
+pub struct ThroughputProbe {
+    /// The probe's source address.
     pub from: IpAddr,
-    /// Where he listens.
+    /// The probe's listen address.
     pub to: IpAddr,
 }
 
-/// How much passes from one node to another.
+/// A rate limit from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bound {
-    /// Who sends.
+pub struct LinkRateLimit {
+    /// The sending node.
     pub from: NodeName,
-    /// Who receives.
+    /// The receiving node.
     pub to: NodeName,
-    /// Bits a second at most, headers included.
+    /// The maximum rate in bits per second, including headers.
     pub rate: u64,
 }
 
-/// A component's process as the guard knows it.
+/// The current process of a component.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ProcessNow {
+pub struct ComponentProcess {
     /// The node.
     pub node: NodeName,
     /// The component.
     pub component: String,
-    /// Of the last generation, if there was one.
+    /// The PID of the latest generation; `None` if it never started.
     pub pid: Option<u32>,
-    /// How many there were.
+    /// The number of times it was started.
     pub generation: u32,
 }
 
-/// A program that runs to its end.
+/// The definition of a job: a process that runs to completion.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobDef {
-    /// For messages.
+    /// The job name, for messages.
     pub name: String,
-    /// The program's path.
+    /// The path of the binary.
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
-    /// Its whole environment.
+    /// Its complete environment.
     pub env: BTreeMap<String, String>,
-    /// Where it starts.
+    /// Its working directory.
     pub home: PathBuf,
-    /// How long it may take.
+    /// Its timeout.
     pub limit: Ms,
-    /// Where its standard output goes.
+    /// The file for its standard output.
     pub stdout: PathBuf,
-    /// Where its standard error goes.
+    /// The file for its standard error.
     pub stderr: PathBuf,
 }
 
-/// The guard speaks.
+/// A message from the local supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Said {
-    /// The answer to a question.
+pub enum LocalMessage {
+    /// The response to a request.
     Answer {
-        /// Which question.
+        /// The request ID.
         id: u64,
-        /// The answer.
-        result: Result<Reply, Trouble>,
+        /// The result.
+        result: Result<Reply, InfraError>,
     },
-    /// Something happened to a node's process.
+    /// A process event of a node.
     Node {
-        /// Which node.
+        /// The node name.
         node: NodeName,
-        /// What.
+        /// The event.
         event: NodeEvent,
     },
-    /// Something outside the chain failed.
-    Trouble(Trouble),
+    /// An infrastructure error.
+    Trouble(InfraError),
 }
 
-/// The guard's answers.
+/// A successful response from the local supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// The slot of addresses that it holds; `None` where the system has no slots.
+    /// The claimed address slot; `None` if none is available.
     Slot(Option<u8>),
-    /// How a job ended.
+    /// The result of a job.
     Job {
-        /// Its exit code; `None`: ended by a signal.
+        /// Its exit code; `None` if a signal terminated it.
         code: Option<i32>,
-        /// Whether it took longer than its limit.
+        /// Whether it timed out.
         late: bool,
     },
     /// Every component of every node.
-    Nodes(Vec<ProcessNow>),
-    /// What is left after the teardown, in words.
+    Nodes(Vec<ComponentProcess>),
+    /// Descriptions of the resources that teardown could not remove.
     Left(Vec<String>),
 }
 
@@ -244,21 +245,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_survive_the_way_through_json() {
-        let trouble = trialnet_model::error::node_trouble("infra/x", "a", "one", "two");
-        for said in [
-            Said::Answer {
+    fn responses_round_trip_through_json() {
+        let error = trialnet_model::error::node_infra_error("infra/x", "a", "one", "two");
+        for message in [
+            LocalMessage::Answer {
                 id: 7,
                 result: Ok(Reply::Slot(Some(3))),
             },
-            Said::Answer {
+            LocalMessage::Answer {
                 id: 8,
-                result: Err(trouble),
+                result: Err(error),
             },
         ] {
-            let line = serde_json::to_string(&said).unwrap();
+            let line = serde_json::to_string(&message).unwrap();
             assert!(!line.contains('\n'));
-            assert_eq!(serde_json::from_str::<Said>(&line).unwrap(), said);
+            assert_eq!(serde_json::from_str::<LocalMessage>(&line).unwrap(), message);
         }
     }
 }

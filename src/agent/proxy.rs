@@ -1,12 +1,13 @@
-//! The proxies of the links. Each carries the TCP connections that one node opens to another, and can hold or delay them,
-//! connections that are open already included.
+//! The link proxies. Each forwards the TCP connections from one node to another, and can cut, delay or throttle them,
+//! including those already open.
 //!
-//! A cut holds: neither side's bytes nor its end are passed on, new connections are taken but not led to the target, and all
-//! goes on when the link is clear. That is what a packet-level cut looks like to the programs. A delay keeps the order, and
-//! a new connection takes one round trip of it until its first byte.
+//! A cut stalls traffic: neither data nor EOF is forwarded, and new connections are accepted but not connected to the
+//! target. Everything resumes when the link is cleared. This is how a packet-level cut appears to the nodes. A delay
+//! preserves order, and a new connection takes one round trip until its first byte.
 //!
-//! A bound rate is one for all that goes from one node to the other, over whichever link and connection: each piece waits until those before
-//! it have left, and then as long as the delay says. A connection that has enough waiting is not read any more, so its sender has to wait as well.
+//! A rate limit is shared by all links and connections from one node to the other: each chunk waits for the earlier
+//! ones, then for the delay. A connection with a full queue is no longer read, which applies backpressure to the
+//! sender.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,67 +24,67 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
-use trialnet_model::link::{FULL_PACKET, LinkId, LinkShape, STREAM_HEADERS, in_packets, rate_burst, rate_queue};
+use trialnet_model::link::{LinkId, LinkShape, STREAM_HEADERS, TYPICAL_MTU, rate_burst, rate_queue, wire_size};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-use super::protocol::{LinkDef, Meter};
+use super::protocol::{LinkDef, ThroughputProbe};
 use super::supervise::protocol::SpecLink;
 
-/// How many bytes a delayed direction of a connection may hold: at 100 ms still 40 MB a second.
+/// The buffer limit in bytes for one direction of a delayed connection. Allows 40 MB/s at 100 ms.
 const DELAYED_LIMIT: usize = 4 << 20;
-/// How many bytes a direction without delay may hold when the reader is slow.
+/// The buffer limit in bytes for one direction without delay, reached when the receiver is slow.
 const DIRECT_LIMIT: usize = 256 << 10;
-/// How many bytes are taken from a connection that is not led on yet.
+/// The buffer limit in bytes for a client that is not yet connected to the target.
 const EARLY_LIMIT: usize = 64 << 10;
-/// Counted for each piece held, so that many small ones are bounded too.
-const PIECE_COST: usize = 64;
-/// How long the target may take to accept.
-const DIAL_LIMIT: Duration = Duration::from_secs(10);
-/// The same before it was reached for the first time, when packets may go to an address that is nobody's yet.
-const FIRST_DIAL_LIMIT: Duration = Duration::from_secs(1);
-/// Between two attempts to reach it for the first time.
-const FIRST_DIAL_EVERY: Duration = Duration::from_millis(50);
+/// The overhead in bytes charged per queued chunk, so that many small chunks also reach the limit.
+const CHUNK_OVERHEAD: usize = 64;
+/// The timeout for connecting to the target.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The connect timeout until the target is first reached, while its address may still be unassigned.
+const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The retry interval until the target is first reached.
+const FIRST_DIAL_INTERVAL: Duration = Duration::from_millis(50);
 
 thread_local! {
-    /// One for all connections of a thread: bytes stay in it only between a read and the write right after it.
+    /// Shared by all connections of a thread: it holds data only between a read and the following write.
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; 256 << 10].into_boxed_slice());
 }
 
 /// The state of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// Nothing passes.
+    /// Whether all traffic is blocked.
     pub cut: bool,
-    /// Each way.
+    /// The one-way latency.
     pub latency: Ms,
-    /// Around the latency, uniform.
+    /// The maximum deviation from the latency, uniformly distributed.
     pub jitter: Ms,
-    /// Bits a second that pass from the dialling node to the other, headers included; `None`: any.
-    pub there: Option<u64>,
-    /// The same from the other to the dialling one.
-    pub back: Option<u64>,
+    /// The rate limit from the dialing node to the target, in bits per second including headers; `None` for unlimited.
+    pub forward_rate: Option<u64>,
+    /// The rate limit from the target to the dialing node.
+    pub reverse_rate: Option<u64>,
 }
 
 impl Shape {
-    fn delayed(self) -> bool {
+    fn is_delayed(self) -> bool {
         self.latency != Ms(0) || self.jitter != Ms(0)
     }
 
-    /// When a byte that comes at this moment is due.
-    fn due(self, comes: Instant) -> Instant {
-        if !self.delayed() {
-            return comes;
+    /// Returns the delivery time of a byte that arrives at the given instant.
+    fn due(self, arrival: Instant) -> Instant {
+        if !self.is_delayed() {
+            return arrival;
         }
         let micros = |ms: Ms| ms.0.saturating_mul(1000);
         let (latency, jitter) = (micros(self.latency), micros(self.jitter));
         let delay = rand::random_range(latency.saturating_sub(jitter)..=latency.saturating_add(jitter));
-        comes + Duration::from_micros(delay)
+        arrival + Duration::from_micros(delay)
     }
 
-    /// When a byte that comes at this moment is due at the latest.
-    fn latest_due(self, comes: Instant) -> Instant {
-        comes + (self.latency + self.jitter).duration()
+    /// Returns the latest possible delivery time of a byte that arrives at the given instant.
+    fn latest_due(self, arrival: Instant) -> Instant {
+        arrival + (self.latency + self.jitter).duration()
     }
 }
 
@@ -101,32 +102,32 @@ impl From<&LinkShape> for Shape {
             cut: *cut,
             latency: *latency,
             jitter: *jitter,
-            there: None,
-            back: None,
+            forward_rate: None,
+            reverse_rate: None,
         }
     }
 }
 
-/// All that goes from one node to another where its rate is bound, one after the other: when the last of it will have left.
+/// The rate limiter for all traffic from one node to another. Stores when the last queued byte will have been sent.
 #[derive(Debug, Default)]
-struct Line(Mutex<Option<Instant>>);
+struct Pacer(Mutex<Option<Instant>>);
 
-impl Line {
-    /// When so many bytes that come now have left, at this rate in bits a second.
-    fn leave(&self, bytes: usize, rate: u64) -> Instant {
-        let bits = 8 * in_packets(bytes as u64);
-        let left = self.free() + Duration::from_nanos(bits.saturating_mul(1_000_000_000) / rate.max(1));
-        *lock(&self.0) = Some(left);
-        left
+impl Pacer {
+    /// Reserves transmission time for `bytes` at `rate` bits per second, and returns when it ends.
+    fn reserve(&self, bytes: usize, rate: u64) -> Instant {
+        let bits = 8 * wire_size(bytes as u64);
+        let sent_at = self.next_free() + Duration::from_nanos(bits.saturating_mul(1_000_000_000) / rate.max(1));
+        *lock(&self.0) = Some(sent_at);
+        sent_at
     }
 
-    /// From when on something that comes now may leave.
-    fn free(&self) -> Instant {
+    /// Returns the earliest time at which new data can be sent.
+    fn next_free(&self) -> Instant {
         let now = Instant::now();
         lock(&self.0).map_or(now, |free| free.max(now))
     }
 
-    /// Nobody has to wait for what was before.
+    /// Discards all reservations.
     fn clear(&self) {
         *lock(&self.0) = None;
     }
@@ -134,41 +135,49 @@ impl Line {
 
 /// One direction of the connections of a link.
 #[derive(Clone, Debug)]
-struct Lane {
-    line: Arc<Line>,
-    /// Whether it leads to the dialling node.
-    back: bool,
+struct Direction {
+    pacer: Arc<Pacer>,
+    /// Whether this direction leads to the dialing node.
+    reverse: bool,
 }
 
-impl Lane {
+impl Direction {
     fn rate(&self, state: Shape) -> Option<u64> {
-        if self.back { state.back } else { state.there }
+        if self.reverse {
+            state.reverse_rate
+        } else {
+            state.forward_rate
+        }
     }
 
-    /// When so many bytes that come now are due.
+    /// Reserves transmission time for `bytes` that arrive now, and returns their delivery time.
     fn due(&self, state: Shape, bytes: usize) -> Instant {
-        let left = self.rate(state).map(|rate| self.line.leave(bytes, rate));
+        let left = self.rate(state).map(|rate| self.pacer.reserve(bytes, rate));
         state.due(left.unwrap_or_else(Instant::now))
     }
 
-    /// When anything that is held already is due at the latest.
+    /// Returns the latest delivery time for data that is already queued.
     fn latest_due(&self, state: Shape) -> Instant {
-        let left = self.rate(state).map(|_| self.line.free());
+        let left = self.rate(state).map(|_| self.pacer.next_free());
         state.latest_due(left.unwrap_or_else(Instant::now))
     }
 
-    /// How many bytes may be taken from the sender at once, beside so many that are held.
-    fn room(&self, state: Shape, held: usize) -> usize {
+    /// Returns how many bytes may be read from the sender at once, given the number already queued.
+    fn read_budget(&self, state: Shape, queued: usize) -> usize {
         let Some(rate) = self.rate(state) else {
-            let limit = if state.delayed() { DELAYED_LIMIT } else { DIRECT_LIMIT };
-            return if held < limit { usize::MAX } else { 0 };
+            let limit = if state.is_delayed() {
+                DELAYED_LIMIT
+            } else {
+                DIRECT_LIMIT
+            };
+            return if queued < limit { usize::MAX } else { 0 };
         };
-        let under_way = rate / 8 * (state.latency + state.jitter).0 / 1000;
-        if held as u64 > rate_queue(rate) * FULL_PACKET + under_way {
+        let in_flight = rate / 8 * (state.latency + state.jitter).0 / 1000;
+        if queued as u64 > rate_queue(rate) * TYPICAL_MTU + in_flight {
             return 0;
         }
-        let packets = (rate_burst(rate) / FULL_PACKET).max(1);
-        usize::try_from(packets * (FULL_PACKET - STREAM_HEADERS)).unwrap_or(usize::MAX)
+        let packets = (rate_burst(rate) / TYPICAL_MTU).max(1);
+        usize::try_from(packets * (TYPICAL_MTU - STREAM_HEADERS)).unwrap_or(usize::MAX)
     }
 }
 
@@ -177,14 +186,14 @@ impl Lane {
 pub struct Links {
     runtime: Handle,
     links: BTreeMap<LinkId, Link>,
-    /// What goes from one node to the other: both may dial each other.
-    lines: BTreeMap<(NodeName, NodeName), Arc<Line>>,
+    /// One pacer per ordered pair of nodes, shared by the links that either of them dials.
+    pacers: BTreeMap<(NodeName, NodeName), Arc<Pacer>>,
 }
 
 #[derive(Debug)]
 struct Link {
     shape: watch::Sender<Shape>,
-    lanes: [Lane; 2],
+    directions: [Direction; 2],
     task: AbortHandle,
 }
 
@@ -195,20 +204,20 @@ impl Drop for Link {
 }
 
 impl Links {
-    /// No links yet; their proxies will run on this runtime.
+    /// Creates an empty set of links whose proxies will run on `runtime`.
     #[must_use]
     pub fn new(runtime: Handle) -> Self {
         Self {
             runtime,
             links: BTreeMap::new(),
-            lines: BTreeMap::new(),
+            pacers: BTreeMap::new(),
         }
     }
 
     /// Opens the proxy of a link.
     ///
     /// # Errors
-    /// When its address is taken.
+    /// If the listen address is in use.
     pub fn open(&mut self, def: LinkDef) -> io::Result<()> {
         let LinkDef {
             link,
@@ -226,12 +235,12 @@ impl Links {
         self.add(link, listen, route)
     }
 
-    /// Opens the proxy of a link to a target by name, which is looked up at each dial. Until the target was reached once, connections
-    /// are held and their dial is repeated, for as long as the client waits: the target may not be there yet, and a client that is
-    /// refused would often wait for seconds until it tries again.
+    /// Opens the proxy of a link to a host name, which is resolved on each dial. Until the target is first reached, the
+    /// proxy keeps clients waiting and retries: the target may not exist yet, and a refused client often backs off for
+    /// seconds.
     ///
     /// # Errors
-    /// When its address is taken.
+    /// If the listen address is in use.
     pub fn open_named(&mut self, link: SpecLink) -> io::Result<()> {
         let SpecLink {
             link,
@@ -265,40 +274,47 @@ impl Links {
             } else {
                 (&link.from, &link.to)
             };
-            let line = self.lines.entry((from.clone(), to.clone())).or_default();
-            Lane {
-                line: Arc::clone(line),
-                back,
+            let pacer = self.pacers.entry((from.clone(), to.clone())).or_default();
+            Direction {
+                pacer: Arc::clone(pacer),
+                reverse: back,
             }
         });
         let task = self
             .runtime
             .spawn(serve(listener, Arc::new(route), lanes.clone(), watched))
             .abort_handle();
-        self.links.insert(link, Link { shape, lanes, task });
+        self.links.insert(
+            link,
+            Link {
+                shape,
+                directions: lanes,
+                task,
+            },
+        );
         Ok(())
     }
 
-    /// Whether there is such a link.
+    /// Returns whether the link exists.
     #[must_use]
     pub fn has(&self, link: &LinkId) -> bool {
         self.links.contains_key(link)
     }
 
-    /// Whether something can go from one node to the other, whoever dials.
+    /// Returns whether a link connects the two nodes, in either dial direction.
     #[must_use]
-    pub fn joins(&self, from: &str, to: &str) -> bool {
-        self.lines.contains_key(&(from.to_owned(), to.to_owned()))
+    pub fn connects(&self, from: &str, to: &str) -> bool {
+        self.pacers.contains_key(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Sets the state of all links: `shape` says it for each, given the one before.
+    /// Sets the state of every link to the result of `shape`, which receives the current state.
     pub fn set(&self, mut shape: impl FnMut(&LinkId, Shape) -> Shape) {
         for (id, link) in &self.links {
             link.shape.send_if_modified(|now| {
                 let next = shape(id, *now);
                 let changed = next != *now;
-                for lane in link.lanes.iter().filter(|lane| lane.rate(next).is_none()) {
-                    lane.line.clear();
+                for lane in link.directions.iter().filter(|lane| lane.rate(next).is_none()) {
+                    lane.pacer.clear();
                 }
                 *now = next;
                 changed
@@ -306,14 +322,14 @@ impl Links {
         }
     }
 
-    /// Ends all proxies and their connections.
+    /// Closes all proxies and their connections.
     pub fn close(&mut self) {
         self.links.clear();
     }
 
-    /// How many links are not clear.
+    /// Returns the number of links that are cut, delayed or rate-limited.
     #[must_use]
-    pub fn shaped(&self) -> usize {
+    pub fn shaped_count(&self) -> usize {
         self.links
             .values()
             .filter(|link| *link.shape.borrow() != Shape::default())
@@ -321,19 +337,19 @@ impl Links {
     }
 }
 
-/// Where a link leads.
+/// The destination of a link.
 #[derive(Debug)]
 struct Route {
     target: Target,
     source: Option<IpAddr>,
-    meter: Option<Meter>,
-    /// Whether there has been a connection to the target.
+    meter: Option<ThroughputProbe>,
+    /// Whether a connection to the target has ever succeeded.
     reached: AtomicBool,
 }
 
 impl Route {
-    /// Where somebody is led instead of to the target: whoever measures the link, to himself.
-    fn aside(&self, client: SocketAddr) -> Option<SocketAddr> {
+    /// Returns the throughput probe's own listen address if `client` is that probe, which is routed back to itself.
+    fn probe_target(&self, client: SocketAddr) -> Option<SocketAddr> {
         let meter = self.meter.filter(|meter| meter.from == client.ip())?;
         Some(SocketAddr::new(meter.to, client.port()))
     }
@@ -345,15 +361,15 @@ enum Target {
     Name(String, u16),
 }
 
-async fn serve(listener: TcpListener, route: Arc<Route>, lanes: [Lane; 2], shape: watch::Receiver<Shape>) {
+async fn serve(listener: TcpListener, route: Arc<Route>, lanes: [Direction; 2], shape: watch::Receiver<Shape>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((client, address)) => {
-                    connections.spawn(carry((client, address), route.clone(), lanes.clone(), shape.clone()));
+                    connections.spawn(proxy_connection((client, address), route.clone(), lanes.clone(), shape.clone()));
                 }
-                // Out of file descriptors, or the client is gone already: neither is helped by asking again at once.
+                // Out of file descriptors, or the client has disconnected; an immediate retry would not help.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             },
             Some(_) = connections.join_next() => {}
@@ -361,30 +377,30 @@ async fn serve(listener: TcpListener, route: Arc<Route>, lanes: [Lane; 2], shape
     }
 }
 
-async fn carry(
+async fn proxy_connection(
     (mut client, address): (TcpStream, SocketAddr),
     route: Arc<Route>,
-    [there, back]: [Lane; 2],
+    [there, back]: [Direction; 2],
     mut shape: watch::Receiver<Shape>,
 ) {
-    // Without it, small messages wait for acknowledgements that a real link would not need either.
+    // Nagle's algorithm would add delays that a direct link does not have.
     drop(client.set_nodelay(true));
     let mut early = Vec::new();
     let mut next = None;
     let mut target = loop {
-        if hold(&client, &mut shape, &mut early, next).await.is_none() {
+        if wait_for_link(&client, &mut shape, &mut early, next).await.is_none() {
             return;
         }
-        if let Ok(target) = dial(&route, route.aside(address)).await {
+        if let Ok(target) = dial(&route, route.probe_target(address)).await {
             route.reached.store(true, Ordering::Relaxed);
             break target;
         }
         if route.reached.load(Ordering::Relaxed) {
-            // As if the dialled port had refused.
+            // Reset the connection, as if the port had refused it.
             drop(client.set_zero_linger());
             return;
         }
-        next = Some(Instant::now() + FIRST_DIAL_EVERY);
+        next = Some(Instant::now() + FIRST_DIAL_INTERVAL);
     };
     let broken = {
         let (from_client, to_client) = client.split();
@@ -397,8 +413,8 @@ async fn carry(
             early: Vec::new(),
             stream: from_target,
         };
-        let there = flow(from_client, to_target, there, shape.clone());
-        let back = flow(from_target, to_client, back, shape);
+        let there = forward(from_client, to_target, there, shape.clone());
+        let back = forward(from_target, to_client, back, shape);
         tokio::try_join!(there, back).is_err()
     };
     if broken {
@@ -407,11 +423,11 @@ async fn carry(
     }
 }
 
-/// Waits until the link lets a new connection through, not before `next`, and takes what the client says meanwhile; `None`: the client
-/// is gone.
+/// Waits until the link admits a new connection, not before `next`, and buffers the client's data meanwhile. Returns
+/// `None` if the client disconnects.
 ///
-/// Reading is how a client that gives up is noticed; so a dialler that tries again and again does not pile connections up.
-async fn hold(
+/// Reading detects clients that give up, so retries do not accumulate connections.
+async fn wait_for_link(
     client: &TcpStream,
     shape: &mut watch::Receiver<Shape>,
     early: &mut Vec<u8>,
@@ -445,15 +461,15 @@ async fn hold(
     }
 }
 
-/// Reaches the target, or whoever is meant `aside`.
-async fn dial(route: &Route, aside: Option<SocketAddr>) -> io::Result<TcpStream> {
-    let limit = if route.reached.load(Ordering::Relaxed) {
-        DIAL_LIMIT
+/// Connects to the target, or to the throughput probe if its address is given.
+async fn dial(route: &Route, probe_address: Option<SocketAddr>) -> io::Result<TcpStream> {
+    let timeout = if route.reached.load(Ordering::Relaxed) {
+        DIAL_TIMEOUT
     } else {
-        FIRST_DIAL_LIMIT
+        FIRST_DIAL_TIMEOUT
     };
-    tokio::time::timeout(limit, async {
-        if let Some(address) = aside {
+    tokio::time::timeout(timeout, async {
+        if let Some(address) = probe_address {
             return connect(address, None).await;
         }
         match &route.target {
@@ -473,7 +489,7 @@ async fn dial(route: &Route, aside: Option<SocketAddr>) -> io::Result<TcpStream>
     .await?
 }
 
-/// A connection from `source`, or from wherever the system likes.
+/// Connects to `target` from `source`, or from an address chosen by the OS.
 pub(super) async fn connect(target: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let socket = if target.is_ipv4() {
         TcpSocket::new_v4()?
@@ -488,9 +504,9 @@ pub(super) async fn connect(target: SocketAddr, source: Option<IpAddr>) -> io::R
     Ok(stream)
 }
 
-/// Who says something on a connection.
+/// The sending side of a connection.
 struct Sender<'a> {
-    /// What was taken of it before the connection was led on.
+    /// Data read before the target was connected.
     early: Vec<u8>,
     stream: ReadHalf<'a>,
 }
@@ -515,39 +531,39 @@ impl Sender<'_> {
     }
 }
 
-/// Carries one direction of a connection to its end.
-async fn flow(
+/// Forwards one direction of a connection until EOF.
+async fn forward(
     mut from: Sender<'_>,
     mut to: WriteHalf<'_>,
-    lane: Lane,
+    lane: Direction,
     mut shape: watch::Receiver<Shape>,
 ) -> io::Result<()> {
     let mut state = *shape.borrow_and_update();
-    let mut held = Held::default();
-    let mut ended = false;
+    let mut queued = DelayQueue::default();
+    let mut eof = false;
     loop {
-        if ended && held.pieces.is_empty() {
+        if eof && queued.chunks.is_empty() {
             return to.shutdown().await;
         }
-        let due = held.pieces.front().map(|piece| piece.due);
-        let ripe = due.is_some_and(|due| due <= Instant::now());
-        let room = lane.room(state, held.bytes);
+        let due = queued.chunks.front().map(|chunk| chunk.due);
+        let is_due = due.is_some_and(|due| due <= Instant::now());
+        let room = lane.read_budget(state, queued.bytes);
         tokio::select! {
             biased;
             changed = shape.changed() => {
                 changed.map_err(io::Error::other)?;
                 state = *shape.borrow_and_update();
-                held.hasten(lane.latest_due(state));
+                queued.cap_due_times(lane.latest_due(state));
             }
-            writable = to.writable(), if ripe && !state.cut => {
+            writable = to.writable(), if is_due && !state.cut => {
                 writable?;
-                held.write(&to)?;
+                queued.write(&to)?;
             }
-            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !ripe && !state.cut => {}
-            readable = from.readable(), if !ended && !state.cut && room > 0 => {
+            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !is_due && !state.cut => {}
+            readable = from.readable(), if !eof && !state.cut && room > 0 => {
                 readable?;
-                ended = pass(&mut from, &to, &mut held, room, |bytes| {
-                    let at_once = !state.delayed() && lane.rate(state).is_none();
+                eof = read_and_forward(&mut from, &to, &mut queued, room, |bytes| {
+                    let at_once = !state.is_delayed() && lane.rate(state).is_none();
                     (!at_once).then(|| lane.due(state, bytes))
                 })?;
             }
@@ -555,12 +571,12 @@ async fn flow(
     }
 }
 
-/// Reads once, at most as much as there is `room`, and writes at once what is not due later; `due` says when so many bytes are. Returns whether
-/// this was the end.
-fn pass(
+/// Reads once, up to `room` bytes, and queues the data until the time returned by `due`, or writes it immediately if
+/// there is no delay. Returns whether EOF was reached.
+fn read_and_forward(
     from: &mut Sender<'_>,
     to: &WriteHalf<'_>,
-    held: &mut Held,
+    queued: &mut DelayQueue,
     room: usize,
     due: impl Fn(usize) -> Option<Instant>,
 ) -> io::Result<bool> {
@@ -573,14 +589,14 @@ fn pass(
         };
         let mut rest = &buffer[..count];
         let due = due(count);
-        if held.pieces.is_empty() && due.is_none() && count > 0 {
+        if queued.chunks.is_empty() && due.is_none() && count > 0 {
             rest = &rest[try_write(to, rest)?..];
             if rest.is_empty() {
                 return Ok(false);
             }
         }
-        // The end is held like bytes are, as a piece with none.
-        held.push(due.unwrap_or_else(Instant::now), rest);
+        // EOF is queued as an empty chunk.
+        queued.push(due.unwrap_or_else(Instant::now), rest);
         Ok(count == 0)
     })
 }
@@ -592,31 +608,31 @@ fn try_write(to: &WriteHalf<'_>, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
-/// What a direction holds, in order.
+/// The data queued in one direction, in order.
 #[derive(Debug, Default)]
-struct Held {
-    pieces: VecDeque<Piece>,
-    /// With [`PIECE_COST`] for each piece.
+struct DelayQueue {
+    chunks: VecDeque<Chunk>,
+    /// The queued size, including [`CHUNK_OVERHEAD`] per chunk.
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Piece {
+struct Chunk {
     due: Instant,
     data: Vec<u8>,
     written: usize,
 }
 
-impl Held {
+impl DelayQueue {
     fn push(&mut self, due: Instant, data: &[u8]) {
         self.bytes += data.len();
-        match self.pieces.back_mut() {
-            // Jitter never changes the order: what would overtake goes together with what is before it.
+        match self.chunks.back_mut() {
+            // Jitter must not reorder: data that would overtake is merged into the previous chunk.
             Some(last) if last.due >= due && !data.is_empty() => last.data.extend_from_slice(data),
             last => {
                 let due = last.map_or(due, |last| last.due.max(due));
-                self.bytes += PIECE_COST;
-                self.pieces.push_back(Piece {
+                self.bytes += CHUNK_OVERHEAD;
+                self.chunks.push_back(Chunk {
                     due,
                     data: data.to_vec(),
                     written: 0,
@@ -625,26 +641,26 @@ impl Held {
         }
     }
 
-    /// Nothing is due later than this: the delay of a link that became shorter or went away holds for no byte any more.
-    fn hasten(&mut self, latest: Instant) {
-        for piece in &mut self.pieces {
-            piece.due = piece.due.min(latest);
+    /// Caps all delivery times at `latest`, so that a reduced or removed delay also applies to queued data.
+    fn cap_due_times(&mut self, latest: Instant) {
+        for chunk in &mut self.chunks {
+            chunk.due = chunk.due.min(latest);
         }
     }
 
-    /// Writes what is due, as far as it goes.
+    /// Writes due chunks until the socket would block.
     fn write(&mut self, to: &WriteHalf<'_>) -> io::Result<()> {
         let now = Instant::now();
-        while let Some(piece) = self.pieces.front_mut().filter(|piece| piece.due <= now) {
-            let rest = &piece.data[piece.written..];
+        while let Some(chunk) = self.chunks.front_mut().filter(|chunk| chunk.due <= now) {
+            let rest = &chunk.data[chunk.written..];
             let count = if rest.is_empty() { 0 } else { try_write(to, rest)? };
-            piece.written += count;
+            chunk.written += count;
             self.bytes -= count;
-            if piece.written < piece.data.len() {
+            if chunk.written < chunk.data.len() {
                 break;
             }
-            self.pieces.pop_front();
-            self.bytes -= PIECE_COST;
+            self.chunks.pop_front();
+            self.bytes -= CHUNK_OVERHEAD;
         }
         Ok(())
     }
@@ -667,14 +683,14 @@ mod tests {
         }
     }
 
-    /// A link to a listener of the test, that listener, and the address of the link.
+    /// Returns a link to a new listener, the listener, and the link's address.
     async fn link() -> (Links, TcpListener, SocketAddr) {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (links, listen) = link_to(target.local_addr().unwrap());
         (links, target, listen)
     }
 
-    /// A link to `target`, and the address of the link.
+    /// Returns a link to `target`, and the link's address.
     fn link_to(target: SocketAddr) -> (Links, SocketAddr) {
         let (_reserved, listen) = reserve_port();
         let mut links = Links::new(Handle::current());
@@ -690,17 +706,17 @@ mod tests {
         (links, listen)
     }
 
-    async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+    async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
         tokio::time::timeout(LIMIT, future)
             .await
-            .unwrap_or_else(|_| panic!("{what}: not within {LIMIT:?}"))
+            .unwrap_or_else(|_| panic!("{what}: timed out after {LIMIT:?}"))
     }
 
     #[tokio::test]
-    async fn bytes_and_the_end_pass_both_ways() {
+    async fn data_and_eof_are_forwarded_in_both_directions() {
         let (_links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
         let sent: Vec<u8> = (0..3_000_000u32).map(|n| n as u8).collect();
         let expected = sent.clone();
         let writer = tokio::spawn(async move {
@@ -711,27 +727,27 @@ mod tests {
             back
         });
         let mut got = Vec::new();
-        soon("all bytes", server.read_to_end(&mut got)).await.unwrap();
-        assert!(got == expected, "the bytes changed on their way");
+        with_timeout("all bytes", server.read_to_end(&mut got)).await.unwrap();
+        assert!(got == expected, "the data was altered in transit");
         server.write_all(b"thanks").await.unwrap();
         drop(server);
-        assert_eq!(soon("the answer", writer).await.unwrap(), b"thanks");
+        assert_eq!(with_timeout("the response", writer).await.unwrap(), b"thanks");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_holds_open_and_new_connections_and_lets_them_go_on() {
+    async fn cut_stalls_open_and_new_connections_until_cleared() {
         step_clock();
         let (links, target, listen) = link().await;
         let mut open = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
         open.write_all(b"1").await.unwrap();
-        assert_eq!(soon("a byte", server.read_u8()).await.unwrap(), b'1');
+        assert_eq!(with_timeout("a byte", server.read_u8()).await.unwrap(), b'1');
 
         links.set(|_, _| Shape {
             cut: true,
             ..Shape::default()
         });
-        assert_eq!(links.shaped(), 1);
+        assert_eq!(links.shaped_count(), 1);
         open.write_all(b"2").await.unwrap();
         server.write_all(b"3").await.unwrap();
         let mut new = TcpStream::connect(listen).await.unwrap();
@@ -741,23 +757,23 @@ mod tests {
             _ = server.read_u8() => panic!("the cut let a byte through"),
             _ = open.read_u8() => panic!("the cut let a byte back"),
             _ = target.accept() => panic!("the cut let a connection through"),
-            _ = new.read(&mut byte) => panic!("the new connection was ended"),
+            _ = new.read(&mut byte) => panic!("the new connection was closed"),
             () = tokio::time::sleep(Duration::from_millis(100)) => {}
         }
 
         links.set(|_, _| Shape::default());
-        assert_eq!(soon("held byte", server.read_u8()).await.unwrap(), b'2');
-        assert_eq!(soon("held byte back", open.read_u8()).await.unwrap(), b'3');
-        let (mut second, _) = soon("held connection", target.accept()).await.unwrap();
-        assert_eq!(soon("early byte", second.read_u8()).await.unwrap(), b'4');
+        assert_eq!(with_timeout("held byte", server.read_u8()).await.unwrap(), b'2');
+        assert_eq!(with_timeout("held byte back", open.read_u8()).await.unwrap(), b'3');
+        let (mut second, _) = with_timeout("held connection", target.accept()).await.unwrap();
+        assert_eq!(with_timeout("early byte", second.read_u8()).await.unwrap(), b'4');
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_delay_is_at_least_what_was_asked_and_keeps_the_order() {
+    async fn delay_is_at_least_the_configured_minimum_and_preserves_order() {
         step_clock();
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
         links.set(|_, _| Shape {
             cut: false,
             latency: Ms(60),
@@ -770,32 +786,35 @@ mod tests {
             tokio::task::yield_now().await;
         }
         for n in 0..50 {
-            assert_eq!(soon("a delayed byte", server.read_u8()).await.unwrap(), n);
+            assert_eq!(with_timeout("a delayed byte", server.read_u8()).await.unwrap(), n);
             assert!(
                 began.elapsed() >= Duration::from_millis(40),
-                "came after {:?}",
+                "arrived after {:?}",
                 began.elapsed()
             );
         }
         let began = Instant::now();
         server.write_u8(9).await.unwrap();
-        assert_eq!(soon("the way back", client.read_u8()).await.unwrap(), 9);
+        assert_eq!(
+            with_timeout("the reverse direction", client.read_u8()).await.unwrap(),
+            9
+        );
         assert!(began.elapsed() >= Duration::from_millis(39));
         // A new connection takes a round trip.
         let began = Instant::now();
         let mut new = TcpStream::connect(listen).await.unwrap();
-        let (mut second, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut second, _) = with_timeout("accept", target.accept()).await.unwrap();
         second.write_u8(1).await.unwrap();
-        soon("first byte", new.read_u8()).await.unwrap();
+        with_timeout("first byte", new.read_u8()).await.unwrap();
         assert!(began.elapsed() >= Duration::from_millis(80));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_delayed_goes_at_once_when_the_delay_is_over() {
+    async fn removing_a_delay_releases_queued_data() {
         step_clock();
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
         links.set(|_, _| Shape {
             latency: Ms::secs(3600),
             ..Shape::default()
@@ -806,11 +825,11 @@ mod tests {
             () = tokio::time::sleep(Duration::from_millis(50)) => {}
         }
         links.set(|_, _| Shape::default());
-        assert_eq!(soon("the released byte", server.read_u8()).await.unwrap(), 7);
+        assert_eq!(with_timeout("the released byte", server.read_u8()).await.unwrap(), 7);
     }
 
-    /// A node of which a second link leads to a listener of the test, dialled by the other node.
-    async fn two_ways() -> (Links, [(TcpListener, SocketAddr); 2]) {
+    /// Returns two links, one dialed by each node, with their listeners and addresses.
+    async fn link_pair() -> (Links, [(TcpListener, SocketAddr); 2]) {
         let (mut links, target, listen) = link().await;
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (_reserved, back) = reserve_port();
@@ -833,85 +852,85 @@ mod tests {
 
     const RATE: u64 = 4_000_000;
 
-    /// Sends as much as the rate lets pass in half a second from `a` to `b`, half of it over each of their links; returns how long that took.
-    async fn half_a_second(ways: &[(TcpListener, SocketAddr); 2]) -> Duration {
+    /// Sends half a second of data at `RATE` from `a` to `b`, split across both links, and returns the elapsed time.
+    async fn timed_transfer(endpoints: &[(TcpListener, SocketAddr); 2]) -> Duration {
         const HALF: usize = RATE as usize / 8 / 4;
-        let [(target, listen), (other, back)] = ways;
+        let [(target, listen), (other, back)] = endpoints;
         let mut there = TcpStream::connect(*listen).await.unwrap();
-        let (mut b, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut b, _) = with_timeout("accept", target.accept()).await.unwrap();
         let mut b_dials = TcpStream::connect(*back).await.unwrap();
-        let (mut a, _) = soon("accept", other.accept()).await.unwrap();
+        let (mut a, _) = with_timeout("accept", other.accept()).await.unwrap();
         let began = Instant::now();
         let sending = async { tokio::try_join!(there.write_all(&[1; HALF]), a.write_all(&[2; HALF])).unwrap() };
         let (mut one, mut two) = (vec![0; HALF], vec![0; HALF]);
         let receiving = async { tokio::try_join!(b.read_exact(&mut one), b_dials.read_exact(&mut two)).unwrap() };
-        soon("all bytes", async { tokio::join!(sending, receiving) }).await;
+        with_timeout("all bytes", async { tokio::join!(sending, receiving) }).await;
         assert!(one.iter().all(|byte| *byte == 1) && two.iter().all(|byte| *byte == 2));
         began.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_rate_is_one_for_both_links_of_a_pair_and_bounds_one_direction() {
+    async fn rate_limit_is_shared_by_both_links_and_applies_to_one_direction() {
         step_clock();
-        let (links, ways) = two_ways().await;
-        let bound = |link: &LinkId, from: &str, rate: u64| {
+        let (links, endpoints) = link_pair().await;
+        let limited = |link: &LinkId, from: &str, rate: u64| {
             let rate = Some(rate);
             let there = link.from == from;
             Shape {
-                there: rate.filter(|_| there),
-                back: rate.filter(|_| !there),
+                forward_rate: rate.filter(|_| there),
+                reverse_rate: rate.filter(|_| !there),
                 ..Shape::default()
             }
         };
-        // What is bound is never quicker, however busy the machine is. The first of many pieces waits like the others.
-        links.set(|link, _| bound(link, "a", RATE));
-        assert!(half_a_second(&ways).await >= Duration::from_millis(500));
+        // This lower bound holds on a busy host too. The first chunk is paced like the others.
+        links.set(|link, _| limited(link, "a", RATE));
+        assert!(timed_transfer(&endpoints).await >= Duration::from_millis(500));
         // A limit on the other direction has no effect. At one byte per second the transfer would hit the hang guard.
-        links.set(|link, _| bound(link, "b", 8));
-        half_a_second(&ways).await;
+        links.set(|link, _| limited(link, "b", 8));
+        timed_transfer(&endpoints).await;
         // A limit that was removed has no effect either.
-        links.set(|link, _| bound(link, "a", 8));
+        links.set(|link, _| limited(link, "a", 8));
         links.set(|_, _| Shape::default());
-        half_a_second(&ways).await;
+        timed_transfer(&endpoints).await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_rate_and_a_delay_of_one_link_add_up() {
         step_clock();
-        let (links, ways) = two_ways().await;
+        let (links, endpoints) = link_pair().await;
         links.set(|link, _| Shape {
             latency: Ms(300),
-            there: Some(RATE).filter(|_| link.from == "a"),
-            back: Some(RATE).filter(|_| link.from == "b"),
+            forward_rate: Some(RATE).filter(|_| link.from == "a"),
+            reverse_rate: Some(RATE).filter(|_| link.from == "b"),
             ..Shape::default()
         });
-        assert!(half_a_second(&ways).await >= Duration::from_millis(800));
-        // The delay ends, the rate stays.
+        assert!(timed_transfer(&endpoints).await >= Duration::from_millis(800));
+        // Remove the delay and keep the rate limit.
         links.set(|_, before| Shape {
             latency: Ms(0),
             ..before
         });
-        assert!(half_a_second(&ways).await >= Duration::from_millis(500));
+        assert!(timed_transfer(&endpoints).await >= Duration::from_millis(500));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_waits_for_its_turn_goes_at_once_when_the_rate_is_free_again() {
+    async fn removing_a_rate_limit_releases_queued_data() {
         step_clock();
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = soon("accept", target.accept()).await.unwrap();
-        // A byte a second.
+        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
+        // One byte per second.
         links.set(|_, _| Shape {
-            there: Some(8),
+            forward_rate: Some(8),
             ..Shape::default()
         });
         client.write_all(&[7; 1000]).await.unwrap();
         tokio::select! {
-            _ = server.read_u8() => panic!("it did not wait"),
+            _ = server.read_u8() => panic!("the data was not throttled"),
             () = tokio::time::sleep(Duration::from_millis(50)) => {}
         }
         links.set(|_, _| Shape::default());
-        soon("all that waited", server.read_exact(&mut [0; 1000]))
+        with_timeout("the queued data", server.read_exact(&mut [0; 1000]))
             .await
             .unwrap();
     }
@@ -919,7 +938,7 @@ mod tests {
     // Only Linux routes all of 127.0.0.0/8 to the loopback interface.
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn who_measures_a_link_is_led_to_himself() {
+    async fn throughput_probe_is_routed_back_to_itself() {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (_reserved, listen) = reserve_port();
         let [from, to] = [1, 2].map(|last| IpAddr::from([127, 0, 77, last]));
@@ -930,14 +949,14 @@ mod tests {
                 listen,
                 target: target.local_addr().unwrap(),
                 source: None,
-                meter: Some(Meter { from, to }),
+                meter: Some(ThroughputProbe { from, to }),
             })
             .unwrap();
         let own = TcpListener::bind((to, 0)).await.unwrap();
         let _measures = connect_from(SocketAddr::new(from, own.local_addr().unwrap().port()), listen).await;
         let _node = TcpStream::connect(listen).await.unwrap();
-        soon("the measuring one", own.accept()).await.unwrap();
-        soon("the node's", target.accept()).await.unwrap();
+        with_timeout("the probe's connection", own.accept()).await.unwrap();
+        with_timeout("the node's connection", target.accept()).await.unwrap();
     }
 
     #[cfg(target_os = "linux")]
@@ -948,15 +967,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_down_ends_the_connection() {
+    async fn connection_is_reset_when_the_target_is_down() {
         let (_down, target) = reserve_port();
         let (_links, listen) = link_to(target);
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let error = soon("the refusal", client.read_u8()).await.unwrap_err();
+        let error = with_timeout("the refusal", client.read_u8()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
 
-    /// A link to the port of `address` on the named host, and the address of the link.
+    /// Returns a link to the port of `address` on `host`, and the link's address.
     fn named(host: &str, address: SocketAddr) -> (Links, SocketAddr) {
         let (_reserved, listen) = reserve_port();
         let mut links = Links::new(Handle::current());
@@ -971,34 +990,34 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_target_that_is_not_there_yet_is_waited_for_once() {
+    async fn proxy_waits_for_the_target_only_until_first_reached() {
         step_clock();
         let (_target_port, address) = reserve_port();
         let (_links, listen) = named("localhost", address);
         let mut client = TcpStream::connect(listen).await.unwrap();
         client.write_all(b"early").await.unwrap();
         tokio::select! {
-            result = client.read_u8() => panic!("it was not held: {result:?}"),
+            result = client.read_u8() => panic!("the connection was not kept waiting: {result:?}"),
             () = tokio::time::sleep(Duration::from_millis(200)) => {}
         }
         let target = TcpListener::bind(address).await.unwrap();
-        let (mut server, _) = soon("the held connection", target.accept()).await.unwrap();
+        let (mut server, _) = with_timeout("the held connection", target.accept()).await.unwrap();
         let mut early = [0; 5];
-        soon("what was said early", server.read_exact(&mut early))
+        with_timeout("the early data", server.read_exact(&mut early))
             .await
             .unwrap();
         assert_eq!(&early, b"early");
         server.write_u8(1).await.unwrap();
-        assert_eq!(soon("the answer", client.read_u8()).await.unwrap(), 1);
-        // From now on a target that is down refuses.
+        assert_eq!(with_timeout("the response", client.read_u8()).await.unwrap(), 1);
+        // From now on, connections are reset while the target is down.
         drop((server, target));
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let error = soon("the refusal", client.read_u8()).await.unwrap_err();
+        let error = with_timeout("the refusal", client.read_u8()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_held_connection_whose_client_gives_up_is_forgotten_and_a_cut_holds_it_too() {
+    async fn waiting_connection_obeys_cuts_and_is_dropped_on_disconnect() {
         step_clock();
         let (_target_port, address) = reserve_port();
         let (links, listen) = named("127.0.0.1", address);
@@ -1008,7 +1027,7 @@ mod tests {
             cut: true,
             ..Shape::default()
         });
-        // Longer than the dials that may be under way.
+        // Let any dials in progress finish.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let target = TcpListener::bind(address).await.unwrap();
         tokio::select! {
@@ -1016,18 +1035,18 @@ mod tests {
             () = tokio::time::sleep(Duration::from_millis(200)) => {}
         }
         links.set(|_, _| Shape::default());
-        soon("the one that waits", target.accept()).await.unwrap();
+        with_timeout("the waiting connection", target.accept()).await.unwrap();
         tokio::select! {
-            _ = target.accept() => panic!("the one that gave up was led on"),
+            _ = target.accept() => panic!("the closed connection was forwarded"),
             () = tokio::time::sleep(Duration::from_millis(200)) => {}
         }
     }
 
     #[tokio::test]
-    async fn much_data_under_delay_is_bounded_and_arrives() {
+    async fn delayed_transfer_larger_than_the_buffer_completes() {
         let (links, target, listen) = link().await;
         let mut client = TcpStream::connect(listen).await.unwrap();
-        let (mut server, _) = soon("accept", target.accept()).await.unwrap();
+        let (mut server, _) = with_timeout("accept", target.accept()).await.unwrap();
         links.set(|_, _| Shape {
             latency: Ms(20),
             ..Shape::default()
@@ -1036,28 +1055,29 @@ mod tests {
             client.write_all(&vec![1; 20 << 20]).await.unwrap();
         });
         let mut got = Vec::new();
-        soon("all of it", server.read_to_end(&mut got)).await.unwrap();
+        with_timeout("all of it", server.read_to_end(&mut got)).await.unwrap();
         assert_eq!(got.len(), 20 << 20);
         writer.await.unwrap();
     }
 
     #[test]
-    fn held_bytes_are_counted() {
+    fn queued_bytes_are_counted() {
         let now = Instant::now();
-        let mut held = Held::default();
-        held.push(now + Duration::from_secs(2), b"abc");
-        held.push(now + Duration::from_secs(1), b"d");
-        held.push(now + Duration::from_secs(3), b"e");
-        held.push(now, b"");
-        let dues: Vec<_> = held.pieces.iter().map(|piece| (piece.due - now).as_secs()).collect();
+        let mut queued = DelayQueue::default();
+        queued.push(now + Duration::from_secs(2), b"abc");
+        queued.push(now + Duration::from_secs(1), b"d");
+        queued.push(now + Duration::from_secs(3), b"e");
+        queued.push(now, b"");
+        let dues: Vec<_> = queued.chunks.iter().map(|chunk| (chunk.due - now).as_secs()).collect();
         assert_eq!(dues, [2, 3, 3]);
-        assert_eq!(held.pieces[0].data, b"abcd");
-        assert_eq!(held.bytes, 5 + 3 * PIECE_COST);
-        held.hasten(now + Duration::from_secs(1));
+        assert_eq!(queued.chunks[0].data, b"abcd");
+        assert_eq!(queued.bytes, 5 + 3 * CHUNK_OVERHEAD);
+        queued.cap_due_times(now + Duration::from_secs(1));
         assert!(
-            held.pieces
+            queued
+                .chunks
                 .iter()
-                .all(|piece| piece.due == now + Duration::from_secs(1))
+                .all(|chunk| chunk.due == now + Duration::from_secs(1))
         );
     }
 }

@@ -1,7 +1,7 @@
-//! The registry of the runs on this machine: a small file for each, so that what is up or left over can be listed, and
-//! what a lost machine left can be removed. Also the slots of loopback addresses.
+//! The registry of runs on this host: one small file per run, used to list active runs and to clean up after crashed
+//! ones. Also allocates loopback address slots.
 //!
-//! An entry is written by the guard before anything of the run exists, and removed by it when nothing exists any more.
+//! The local supervisor writes the entry before it creates any resource, and removes it after the last one is gone.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -10,116 +10,117 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::table::{self, Proc};
+use super::process_table::{self, ProcessId};
 
-/// The environment variable that moves the registry, for tests and for machines without a temporary folder.
+/// The environment variable that overrides the registry directory, for tests and for hosts without a temporary
+/// directory.
 pub const STATE_VARIABLE: &str = "TRIALNET_STATE_DIR";
 
-/// The file in the folder of the node homes that holds the id of its run. A folder without it is never removed.
+/// The file that holds the run ID in the node homes directory. A directory without it is never removed.
 const MARKER: &str = ".trialnet-run";
 
-/// How long leftover processes have to go after SIGKILL.
-const END_LIMIT: Duration = Duration::from_secs(2);
+/// How long to wait for leftover processes to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A run as the registry knows it.
+/// The registry entry of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunEntry {
-    /// Its id.
+    /// The run ID.
     pub run: String,
     /// The scenario's name.
     pub scenario: String,
-    /// The trialnet that began it.
-    pub owner: Proc,
-    /// Its guard.
-    pub guard: Proc,
-    /// The run folder.
+    /// The trialnet process that started the run.
+    pub owner: ProcessId,
+    /// Its local supervisor or reaper.
+    pub guard: ProcessId,
+    /// The run directory.
     pub run_dir: PathBuf,
-    /// The folder of the node homes.
+    /// The parent directory of the node homes.
     pub homes: PathBuf,
-    /// The slot of addresses.
+    /// The loopback address slot.
     pub slot: Option<u8>,
-    /// When it began, as Unix time in milliseconds.
+    /// The start time, in Unix milliseconds.
     pub began: u64,
-    /// What its process ids mean something in: see [`process_space`].
+    /// The PID namespace of its processes; see [`pid_namespace`].
     pub space: String,
-    /// Where it is, if its nodes are not processes of this machine. What it leaves is not for [`gc`] to remove then.
+    /// The location of a Kubernetes run; `None` for a local run. [`gc`] skips Kubernetes runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<InCluster>,
-    /// Its guard stays when the trialnet that began it has gone.
+    pub cluster: Option<ClusterLocation>,
+    /// Whether the run is a session, which outlives the trialnet process that started it.
     #[serde(default)]
     pub stays: bool,
 }
 
-/// Where in a cluster a run is.
+/// The location of a run in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InCluster {
-    /// The kubeconfig that was named; `None`: the usual ones.
+pub struct ClusterLocation {
+    /// The explicit kubeconfig; `None` for the default ones.
     pub kubeconfig: Option<PathBuf>,
     /// The absolute paths of the files that the run merged, so that `gc` finds the same cluster from any shell. If
     /// empty, they follow from `kubeconfig`.
     #[serde(default)]
     pub kubeconfig_files: Vec<PathBuf>,
-    /// Its context.
+    /// The kubeconfig context.
     pub context: String,
     /// The namespace.
     pub namespace: String,
-    /// The name of the cluster, if it was made for this run and goes with it.
+    /// The name of the cluster, if it was created for this run and is deleted with it.
     pub created: Option<String>,
 }
 
-/// A name for the set of processes that this one can see. A folder may be shared between containers, in which other
-/// processes have the same ids: runs of another one are neither listed nor collected here.
+/// Returns an identifier for this process's PID namespace. Containers may share the registry directory but not PIDs, so
+/// runs from other namespaces are neither listed nor collected.
 #[must_use]
-pub fn process_space() -> String {
+pub fn pid_namespace() -> String {
     std::fs::read_link("/proc/self/ns/pid")
         .map(|link| link.display().to_string())
         .unwrap_or_default()
 }
 
-/// Whether a run goes on.
+/// The liveness of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
-    /// Trialnet runs, or the network stays without it.
+pub enum RunLiveness {
+    /// Trialnet is running, or the run is a live session.
     Up,
-    /// Trialnet is gone; its guard is putting things back.
-    Ending,
-    /// Both are gone: what is there is left over, and [`gc`] removes it.
+    /// Trialnet has exited, and its local supervisor or reaper is cleaning up.
+    CleaningUp,
+    /// Both have exited; [`gc`] removes the leftovers.
     LeftOver,
 }
 
 impl RunEntry {
-    /// Whether the run goes on.
+    /// Returns the liveness of the run.
     #[must_use]
-    pub fn life(&self) -> Life {
-        if self.owner.alive() || (self.stays && self.guard.alive()) {
-            Life::Up
-        } else if self.guard.alive() {
-            Life::Ending
+    pub fn liveness(&self) -> RunLiveness {
+        if self.owner.is_alive() || (self.stays && self.guard.is_alive()) {
+            RunLiveness::Up
+        } else if self.guard.is_alive() {
+            RunLiveness::CleaningUp
         } else {
-            Life::LeftOver
+            RunLiveness::LeftOver
         }
     }
 
-    /// The ids of its living processes.
+    /// Returns the PIDs of its live processes.
     #[must_use]
     pub fn processes(&self) -> Vec<u32> {
-        table::of_run(&self.run)
+        process_table::pids_of_run(&self.run)
     }
 }
 
-/// The runs of this user on this machine, oldest first. What cannot be read is left out.
+/// Lists this user's runs on this host, oldest first. Skips unreadable entries.
 #[must_use]
 pub fn list_runs() -> Vec<RunEntry> {
     state_dir().map(|dir| list_runs_in(&dir)).unwrap_or_default()
 }
 
-/// The runs in a registry folder; see [`list_runs`].
+/// Lists the runs in `state_dir`; see [`list_runs`].
 #[must_use]
 pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
     let Ok(files) = std::fs::read_dir(state_dir.join("runs")) else {
         return Vec::new();
     };
-    let space = process_space();
+    let space = pid_namespace();
     let mut runs: Vec<RunEntry> = files
         .filter_map(|file| {
             let path = file.ok()?.path();
@@ -134,45 +135,45 @@ pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
     runs
 }
 
-/// What was removed, or would be.
+/// The result of a garbage collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Swept {
-    /// What was (or with `dry_run` would be) done, in words.
+pub struct GcReport {
+    /// Descriptions of the actions taken, or planned in a dry run.
     pub done: Vec<String>,
-    /// What could not be done, in words.
+    /// Descriptions of the actions that failed.
     pub left: Vec<String>,
 }
 
-impl Swept {
-    /// Both lists of another one come after these.
+impl GcReport {
+    /// Appends the results of `other`.
     pub fn extend(&mut self, other: Self) {
         self.done.extend(other.done);
         self.left.extend(other.left);
     }
 }
 
-/// Removes what runs have left whose trialnet and guard are both gone: processes that carry the run's id, node homes, and
-/// the entry; what is in a cluster is not looked at, and nothing is touched that is not ours.
+/// Removes the processes, node homes and registry entry of every run whose trialnet process and local supervisor have
+/// both exited. Skips Kubernetes runs and anything not marked with the run ID.
 #[must_use]
-pub fn gc(dry_run: bool) -> Swept {
+pub fn gc(dry_run: bool) -> GcReport {
     match state_dir() {
         Ok(dir) => gc_in(&dir, dry_run),
-        Err(error) => Swept {
+        Err(error) => GcReport {
             left: vec![format!("cannot open the registry: {error}")],
-            ..Swept::default()
+            ..GcReport::default()
         },
     }
 }
 
-/// As [`gc`], for a registry folder.
+/// Runs [`gc`] on the registry in `state_dir`.
 #[must_use]
-pub fn gc_in(state_dir: &Path, dry_run: bool) -> Swept {
-    let Swept {
+pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
+    let GcReport {
         mut done,
-        left: mut words,
-    } = Swept::default();
+        left: mut failures,
+    } = GcReport::default();
     for entry in list_runs_in(state_dir) {
-        if entry.life() != Life::LeftOver || entry.cluster.is_some() {
+        if entry.liveness() != RunLiveness::LeftOver || entry.cluster.is_some() {
             continue;
         }
         let RunEntry { run, homes, .. } = &entry;
@@ -181,40 +182,40 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> Swept {
             done.extend(
                 processes
                     .iter()
-                    .map(|pid| format!("run {run}: would end process {pid}")),
+                    .map(|pid| format!("run {run}: would kill process {pid}")),
             );
             if homes.exists() {
                 done.push(format!("run {run}: would remove {}", homes.display()));
             }
             continue;
         }
-        let left = table::end_run(run, END_LIMIT);
+        let left = process_table::kill_run(run, KILL_TIMEOUT);
         for pid in processes {
             if left.contains(&pid) {
-                words.push(format!("run {run}: could not end process {pid}"));
+                failures.push(format!("run {run}: could not kill process {pid}"));
             } else {
-                done.push(format!("run {run}: ended process {pid}"));
+                done.push(format!("run {run}: killed process {pid}"));
             }
         }
         let had_homes = homes.exists();
         match remove_homes(homes, run) {
             Ok(()) if had_homes => done.push(format!("run {run}: removed {}", homes.display())),
             Ok(()) => {}
-            Err(error) => words.push(format!("run {run}: could not remove {}: {error}", homes.display())),
+            Err(error) => failures.push(format!("run {run}: could not remove {}: {error}", homes.display())),
         }
-        // An entry with something left stays, so that the next call tries again.
+        // Keep the entry while anything is left, so that the next call retries.
         if left.is_empty() && !homes.exists() {
-            forget(state_dir, run);
+            remove_entry(state_dir, run);
         }
     }
-    Swept { done, left: words }
+    GcReport { done, left: failures }
 }
 
-/// Where the registry is: [`STATE_VARIABLE`], else `trialnet` in `XDG_RUNTIME_DIR`, else `/tmp/trialnet-<uid>`. Made if it
-/// does not exist.
+/// Returns the registry directory, creating it if needed: [`STATE_VARIABLE`], else `trialnet` in `XDG_RUNTIME_DIR`,
+/// else `/tmp/trialnet-<uid>`.
 ///
 /// # Errors
-/// When it cannot be made, or belongs to somebody else.
+/// If it cannot be created or belongs to another user.
 pub fn state_dir() -> io::Result<PathBuf> {
     let named = |variable: &str| {
         std::env::var_os(variable)
@@ -233,10 +234,10 @@ pub fn state_dir() -> io::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Makes a registry folder, readable by this user only.
+/// Creates a registry directory that only this user can read.
 ///
 /// # Errors
-/// When it cannot be made, or belongs to somebody else.
+/// If it cannot be created or belongs to another user.
 pub fn prepare(dir: &Path) -> io::Result<()> {
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -247,7 +248,7 @@ pub fn prepare(dir: &Path) -> io::Result<()> {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             format!(
-                "{} belongs to user {owner}; set {STATE_VARIABLE} to another folder",
+                "{} belongs to user {owner}; set {STATE_VARIABLE} to another directory",
                 dir.display()
             ),
         ));
@@ -255,27 +256,27 @@ pub fn prepare(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes an entry, or replaces it, in one step.
+/// Writes or replaces an entry atomically.
 ///
 /// # Errors
-/// When the file cannot be written.
-pub fn remember(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
+/// If the file cannot be written.
+pub fn write_entry(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
     let path = entry_path(state_dir, &entry.run);
     let draft = path.with_extension("draft");
     std::fs::write(&draft, serde_json::to_vec(entry)?)?;
     std::fs::rename(draft, path)
 }
 
-/// Removes an entry, if there is one.
-pub fn forget(state_dir: &Path, run: &str) {
-    // An entry that cannot be removed is listed as left over, and tried again by the next `gc`.
-    drop(std::fs::remove_file(socket(state_dir, run)));
+/// Removes a run's entry and socket, if they exist.
+pub fn remove_entry(state_dir: &Path, run: &str) {
+    // An entry that cannot be removed is listed as left over, and the next `gc` retries.
+    drop(std::fs::remove_file(socket_path(state_dir, run)));
     drop(std::fs::remove_file(entry_path(state_dir, run)));
 }
 
-/// Where the guard of a run that stays is reached.
+/// Returns the path of a session's control socket.
 #[must_use]
-pub fn socket(state_dir: &Path, run: &str) -> PathBuf {
+pub fn socket_path(state_dir: &Path, run: &str) -> PathBuf {
     state_dir.join("runs").join(format!("{run}.sock"))
 }
 
@@ -283,19 +284,19 @@ fn entry_path(state_dir: &Path, run: &str) -> PathBuf {
     state_dir.join("runs").join(format!("{run}.json"))
 }
 
-/// Makes the folder of the node homes and marks it as the run's.
+/// Creates the node homes directory and marks it with the run ID.
 ///
 /// # Errors
-/// When it cannot be made.
-pub fn make_homes(homes: &Path, run: &str) -> io::Result<()> {
+/// If it cannot be created.
+pub fn create_homes(homes: &Path, run: &str) -> io::Result<()> {
     std::fs::create_dir_all(homes)?;
     std::fs::write(homes.join(MARKER), run)
 }
 
-/// Removes the folder of the node homes if it is marked as the run's. That there is none is no error.
+/// Removes the node homes directory if it is marked with the run ID. Succeeds if it does not exist.
 ///
 /// # Errors
-/// When it is not marked as the run's, or cannot be removed.
+/// If the marker is missing or names another run, or if removal fails.
 pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
     if !homes.exists() {
         return Ok(());
@@ -303,7 +304,7 @@ pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
     if std::fs::read_to_string(homes.join(MARKER)).ok().as_deref() != Some(run) {
         return Err(io::Error::other(format!("it is not marked as belonging to run {run}")));
     }
-    // The marker goes last, so that a removal that is cut off can be taken up again.
+    // Remove the marker last, so that an interrupted removal can be resumed.
     for child in std::fs::read_dir(homes)? {
         let child = child?;
         if child.file_name() == MARKER {
@@ -314,13 +315,13 @@ pub fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
         } else {
             std::fs::remove_file(child.path())
         };
-        // Two may remove at once: the guard, and trialnet that thinks it dead.
-        removed.or_else(gone_is_fine)?;
+        // Trialnet may consider the local supervisor dead and remove the same files concurrently.
+        removed.or_else(ignore_not_found)?;
     }
-    std::fs::remove_dir_all(homes).or_else(gone_is_fine)
+    std::fs::remove_dir_all(homes).or_else(ignore_not_found)
 }
 
-fn gone_is_fine(error: io::Error) -> io::Result<()> {
+fn ignore_not_found(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound {
         Ok(())
     } else {
@@ -328,20 +329,20 @@ fn gone_is_fine(error: io::Error) -> io::Result<()> {
     }
 }
 
-/// A slot of loopback addresses, held as long as this value lives.
+/// A range of loopback addresses, reserved for the lifetime of this value.
 ///
-/// The hold is a socket name that the kernel keeps for each network namespace, exactly like the addresses themselves: it
-/// also keeps users apart, leaves no file, and ends with the process.
+/// The reservation is an abstract socket name. Like the addresses, it is per network namespace and shared by all users;
+/// it leaves no file and is released when the process exits.
 #[derive(Debug)]
 pub struct Slot {
-    /// 1 to 126: the second number of its addresses.
+    /// The second octet of its addresses, from 1 to 126.
     pub number: u8,
     #[cfg(target_os = "linux")]
     _hold: std::os::unix::net::UnixDatagram,
 }
 
 impl Slot {
-    /// Takes the first free slot that is none of `except`; `None` where all are taken, or the system has no slots.
+    /// Reserves the first free slot not in `except`. Returns `None` if all are taken or the OS does not support slots.
     #[must_use]
     pub fn take(except: &[u8]) -> Option<Self> {
         (1..=126).filter(|number| !except.contains(number)).find_map(Self::hold)
@@ -367,12 +368,12 @@ impl Slot {
 mod tests {
     use super::*;
 
-    fn entry(dir: &Path, run: &str, owner: Proc) -> RunEntry {
+    fn entry(dir: &Path, run: &str, owner: ProcessId) -> RunEntry {
         RunEntry {
             run: run.to_owned(),
             scenario: "s".to_owned(),
             owner,
-            guard: Proc {
+            guard: ProcessId {
                 pid: u32::MAX,
                 start: 0,
             },
@@ -380,18 +381,18 @@ mod tests {
             homes: dir.join(run).join("homes"),
             slot: Some(1),
             began: 5,
-            space: process_space(),
+            space: pid_namespace(),
             cluster: None,
             stays: false,
         }
     }
 
     #[test]
-    fn gc_removes_what_is_left_over_and_nothing_else() {
+    fn gc_removes_only_leftover_runs() {
         let dir = tempfile::tempdir().unwrap();
         prepare(dir.path()).unwrap();
-        let me = Proc::now(std::process::id()).unwrap();
-        let dead = Proc {
+        let me = ProcessId::from_pid(std::process::id()).unwrap();
+        let dead = ProcessId {
             start: me.start + 1,
             ..me
         };
@@ -400,8 +401,8 @@ mod tests {
         let dead_homes = dir.path().join(&dead_run).join("homes");
         for (run, owner) in [("up", me), (dead_run.as_str(), dead)] {
             let entry = entry(dir.path(), run, owner);
-            remember(dir.path(), &entry).unwrap();
-            make_homes(&entry.homes, run).unwrap();
+            write_entry(dir.path(), &entry).unwrap();
+            create_homes(&entry.homes, run).unwrap();
             std::fs::create_dir(entry.homes.join("a")).unwrap();
         }
         assert_eq!(gc_in(dir.path(), true).done.len(), 1);
@@ -413,10 +414,10 @@ mod tests {
             space: "another".to_owned(),
             ..entry(dir.path(), "elsewhere", dead)
         };
-        remember(dir.path(), &elsewhere).unwrap();
-        assert_eq!(gc_in(dir.path(), false), Swept::default());
+        write_entry(dir.path(), &elsewhere).unwrap();
+        assert_eq!(gc_in(dir.path(), false), GcReport::default());
         let in_cluster = RunEntry {
-            cluster: Some(InCluster {
+            cluster: Some(ClusterLocation {
                 kubeconfig: None,
                 kubeconfig_files: Vec::new(),
                 context: "kind-x".to_owned(),
@@ -425,20 +426,20 @@ mod tests {
             }),
             ..entry(dir.path(), "in-cluster", dead)
         };
-        remember(dir.path(), &in_cluster).unwrap();
-        assert_eq!(gc_in(dir.path(), false), Swept::default());
+        write_entry(dir.path(), &in_cluster).unwrap();
+        assert_eq!(gc_in(dir.path(), false), GcReport::default());
         let left: Vec<_> = list_runs_in(dir.path()).into_iter().map(|entry| entry.run).collect();
         assert_eq!(left, ["in-cluster", "up"]);
     }
 
     #[test]
-    fn a_folder_without_the_mark_is_not_removed() {
+    fn directory_without_the_marker_is_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let homes = dir.path().join("homes");
         std::fs::create_dir(&homes).unwrap();
         std::fs::write(homes.join("precious"), "x").unwrap();
         assert!(remove_homes(&homes, "r").is_err());
-        make_homes(&homes, "other").unwrap();
+        create_homes(&homes, "other").unwrap();
         assert!(remove_homes(&homes, "r").is_err());
         assert!(homes.join("precious").exists());
         assert!(remove_homes(&homes, "other").is_ok());
@@ -448,7 +449,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_slot_is_held_by_one() {
+    fn slots_are_exclusive() {
         let first = Slot::take(&[]).unwrap();
         let second = Slot::take(&[]).unwrap();
         assert_ne!(first.number, second.number);

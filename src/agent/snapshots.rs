@@ -1,46 +1,49 @@
-//! Copies of a node's data, made and put back while the node is down. They stand beside the data in the same volume, so that they are where the data are,
-//! whatever holds them.
+//! Snapshots of a node's data, created and restored while the node is down. They are stored in the data volume itself,
+//! so they work with any kind of storage.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
-use trialnet_model::error::{Trouble, node_trouble};
-use trialnet_model::volume::Copying;
+use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::volume::SnapshotOp;
 
-/// What stands at the top of a volume and is none of the node's data: the copies, and what belongs to a file system of its own.
+/// Top-level entries of a volume that are not node data: the snapshots and file system metadata.
 pub(super) const NOT_DATA: [&str; 2] = [SNAPSHOTS, "lost+found"];
 const SNAPSHOTS: &str = ".trialnet-snapshots";
 
-/// Copies the data in a volume, or puts a copy in their place. Done twice, it is as done once.
+/// Creates or restores a snapshot, or writes a file, in `volume`. Idempotent.
 ///
 /// # Errors
-/// `infra/home` names the copy and the system's reason.
-pub(crate) fn copy(node: &str, volume: &Path, copying: &Copying) -> Result<(), Trouble> {
+/// `infra/home`, with the snapshot or file and the OS error.
+pub(crate) fn copy(node: &str, volume: &Path, copying: &SnapshotOp) -> Result<(), InfraError> {
     let (done, expected) = match copying {
-        Copying::Keep { name } => (keep(volume, name), format!("the snapshot {name} made")),
-        Copying::PutBack { name, signed } => (put_back(volume, name, signed), format!("the snapshot {name} put back")),
-        Copying::Write { file, text } => (write(volume, file, text), format!("{file} written")),
+        SnapshotOp::Keep { name } => (create_snapshot(volume, name), format!("snapshot {name} to be created")),
+        SnapshotOp::PutBack { name, signed } => (
+            restore_snapshot(volume, name, signed),
+            format!("snapshot {name} to be restored"),
+        ),
+        SnapshotOp::Write { file, text } => (write(volume, file, text), format!("{file} to be written")),
     };
-    done.map_err(|error| node_trouble("infra/home", node, expected, error.to_string()))
+    done.map_err(|error| node_infra_error("infra/home", node, expected, error.to_string()))
 }
 
-/// What stands in a file below a volume.
+/// Reads a file in a volume.
 ///
 /// # Errors
-/// `infra/home` names the file and the system's reason.
-pub fn read(node: &str, volume: &Path, file: &str) -> Result<String, Trouble> {
-    let read = below(volume, file).and_then(fs_err::read_to_string);
-    read.map_err(|error| node_trouble("infra/home", node, format!("{file} read"), error.to_string()))
+/// `infra/home`, with the file and the OS error.
+pub fn read(node: &str, volume: &Path, file: &str) -> Result<String, InfraError> {
+    let read = resolve_path(volume, file).and_then(fs_err::read_to_string);
+    read.map_err(|error| node_infra_error("infra/home", node, format!("{file} to be readable"), error.to_string()))
 }
 
-/// Removes the data from a volume, which itself stays.
+/// Removes the node's data from a volume, keeping the snapshots.
 ///
 /// # Errors
-/// The system's reason.
-pub fn empty(volume: &Path) -> io::Result<()> {
-    for entry in data(volume)? {
+/// If an entry cannot be listed or removed.
+pub fn wipe_data(volume: &Path) -> io::Result<()> {
+    for entry in data_entries(volume)? {
         if entry.file_type()?.is_dir() {
             fs_err::remove_dir_all(entry.path())?;
         } else {
@@ -50,20 +53,20 @@ pub fn empty(volume: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn keep(volume: &Path, name: &str) -> io::Result<()> {
-    let to = folder(volume, name);
+fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
+    let to = snapshot_dir(volume, name);
     match fs_err::remove_dir_all(&to) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => fs_err::create_dir_all(&to)?,
     }
-    data(volume)?.iter().try_for_each(|entry| copy_all(entry, &to))
+    data_entries(volume)?.iter().try_for_each(|entry| copy_all(entry, &to))
 }
 
-fn put_back(volume: &Path, name: &str, signed: &[String]) -> io::Result<()> {
-    let from = folder(volume, name);
-    // Nothing is removed for a copy that is not there.
-    data(&from)?;
-    // First what must not be forgotten: whatever ends this half-way, a second try has it.
+fn restore_snapshot(volume: &Path, name: &str, signed: &[String]) -> io::Result<()> {
+    let from = snapshot_dir(volume, name);
+    // Fail before removing anything if the snapshot does not exist.
+    data_entries(&from)?;
+    // Save the signing state into the snapshot first, so that it survives an interrupted restore.
     for file in signed {
         let (now, then) = (volume.join(file), from.join(file));
         if now.try_exists()? {
@@ -71,20 +74,22 @@ fn put_back(volume: &Path, name: &str, signed: &[String]) -> io::Result<()> {
             fs_err::copy(now, then)?;
         }
     }
-    empty(volume)?;
-    data(&from)?.iter().try_for_each(|entry| copy_all(entry, volume))
+    wipe_data(volume)?;
+    data_entries(&from)?
+        .iter()
+        .try_for_each(|entry| copy_all(entry, volume))
 }
 
-/// Whole or not at all.
+/// Writes a file atomically.
 fn write(volume: &Path, file: &str, text: &str) -> io::Result<()> {
-    let to = below(volume, file)?;
+    let to = resolve_path(volume, file)?;
     let next = to.with_extension("trialnet-next");
     fs_err::write(&next, text)?;
     fs_err::rename(next, to)
 }
 
-/// A path that leads nowhere else.
-fn below(volume: &Path, file: &str) -> io::Result<PathBuf> {
+/// Resolves `file` in `volume`, rejecting paths that could escape it.
+fn resolve_path(volume: &Path, file: &str) -> io::Result<PathBuf> {
     if Corrupt::is_path(file) {
         Ok(volume.join(file))
     } else {
@@ -92,13 +97,13 @@ fn below(volume: &Path, file: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Where a copy is; its name may be any text.
-fn folder(volume: &Path, name: &str) -> PathBuf {
+/// Returns the directory of a snapshot. The name is hashed because it can be any text.
+fn snapshot_dir(volume: &Path, name: &str) -> PathBuf {
     volume.join(SNAPSHOTS).join(hex::encode(Sha256::digest(name)))
 }
 
-/// The files and folders at the top of a volume or a copy.
-fn data(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
+/// Lists the top-level data entries of a volume or a snapshot.
+fn data_entries(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
     let is_data = |entry: &io::Result<fs_err::DirEntry>| {
         let name = entry.as_ref().map(fs_err::DirEntry::file_name);
         name.map_or(true, |name| !NOT_DATA.iter().any(|other| name == *other))
@@ -106,7 +111,8 @@ fn data(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
     fs_err::read_dir(volume)?.filter(is_data).collect()
 }
 
-/// Copies a file, or a folder with all that is below it, into another folder. What is neither, such as a socket, is made anew by who needs it.
+/// Copies a file or a directory tree into the directory `into`. Skips special files such as sockets, which the node
+/// recreates.
 fn copy_all(entry: &fs_err::DirEntry, into: &Path) -> io::Result<()> {
     let (kind, to) = (entry.file_type()?, into.join(entry.file_name()));
     if kind.is_dir() {
@@ -125,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_copy_comes_back_without_forgetting_what_was_signed() {
+    fn restoring_a_snapshot_preserves_the_signing_state() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path();
         let write = |file: &str, text: &str| {
@@ -136,12 +142,12 @@ mod tests {
         let read = |file: &str| fs_err::read_to_string(volume.join(file)).ok();
         write("data/blocks", "1");
         write("data/signed", "1");
-        let keep = Copying::Keep { name: "old/one".into() };
+        let keep = SnapshotOp::Keep { name: "old/one".into() };
         copy("n", volume, &keep).unwrap();
         write("data/blocks", "1 2 3");
         write("data/signed", "3");
         write("data/more", "4");
-        let back = Copying::PutBack {
+        let back = SnapshotOp::PutBack {
             name: "old/one".into(),
             signed: vec!["data/signed".into(), "data/none".into()],
         };
@@ -151,16 +157,16 @@ mod tests {
             assert_eq!(
                 read("data/signed").as_deref(),
                 Some("3"),
-                "it goes on from what it has signed"
+                "the latest signing state is preserved"
             );
             assert_eq!(read("data/more"), None);
         }
-        // A loss of the data is none of their copies.
-        empty(volume).unwrap();
+        // Wiping the data keeps the snapshots.
+        wipe_data(volume).unwrap();
         assert_eq!(read("data/blocks"), None);
         copy("n", volume, &back).unwrap();
         assert_eq!(read("data/signed").as_deref(), Some("3"));
-        let more = Copying::Write {
+        let more = SnapshotOp::Write {
             file: "data/signed".into(),
             text: "4".into(),
         };
@@ -169,12 +175,12 @@ mod tests {
         assert_eq!(
             fs_err::read_dir(volume.join("data")).unwrap().count(),
             2,
-            "nothing is left beside it"
+            "no temporary file remains"
         );
         for outside in ["../signed", "/etc/hostname"] {
             assert_eq!(super::read("n", volume, outside).unwrap_err().code, "infra/home");
         }
-        let unknown = Copying::PutBack {
+        let unknown = SnapshotOp::PutBack {
             name: "other".into(),
             signed: Vec::new(),
         };
@@ -182,7 +188,7 @@ mod tests {
         assert_eq!(
             read("data/blocks").as_deref(),
             Some("1"),
-            "nothing is removed for a copy that is not there"
+            "restoring a missing snapshot removes nothing"
         );
     }
 }

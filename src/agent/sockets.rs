@@ -1,7 +1,7 @@
-//! Linux: the sockets of this network namespace and what each has received, from the kernel's socket diagnostics.
+//! Lists the sockets of this network namespace and their received bytes, using Linux socket diagnostics.
 //!
-//! The messages are those of sock_diag(7) and `linux/inet_diag.h`, the TCP counter is `tcpi_bytes_received` of `linux/tcp.h`.
-//! One request answers for all sockets of a family and protocol; no privilege is needed.
+//! The messages follow sock_diag(7) and `linux/inet_diag.h`; the TCP counter is `tcpi_bytes_received` of `linux/tcp.h`.
+//! One request covers all sockets of a family and protocol, and needs no privileges.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,7 +22,7 @@ const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_UDP: u8 = 17;
-/// In `idiag_ext` the attribute n is asked for by the bit n−1.
+/// Bit n−1 of `idiag_ext` requests attribute n.
 const INET_DIAG_INFO: u16 = 2;
 const INET_DIAG_SKMEMINFO: u16 = 7;
 const STATE_ESTABLISHED: u32 = 1 << 1;
@@ -36,11 +36,11 @@ const MESSAGE: usize = 72;
 const BYTES_RECEIVED: usize = 128;
 /// The offset of `idiag_inode` in `struct inet_diag_msg`.
 const INODE: usize = 68;
-/// The offsets of `SK_MEMINFO_RMEM_ALLOC` and `SK_MEMINFO_FWD_ALLOC`. A UDP socket has no counter, but it keeps a page of
-/// the memory that its first datagram was charged (`udp_rmem_release` in `net/ipv4/udp.c`).
+/// The offsets of `SK_MEMINFO_RMEM_ALLOC` and `SK_MEMINFO_FWD_ALLOC`. A UDP socket has no counter, but it keeps a page
+/// of the memory that its first datagram was charged (`udp_rmem_release` in `net/ipv4/udp.c`).
 const RECEIVE_MEMORY: [usize; 2] = [0, 16];
-/// The kernel answers at once; this is for one that does not.
-const LIMIT_MS: i64 = 2000;
+/// The receive timeout. The kernel normally responds immediately.
+const TIMEOUT_MS: i64 = 2000;
 
 /// All established TCP connections of this network namespace.
 pub(super) fn established() -> io::Result<Vec<Socket>> {
@@ -73,14 +73,14 @@ fn dump(family: u8, transport: Transport, states: u32) -> io::Result<Vec<Socket>
         SockFlag::SOCK_CLOEXEC,
         SockProtocol::NetlinkSockDiag,
     )?;
-    setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::milliseconds(LIMIT_MS))?;
+    setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::milliseconds(TIMEOUT_MS))?;
     bind(fd.as_raw_fd(), &NetlinkAddr::new(0, 0))?;
     let request = request(family, transport, states);
     sendto(fd.as_raw_fd(), &request, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
     read_all(&fd, transport)
 }
 
-/// `struct nlmsghdr` and `struct inet_diag_req_v2`, which asks for every socket in the given states.
+/// Builds the `struct nlmsghdr` and `struct inet_diag_req_v2` that request every socket in the given states.
 fn request(family: u8, transport: Transport, states: u32) -> Vec<u8> {
     let (protocol, attribute) = match transport {
         Transport::Tcp => (IPPROTO_TCP, INET_DIAG_INFO),
@@ -91,7 +91,7 @@ fn request(family: u8, transport: Transport, states: u32) -> Vec<u8> {
     bytes.extend(length.to_ne_bytes());
     bytes.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     bytes.extend(NLM_F_REQUEST_DUMP.to_ne_bytes());
-    // Sequence number and port id: one request on a socket of its own needs neither.
+    // Sequence number and port ID: unneeded for a single request on a dedicated socket.
     bytes.extend([0; 8]);
     bytes.extend([family, protocol, 1 << (attribute - 1), 0]);
     bytes.extend(states.to_ne_bytes());
@@ -111,7 +111,7 @@ fn read_all(fd: &OwnedFd, transport: Transport) -> io::Result<Vec<Socket>> {
     }
 }
 
-/// Reads the messages of one datagram. Returns whether the last was the end.
+/// Parses the messages in one datagram. Returns whether the dump is complete.
 fn read_messages(mut bytes: &[u8], transport: Transport, into: &mut Vec<Socket>) -> io::Result<bool> {
     while let (Some(length), Some(kind)) = (u32_at(bytes, 0), u16_at(bytes, 4)) {
         let length = usize::try_from(length).map_err(io::Error::other)?;
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_answers_are_no_panic() {
+    fn malformed_responses_do_not_panic() {
         let mut into = Vec::new();
         assert!(read_messages(&[255; 16], Transport::Tcp, &mut into).is_err());
         assert!(!read_messages(&[1, 2, 3], Transport::Tcp, &mut into).unwrap());

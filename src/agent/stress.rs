@@ -1,5 +1,5 @@
-//! What is used beside a program, in its container: threads that always want a processor, memory that is held, and room in a volume. It is a process of its own, so that it can be
-//! told from the program and ends by a signal, and what it uses counts for the container.
+//! The stressor: consumes CPU, memory or disk space in a node's container. It is a separate process, so that it can be
+//! distinguished from the node and stopped with a signal, while its usage counts against the container.
 
 use std::fs::File;
 use std::hint::black_box;
@@ -11,30 +11,30 @@ use std::time::Duration;
 use nix::sys::statvfs::statvfs;
 use trialnet_model::Fill;
 
-/// How often it is looked whether there is room again in a volume that is to be full.
-const AGAIN: Duration = Duration::from_millis(100);
+/// The interval at which a filled volume is topped up.
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of the hidden subcommand `stress`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StressArgs {
-    /// How many threads want a processor all the time
+    /// The number of busy-looping threads
     #[arg(long)]
     pub cpu: u32,
-    /// How many bytes are held
+    /// The number of bytes of memory to allocate
     #[arg(long)]
     pub memory: usize,
-    /// How full the file system of this folder is made, in percent
+    /// The target usage of the working directory's file system, in percent
     #[arg(long, requires = "size")]
     pub fill: Option<u8>,
-    /// How many bytes that has; one that is larger is left alone
+    /// The expected size of that file system in bytes; a larger one is not filled
     #[arg(long)]
     pub size: Option<u64>,
-    /// The id of the container of this machine in which the threads are to be; nothing else is used there
+    /// The ID of a container on this cluster node to run the threads in; only `--cpu` applies
     #[arg(long)]
     pub within: Option<String>,
 }
 
-/// Uses what it is told to until it is ended. Returns only when the system has no threads for it.
+/// Consumes the requested resources until terminated. Returns only on failure.
 #[must_use]
 pub fn run(args: &StressArgs) -> ExitCode {
     let StressArgs {
@@ -45,13 +45,13 @@ pub fn run(args: &StressArgs) -> ExitCode {
         within,
     } = args;
     if let Some(container) = within {
-        return super::packets::stress_within(container, *cpu);
+        return super::node_agent::stress_container(container, *cpu);
     }
-    // Should the memory of the container not do for all, this process is the one that the kernel ends (proc_pid_oom_score_adj(5)), unless it is to end all of them
-    // together, as kubelets since 1.28 ask for where they can (`memory.oom.group`).
+    // Make this process the OOM killer's first choice (proc_pid_oom_score_adj(5)). This has no effect with
+    // `memory.oom.group`, which kubelets since 1.28 set where they can.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
-    // Every byte is written, so that every page is there.
-    let held = black_box(vec![1_u8; *memory]);
+    // Write every byte, so that all pages are resident.
+    let ballast = black_box(vec![1_u8; *memory]);
     for index in 0..*cpu {
         let name = format!("stress-{index}");
         if thread::Builder::new().name(name).spawn(spin).is_err() {
@@ -59,36 +59,37 @@ pub fn run(args: &StressArgs) -> ExitCode {
         }
     }
     if let (Some(percent), Some(size)) = (*fill, *size) {
-        // Returns only when it cannot be done.
+        // Returns only on failure.
         drop(keep_full(Fill { percent, size }));
         return ExitCode::FAILURE;
     }
     loop {
         thread::park();
-        black_box(&held);
+        black_box(&ballast);
     }
 }
 
-/// Keeps the file system of this folder so full, by a file that has no name: whatever becomes of this process, its room is free again.
+/// Keeps the working directory's file system at the target usage. It uses an unlinked file, so the space is freed
+/// however this process exits.
 fn keep_full(Fill { percent, size }: Fill) -> io::Result<()> {
     let mut file = tempfile::tempfile_in(".")?;
     loop {
-        let seen = statvfs(".")?;
-        let unit = seen.fragment_size();
-        let total = seen.blocks() * unit;
-        // Sizes are rounded to pages, or a little is taken for what manages it.
+        let stats = statvfs(".")?;
+        let unit = stats.fragment_size();
+        let total = stats.blocks() * unit;
+        // Allow for page rounding and file system overhead.
         if total > size + size / 8 {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        let used = total - seen.blocks_available() * unit;
+        let used = total - stats.blocks_available() * unit;
         let missing = (total * u64::from(percent)).div_ceil(100).saturating_sub(used);
         write(&mut file, missing)?;
-        // What the program frees is taken too.
-        thread::sleep(AGAIN);
+        // Repeat, to also take any space that the node frees.
+        thread::sleep(REFILL_INTERVAL);
     }
 }
 
-/// Writes so many bytes, or as many as there is room for.
+/// Writes `bytes` bytes, or until the file system is full.
 fn write(file: &mut File, bytes: u64) -> io::Result<()> {
     const CHUNK: usize = 64 << 10;
     let mut left = bytes;

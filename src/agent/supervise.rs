@@ -1,21 +1,22 @@
-//! The supervisor: the first process of a component's container. It starts the component's program, holds it down, stops, pauses and
-//! restarts it as it is told, keeps exit codes, and carries the links that the component dials.
+//! The supervisor: PID 1 of a component's container. It starts, kills, stops, pauses and restarts the component's
+//! process on request, records exit codes, and proxies the links that the component dials.
 //!
-//! One loop owns all state, on the main thread, which also starts and reaps every child; the kernel watches that thread. The proxies of the
-//! links have a thread of their own, and so has the output of each generation. What has to outlive the container stands in a
-//! file: a container that starts again goes on counting, leaves down what was held down, and cuts what was cut, under a lease that begins
-//! anew: nobody could renew it while there was no container.
+//! One loop on the main thread owns all state, and starts and reaps every child, because the parent-death signal is
+//! tied to the spawning thread. The link proxies and each generation's output have their own threads. State that must
+//! outlive the container is stored in a file: a restarted container continues the counters, keeps a killed process down
+//! and restores link faults. It starts a new lease, because renewal was impossible while the container was down.
 //!
-//! A program that ends by itself stays down until somebody says otherwise: its end is an event, and never a loop of restarts.
+//! A process that exits on its own stays down until a start is requested. The exit is reported as an event and never
+//! causes a restart loop.
 
 pub mod protocol;
 
 mod files;
-mod memory;
+mod oom;
 mod output;
 pub mod probe;
 mod state;
-mod stresses;
+mod stressors;
 pub(super) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,29 +38,29 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::codec::{FramedRead, LinesCodec};
 use trialnet_model::crash::ExitLog;
-use trialnet_model::error::{Trouble, node_trouble};
-use trialnet_model::link::{LinkId, LinkLook, LinkShape, PROBER};
+use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape, PROBER};
 use trialnet_model::process::RunState;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::volume::{Copying, Damage};
+use trialnet_model::volume::{Damage, SnapshotOp};
 use trialnet_model::{Ms, Stress};
 
 use self::output::{Log, Output};
-use self::probe::{Answer, Prober, Question};
-use self::protocol::{Ask, Call, MAX_REQUEST, PROTOCOL, Reply, Said, Spec, token_digest};
+use self::probe::{Prober, ProberRequest, ProberResponse};
+use self::protocol::{Call, MAX_REQUEST, PROTOCOL, Reply, Spec, SupervisorMessage, SupervisorRequest, token_digest};
 use self::state::State;
-use self::stresses::Stresses;
-use super::guard::tell;
+use self::stressors::Stressors;
 use super::lease::Lease;
+use super::link_probe::LinkProbe;
+use super::local_supervisor::send_message;
+use super::process_table::{self, ProcessId};
 use super::proxy::{Links, Shape};
-use super::reach::Way;
-use super::table::{self, Proc};
-use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, guard, launch, nodes, snapshots};
+use super::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, corrupt, launch, local_supervisor, nodes, snapshots};
 
 /// Arguments of the hidden subcommand `supervise`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SuperviseArgs {
-    /// The file that says what to run
+    /// The JSON file that specifies what to run
     #[arg(long)]
     pub spec: PathBuf,
 }
@@ -67,33 +68,33 @@ pub struct SuperviseArgs {
 /// Arguments of the hidden subcommand `supervise-install`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct InstallArgs {
-    /// The folder to which the files beside this program are copied
+    /// The destination for the contents of this binary's directory
     pub to: PathBuf,
 }
 
-/// How long processes have to go after SIGKILL.
-const KILL_LIMIT: Duration = Duration::from_secs(2);
-/// Between two looks whether they have.
-const KILL_EVERY: Duration = Duration::from_millis(5);
-/// How many troubles are kept for whoever comes.
-const TROUBLES: usize = 100;
-/// How long the last words may take to get out.
-const FLUSH_LIMIT: Duration = Duration::from_millis(200);
-/// The supervisor cannot do its work.
+/// How long to wait for processes to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between checks whether they have exited.
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The maximum number of unacknowledged errors kept for later connections.
+const MAX_UNACKED_ERRORS: usize = 100;
+/// How long to wait for pending responses at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
+/// The exit code if the supervisor itself fails.
 const CANNOT_RUN: u8 = 125;
-/// As a shell says that SIGKILL ended a program.
+/// The exit code that a shell reports for SIGKILL.
 const KILLED: u8 = 137;
 
-/// Runs as the supervisor, until SIGTERM or an order to crash.
+/// Runs the supervisor until SIGTERM or a crash request.
 #[must_use]
 pub fn run(SuperviseArgs { spec }: &SuperviseArgs) -> ExitCode {
     finish(try_run(spec).map(ExitCode::from))
 }
 
-/// Copies trialnet's own program, with whatever libraries lie beside it, to a folder that other containers mount.
+/// Copies the trialnet binary and any bundled libraries to a directory that other containers mount.
 #[must_use]
 pub fn install(InstallArgs { to }: &InstallArgs) -> ExitCode {
-    // A program that was started through its loader is seen as that, which lies in the same folder.
+    // If trialnet was started through its loader, this is the loader's path, which is in the same directory.
     let exe = std::env::current_exe();
     let copied = exe.and_then(|exe| files::install(exe.parent().unwrap_or(Path::new("/")), to));
     finish(copied.map(|()| ExitCode::SUCCESS))
@@ -108,7 +109,7 @@ fn finish(result: io::Result<ExitCode>) -> ExitCode {
 
 /// Writes a line to standard error, which is part of the container's log.
 fn log(what: impl std::fmt::Display) {
-    // Nothing can be done about a log that cannot be written.
+    // There is nowhere to report a failure to log.
     drop(writeln!(io::stderr(), "trialnet supervise: {what}"));
 }
 
@@ -116,7 +117,7 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     let mut spec: Spec = serde_json::from_slice(&fs_err::read(spec)?)?;
     if spec.protocol != PROTOCOL {
         return Err(io::Error::other(format!(
-            "the spec is of version {}, this program of version {PROTOCOL}",
+            "the spec has protocol version {}, but this binary uses version {PROTOCOL}",
             spec.protocol
         )));
     }
@@ -126,8 +127,9 @@ fn try_run(spec: &Path) -> io::Result<u8> {
             Err(reason) => return Ok(launch::report_not_found(&reason)),
         }
     }
-    guard::raise_file_limit();
-    // The first process of a container inherits orphans anyway; so does any other one then, and nothing that it starts escapes.
+    local_supervisor::raise_file_limit();
+    // PID 1 adopts orphans anyway. As a subreaper, the supervisor also does when it is not PID 1, so no descendant
+    // escapes.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_child_subreaper(true)?;
     // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.
@@ -145,94 +147,97 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     result
 }
 
-/// Supervises to the end, and returns the exit code.
+/// Runs the main loop and returns the exit code.
 async fn supervise(spec: Spec, proxies: Handle) -> io::Result<u8> {
-    // Before anything starts, so that no exit is missed.
+    // Install the handler before starting any child, so that no exit is missed.
     let mut children = signal(SignalKind::child())?;
-    // Whatever an image declares as its stop signal means that the container has to end.
+    // An image can declare any of these as its stop signal.
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut quit = signal(SignalKind::quit())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let listener = TcpListener::bind(("127.0.0.1", spec.control))
-        .await
-        .map_err(|error| io::Error::new(error.kind(), format!("listen at 127.0.0.1:{}: {error}", spec.control)))?;
-    let (hear, mut heard) = mpsc::unbounded_channel();
-    let (tell_grace, mut graces) = mpsc::unbounded_channel();
-    let mut conversations = JoinSet::new();
-    let mut supervisor = Supervisor::new(spec, proxies, tell_grace)?;
-    supervisor.begin();
+    let listener = TcpListener::bind(("127.0.0.1", spec.control)).await.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("cannot listen on 127.0.0.1:{}: {error}", spec.control),
+        )
+    })?;
+    let (input_tx, mut input_rx) = mpsc::unbounded_channel();
+    let (grace_tx, mut graces) = mpsc::unbounded_channel();
+    let mut tasks = JoinSet::new();
+    let mut supervisor = Supervisor::new(spec, proxies, grace_tx)?;
+    supervisor.restore_and_start();
 
     let mut next = 0;
     let code = loop {
-        if let Some(code) = supervisor.over {
+        if let Some(code) = supervisor.exit_code {
             break code;
         }
-        let lease_ends = supervisor.lease.ends();
+        let lease_ends = supervisor.lease.deadline();
         tokio::select! {
             _ = children.recv() => supervisor.reap().await,
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
                     next += 1;
-                    let (say, sayings) = mpsc::unbounded_channel();
-                    supervisor.connections.insert(next, Connection { say, greeted: false });
-                    conversations.spawn(converse(stream, next, hear.clone(), sayings));
+                    let (sender, outgoing) = mpsc::unbounded_channel();
+                    supervisor.connections.insert(next, Connection { sender, authenticated: false });
+                    tasks.spawn(serve_connection(stream, next, input_tx.clone(), outgoing));
                 }
-                // Out of file descriptors, or gone already: neither is helped by asking again at once.
+                // Out of file descriptors, or the client has disconnected; an immediate retry would not help.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             },
-            Some(words) = heard.recv() => supervisor.hear(words),
-            Some(generation) = graces.recv() => supervisor.grace_over(generation),
-            () = guard::sleep_until(lease_ends) => supervisor.lease_over(),
+            Some(input) = input_rx.recv() => supervisor.handle_input(input),
+            Some(generation) = graces.recv() => supervisor.on_grace_expiry(generation),
+            () = local_supervisor::sleep_until(lease_ends) => supervisor.on_lease_expiry(),
             _ = term.recv() => supervisor.terminate(),
             _ = interrupt.recv() => supervisor.terminate(),
             _ = quit.recv() => supervisor.terminate(),
             _ = hangup.recv() => {}
-            Some(_) = conversations.join_next() => {}
+            Some(_) = tasks.join_next() => {}
         }
     };
-    // The last answers go out, and the other ends have a moment to close: with bytes of theirs unread, ours might be lost.
+    // Flush the last responses and let the clients close first: closing with unread input could discard them.
     drop(supervisor);
-    drop(tokio::time::timeout(FLUSH_LIMIT, conversations.join_all()).await);
+    drop(tokio::time::timeout(FLUSH_TIMEOUT, tasks.join_all()).await);
     Ok(code)
 }
 
-/// Something came over a connection.
+/// Input from a control connection.
 #[derive(Debug)]
-enum Heard {
+enum ConnectionEvent {
     Line { from: u64, line: String },
     Closed { from: u64 },
 }
 
-/// A connection to whoever tells the supervisor what to do.
+/// A control connection.
 #[derive(Debug)]
 struct Connection {
-    say: mpsc::UnboundedSender<String>,
-    /// Whether it has said hello: from then on it is told of everything.
-    greeted: bool,
+    sender: mpsc::UnboundedSender<String>,
+    /// Whether it has authenticated, after which it receives all events and errors.
+    authenticated: bool,
 }
 
-/// A question: the connection and its id there.
-type Asker = (u64, u64);
+/// Identifies a request: the connection ID and the request ID.
+type RequestKey = (u64, u64);
 
-/// Carries a connection, so that one that does not keep up never holds the loop up.
-async fn converse(
+/// Reads and writes a connection in its own task, so that a slow client never blocks the main loop.
+async fn serve_connection(
     stream: TcpStream,
     from: u64,
-    hear: mpsc::UnboundedSender<Heard>,
-    mut sayings: mpsc::UnboundedReceiver<String>,
+    input_tx: mpsc::UnboundedSender<ConnectionEvent>,
+    mut outgoing: mpsc::UnboundedReceiver<String>,
 ) {
     drop(stream.set_nodelay(true));
     let (reader, mut writer) = stream.into_split();
     let listen = async move {
         let mut lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST));
         while let Some(Ok(line)) = lines.next().await {
-            drop(hear.send(Heard::Line { from, line }));
+            drop(input_tx.send(ConnectionEvent::Line { from, line }));
         }
-        drop(hear.send(Heard::Closed { from }));
+        drop(input_tx.send(ConnectionEvent::Closed { from }));
     };
     let speak = async move {
-        while let Some(line) = sayings.recv().await {
+        while let Some(line) = outgoing.recv().await {
             if writer.write_all(line.as_bytes()).await.is_err() {
                 return;
             }
@@ -242,12 +247,12 @@ async fn converse(
     tokio::join!(listen, speak);
 }
 
-/// What follows when the process is gone.
+/// How the supervisor exits once the process has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// The supervisor ends with this code.
+enum ExitPlan {
+    /// Exit with this code.
     With(u8),
-    /// The supervisor ends with the process's code.
+    /// Exit with the process's code.
     AsProcess,
 }
 
@@ -266,299 +271,320 @@ struct Supervisor {
     spec: Spec,
     state: State,
     log: Log,
-    /// Of the last generation.
+    /// The output of the latest generation.
     output: Option<Output>,
     links: Links,
     prober: Prober,
-    stresses: Stresses,
+    stressors: Stressors,
     paused: bool,
-    /// When it is over, faults revert.
+    /// Faults are reverted when this lease expires.
     lease: Lease,
-    /// The lease was over and the process could not be started.
-    owes_start: bool,
-    /// The first volume is read-only for a fault.
-    locked: bool,
-    /// Another component of the node is held down.
-    attends: bool,
+    /// Whether the restart after a lease expiry has yet to succeed.
+    restart_pending: bool,
+    /// Whether a fault has made the first volume read-only.
+    read_only: bool,
+    /// Whether a fault keeps another component of the node down.
+    sibling_down: bool,
     connections: BTreeMap<u64, Connection>,
-    /// Who is answered when all processes are gone.
-    awaited_by: Vec<Asker>,
-    /// Troubles that nobody has heeded yet, by their ids: a connection may break with what was said over it.
-    unheeded: VecDeque<(u64, Trouble)>,
-    /// The id of the last one.
-    last_trouble: u64,
-    /// How many processes the kernel had ended for want of memory when the process was started.
-    memory_kills: u64,
-    tell_grace: mpsc::UnboundedSender<u32>,
+    /// The requests to respond to once all processes have exited.
+    exit_waiters: Vec<RequestKey>,
+    /// Unacknowledged errors with their IDs, kept because a connection can break before delivery.
+    unacked_errors: VecDeque<(u64, InfraError)>,
+    /// The ID of the latest error.
+    last_error_id: u64,
+    /// The container's OOM kill count when the process was started.
+    oom_kills: u64,
+    grace_tx: mpsc::UnboundedSender<u32>,
     grace: Grace,
-    end: Option<End>,
-    /// The exit code, when it is over.
-    over: Option<u8>,
+    exit_plan: Option<ExitPlan>,
+    /// The supervisor's exit code. Setting it ends the main loop.
+    exit_code: Option<u8>,
 }
 
 impl Supervisor {
-    /// Reads the state and opens the links.
-    fn new(spec: Spec, proxies: Handle, tell_grace: mpsc::UnboundedSender<u32>) -> io::Result<Self> {
+    /// Loads the state and opens the links.
+    fn new(spec: Spec, proxies: Handle, grace_tx: mpsc::UnboundedSender<u32>) -> io::Result<Self> {
         let mut state = State::open(&spec.state, &spec.component, spec.started)?;
         if state.is_new() {
-            state.shape(&spec.shapes)?;
+            state.set_links(&spec.shapes)?;
         }
         let mut links = Links::new(proxies);
         for link in &spec.links {
             links.open_named(link.clone()).map_err(|error| {
                 let (at, to) = (link.listen, &link.link.to);
-                io::Error::new(error.kind(), format!("listen at {at} for the link to {to}: {error}"))
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot listen on {at} for the link to {to}: {error}"),
+                )
             })?;
         }
         Ok(Self {
             prober: Prober::new(spec.own.clone()),
             log: Log::stdout()?,
-            stresses: Stresses::new(spec.own.clone(), spec.volumes.first().cloned()),
+            stressors: Stressors::new(spec.own.clone(), spec.volumes.first().cloned()),
             spec,
             state,
             output: None,
             links,
             paused: false,
             lease: Lease::default(),
-            owes_start: false,
-            locked: false,
-            attends: false,
+            restart_pending: false,
+            read_only: false,
+            sibling_down: false,
             connections: BTreeMap::new(),
-            awaited_by: Vec::new(),
-            unheeded: VecDeque::new(),
-            last_trouble: 0,
-            memory_kills: 0,
-            tell_grace,
+            exit_waiters: Vec::new(),
+            unacked_errors: VecDeque::new(),
+            last_error_id: 0,
+            oom_kills: 0,
+            grace_tx,
             grace: Grace::None,
-            end: None,
-            over: None,
+            exit_plan: None,
+            exit_code: None,
         })
     }
 
-    /// Goes on where the container before this one was, or begins.
-    fn begin(&mut self) {
-        // A file of another spec may know links that are none any more; some faults do not outlast a container.
+    /// Restores the previous container's state, if any, and starts the process unless it is held down.
+    fn restore_and_start(&mut self) {
+        // Skip links that the current spec lacks, and faults that do not survive a container restart.
         let known = self.state.links().iter();
         let stays = |shape: &&LinkShape| self.links.has(&shape.link) && !shape.drops;
         let shapes: Vec<LinkShape> = known.filter(stays).cloned().collect();
         self.set_links(&shapes);
-        // A process that was there died with its container; how, only the platform knows.
+        // A process recorded as running died with its container; only the kubelet knows its exit status.
         let exited = self
             .state
-            .exited(&self.spec.component, (None, None), &ExitLog::default());
-        self.happened(exited);
+            .record_exit(&self.spec.component, (None, None), &ExitLog::default());
+        self.report_event(exited);
         if self.is_held_down() {
-            self.hold_lease();
+            self.renew_lease();
         }
-        if !self.state.held()
-            && let Err(trouble) = self.start()
+        if !self.state.is_held()
+            && let Err(error) = self.start()
         {
-            self.complain(trouble);
+            self.report_error(error);
         }
     }
 
-    fn hear(&mut self, heard: Heard) {
-        match heard {
-            Heard::Closed { from } => drop(self.connections.remove(&from)),
-            Heard::Line { from, line } => match serde_json::from_str(&line) {
-                Ok(Call { id, ask }) => self.handle((from, id), ask),
+    fn handle_input(&mut self, input: ConnectionEvent) {
+        match input {
+            ConnectionEvent::Closed { from } => drop(self.connections.remove(&from)),
+            ConnectionEvent::Line { from, line } => match serde_json::from_str(&line) {
+                Ok(Call { id, ask: request }) => self.handle((from, id), request),
                 Err(error) => {
-                    if let Some(Connection { say, .. }) = self.connections.remove(&from) {
-                        let trouble = self.misunderstood(format!("{error}: {line}"));
-                        tell(&say, &Said::Trouble { id: 0, trouble });
+                    if let Some(Connection { sender, .. }) = self.connections.remove(&from) {
+                        let trouble = self.protocol_error(format!("{error}: {line}"));
+                        send_message(&sender, &SupervisorMessage::Trouble { id: 0, trouble });
                     }
                 }
             },
         }
     }
 
-    fn misunderstood(&self, seen: String) -> Trouble {
-        self.trouble(
+    fn protocol_error(&self, observed: String) -> InfraError {
+        self.infra_error(
             "infra/supervisor-protocol",
-            "a question that a supervisor knows, after a hello",
-            seen,
+            "a valid supervisor request after a hello",
+            observed,
         )
     }
 
-    fn trouble(&self, code: &str, expected: impl Into<String>, seen: impl Into<String>) -> Trouble {
+    fn infra_error(&self, code: &str, expected: impl Into<String>, observed: impl Into<String>) -> InfraError {
         let expected = format!("{}: {}", self.spec.component, expected.into());
-        node_trouble(code, &self.spec.node, expected, seen)
+        node_infra_error(code, &self.spec.node, expected, observed)
     }
 
-    fn handle(&mut self, from: Asker, ask: Ask) {
-        if let Ask::Hello { after, token } = ask {
+    fn handle(&mut self, from: RequestKey, request: SupervisorRequest) {
+        if let SupervisorRequest::Hello { after, token } = request {
             // Comparing digests does not leak the token through timing.
             if token_digest(&token) == self.spec.token_digest {
-                return self.greet(from, after);
+                return self.handle_hello(from, after);
             }
             return self.refuse(from, "the token is wrong");
         }
         if !self
             .connections
             .get(&from.0)
-            .is_some_and(|connection| connection.greeted)
+            .is_some_and(|connection| connection.authenticated)
         {
             return self.refuse(from, "the first request has no token");
         }
-        let result = match ask {
-            Ask::Hello { .. } => Ok(()),
-            Ask::Start => {
-                self.attends = false;
+        let result = match request {
+            SupervisorRequest::Hello { .. } => Ok(()),
+            SupervisorRequest::Start => {
+                self.sibling_down = false;
                 self.start()
             }
-            Ask::Attend => {
-                self.attends = true;
-                self.hold_lease();
+            SupervisorRequest::Attend => {
+                self.sibling_down = true;
+                self.renew_lease();
                 Ok(())
             }
-            Ask::Kill => return self.end_process(from, Signal::SIGKILL),
-            Ask::Crash => return self.crash(from),
-            Ask::Stop(grace) => return self.stop(from, grace),
-            Ask::Pause => self.pause(),
-            Ask::Resume => self.resume(),
-            Ask::Shape(shapes) => self.shape(&shapes),
-            Ask::Stress(wanted) => self.stress(&wanted),
-            Ask::Stressed(fault) => return self.look_at_stress(from, &fault),
-            Ask::Heed(heard) => {
-                self.unheeded.retain(|(id, _)| *id != heard);
+            SupervisorRequest::Kill => return self.stop_and_hold(from, Signal::SIGKILL),
+            SupervisorRequest::Crash => return self.crash(from),
+            SupervisorRequest::Stop(grace) => return self.stop(from, grace),
+            SupervisorRequest::Pause => self.pause(),
+            SupervisorRequest::Resume => self.resume(),
+            SupervisorRequest::Shape(shapes) => self.shape(&shapes),
+            SupervisorRequest::Stress(requested) => self.stress(&requested),
+            SupervisorRequest::Stressed(fault) => return self.probe_stressor(from, &fault),
+            SupervisorRequest::Heed(acked_id) => {
+                self.unacked_errors.retain(|(id, _)| *id != acked_id);
                 Ok(())
             }
-            Ask::Renew => {
-                if self.lease.ends().is_some() {
-                    self.hold_lease();
+            SupervisorRequest::Renew => {
+                if self.lease.deadline().is_some() {
+                    self.renew_lease();
                 }
                 Ok(())
             }
-            Ask::Wipe => self.wipe(),
-            Ask::Corrupt(damages) => self.corrupt(&damages),
-            Ask::Copy(copying) => self.copy(&copying),
-            Ask::Read(file) => {
+            SupervisorRequest::Wipe => self.wipe(),
+            SupervisorRequest::Corrupt(damages) => self.corrupt(&damages),
+            SupervisorRequest::Copy(copying) => self.copy(&copying),
+            SupervisorRequest::Read(file) => {
                 let read = self
-                    .data()
+                    .data_volume()
                     .and_then(|data| snapshots::read(&self.spec.node, data, &file));
-                return self.answer(from, read.map(Reply::Text));
+                return self.respond(from, read.map(Reply::Text));
             }
-            Ask::Lock(on) => {
-                self.locked = on;
+            SupervisorRequest::Lock(on) => {
+                self.read_only = on;
                 if on {
-                    self.hold_lease();
+                    self.renew_lease();
                 }
                 Ok(())
             }
-            Ask::Volume => return self.look_at_volume(from),
-            Ask::Digests(pattern) => return self.look_at_files(from, pattern),
-            Ask::State => return self.look_at_process(from),
-            Ask::Probe { links, look } => return self.look_at_links(from, &links, &look),
-            Ask::Sockets => {
+            SupervisorRequest::Volume => return self.probe_volume(from),
+            SupervisorRequest::Digests(pattern) => return self.probe_files(from, pattern),
+            SupervisorRequest::State => return self.probe_process(from),
+            SupervisorRequest::Probe { links, look } => return self.probe_links(from, &links, &look),
+            SupervisorRequest::Sockets => {
                 let program = self.state.running().map(|process| process.proc.pid);
                 let links = self.spec.links.clone();
-                return self.pass_on(from, Question::Sockets { program, links });
+                return self.forward_to_prober(from, ProberRequest::Sockets { program, links });
             }
-            Ask::Listen => return self.pass_on(from, Question::Listen),
-            Ask::Send { to, sender, volley } => return self.pass_on(from, Question::Send { to, sender, volley }),
-            Ask::Heard { port } => return self.pass_on(from, Question::Heard { port }),
+            SupervisorRequest::Listen => return self.forward_to_prober(from, ProberRequest::Listen),
+            SupervisorRequest::Send {
+                to,
+                sender,
+                volley: burst,
+            } => {
+                return self.forward_to_prober(
+                    from,
+                    ProberRequest::Send {
+                        to,
+                        sender,
+                        volley: burst,
+                    },
+                );
+            }
+            SupervisorRequest::Heard { port } => return self.forward_to_prober(from, ProberRequest::Heard { port }),
         };
-        self.answer(from, result.map(|()| Reply::Done));
+        self.respond(from, result.map(|()| Reply::Done));
     }
 
-    /// Answers an unauthenticated request and closes its connection.
-    fn refuse(&mut self, from: Asker, reason: &str) {
-        let error = self.trouble("infra/supervisor-refused", "the token of the run", reason);
-        self.answer(from, Err(error));
+    /// Rejects an unauthenticated request and closes its connection.
+    fn refuse(&mut self, from: RequestKey, reason: &str) {
+        let error = self.infra_error("infra/supervisor-refused", "the token of the run", reason);
+        self.respond(from, Err(error));
         self.connections.remove(&from.0);
     }
 
-    fn greet(&mut self, (from, id): Asker, after: u64) {
+    fn handle_hello(&mut self, (from, id): RequestKey, after: u64) {
         let Some(connection) = self.connections.get_mut(&from) else {
             return;
         };
-        connection.greeted = true;
+        connection.authenticated = true;
         let hello = Reply::Hello {
             protocol: PROTOCOL,
             node: self.spec.node.clone(),
             component: self.spec.component.clone(),
-            last: self.state.last(),
+            last: self.state.last_event_number(),
             container: self.state.container(),
         };
-        let say = connection.say.clone();
-        tell(&say, &Said::Answer { id, result: Ok(hello) });
-        // As they were said: why goes before what.
-        for (id, trouble) in &self.unheeded {
-            let (id, trouble) = (*id, trouble.clone());
-            tell(&say, &Said::Trouble { id, trouble });
+        let sender = connection.sender.clone();
+        send_message(&sender, &SupervisorMessage::Answer { id, result: Ok(hello) });
+        // Replay errors before events, as originally sent: the cause precedes the exit.
+        for (id, error) in &self.unacked_errors {
+            let (id, error) = (*id, error.clone());
+            send_message(&sender, &SupervisorMessage::Trouble { id, trouble: error });
         }
-        for (number, event) in self.state.after(after) {
+        for (number, event) in self.state.events_after(after) {
             let (number, event) = (*number, event.clone());
-            tell(&say, &Said::Event { number, event });
+            send_message(&sender, &SupervisorMessage::Event { number, event });
         }
     }
 
-    fn answer(&self, (from, id): Asker, result: Result<Reply, Trouble>) {
+    fn respond(&self, (from, id): RequestKey, result: Result<Reply, InfraError>) {
         if let Some(connection) = self.connections.get(&from) {
-            tell(&connection.say, &Said::Answer { id, result });
+            send_message(&connection.sender, &SupervisorMessage::Answer { id, result });
         }
     }
 
-    /// Says something to all who have said hello.
-    fn announce(&self, said: &Said) {
-        for connection in self.connections.values().filter(|connection| connection.greeted) {
-            tell(&connection.say, said);
+    /// Sends a message to all authenticated connections.
+    fn broadcast(&self, message: &SupervisorMessage) {
+        for connection in self.connections.values().filter(|connection| connection.authenticated) {
+            send_message(&connection.sender, message);
         }
     }
 
-    /// Says that something failed: in the container's log, to all, and to whoever comes until somebody heeds it.
-    fn complain(&mut self, trouble: Trouble) {
-        log(format_args!("{}: {trouble}", trouble.code));
+    /// Logs and broadcasts an error, and repeats it on new connections until it is acknowledged.
+    fn report_error(&mut self, error: InfraError) {
+        log(format_args!("{}: {error}", error.code));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now = now.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(0));
-        // Another one than any before, of this container and, as long as clocks go on, of those before it.
-        let id = self.last_trouble.max(now) + 1;
-        self.last_trouble = id;
-        self.unheeded.push_back((id, trouble.clone()));
-        if self.unheeded.len() > TROUBLES {
-            self.unheeded.pop_front();
+        // Unique in this container, and across containers unless the clock goes backwards.
+        let id = self.last_error_id.max(now) + 1;
+        self.last_error_id = id;
+        self.unacked_errors.push_back((id, error.clone()));
+        if self.unacked_errors.len() > MAX_UNACKED_ERRORS {
+            self.unacked_errors.pop_front();
         }
-        self.announce(&Said::Trouble { id, trouble });
+        self.broadcast(&SupervisorMessage::Trouble { id, trouble: error });
     }
 
-    /// Says what happened to the process.
-    fn happened(&mut self, event: Option<(u64, NodeEvent, io::Result<()>)>) {
+    /// Broadcasts a process event, and reports any failure to save it.
+    fn report_event(&mut self, event: Option<(u64, NodeEvent, io::Result<()>)>) {
         if let Some((number, event, saved)) = event {
-            self.announce(&Said::Event { number, event });
-            self.kept(saved);
+            self.broadcast(&SupervisorMessage::Event { number, event });
+            self.check_saved(saved);
         }
     }
 
-    fn kept(&mut self, saved: io::Result<()>) {
+    fn check_saved(&mut self, saved: io::Result<()>) {
         if let Err(error) = saved {
-            self.complain(self.trouble("infra/io", "the supervisor's state written", error.to_string()));
+            self.report_error(self.infra_error("infra/io", "the supervisor's state to be saved", error.to_string()));
         }
     }
 
-    fn start(&mut self) -> Result<(), Trouble> {
+    fn start(&mut self) -> Result<(), InfraError> {
         if self.state.running().is_some() {
-            return Err(self.trouble("infra/node-runs", "a process that is down", "it runs already"));
+            return Err(self.infra_error(
+                "infra/node-runs",
+                "a process that is down",
+                "the process is already running",
+            ));
         }
-        files::write(&self.spec, self.locked)?;
+        files::write(&self.spec, self.read_only)?;
         let proc = self.spawn().map_err(|error| {
             let program = self.spec.program.as_deref().unwrap_or(Path::new("trialnet"));
-            self.trouble(
+            self.infra_error(
                 "infra/start-failed",
-                format!("{} started", program.display()),
+                format!("{} to start", program.display()),
                 error.to_string(),
             )
         })?;
         let Spec { component, version, .. } = &self.spec;
-        let started = self.state.started(proc, component, version);
-        self.happened(Some(started));
-        let released = self.state.hold(false);
-        self.kept(released);
-        self.owes_start = false;
+        let started = self.state.record_start(proc, component, version);
+        self.report_event(Some(started));
+        let released = self.state.set_held(false);
+        self.check_saved(released);
+        self.restart_pending = false;
         Ok(())
     }
 
-    /// Starts the next generation. Does not wait for anything. A program that cannot be executed is seen as its exit, with a line of the shim that says so.
-    fn spawn(&mut self) -> io::Result<Proc> {
+    /// Starts the next generation without waiting for it. If the binary cannot be executed, the shim logs the reason
+    /// and exits.
+    fn spawn(&mut self) -> io::Result<ProcessId> {
         let Spec {
             run,
             node,
@@ -576,12 +602,12 @@ impl Supervisor {
             Some(program) => (program.clone(), args.clone()),
             None => (PathBuf::from(exe), [first, args].concat()),
         };
-        self.memory_kills = memory::kills();
+        self.oom_kills = oom::oom_kills();
         let marker = nodes::marker(component, version, self.state.generation() + 1);
         let (writer, output) = Output::open(&self.log, marker)?;
-        let mut command = nodes::through_shim(Path::new(exe), first, &program, &args);
+        let mut command = nodes::shim_command(Path::new(exe), first, &program, &args);
         launch::unset_inherited(&mut command, &self.spec.unset_env);
-        // Dropped without a wait: whatever ends is reaped by the loop.
+        // The main loop reaps the child.
         let child = command
             .env("HOME", home)
             .envs(env)
@@ -594,118 +620,118 @@ impl Supervisor {
             .spawn()?;
         self.output = Some(output);
         let pid = child.id();
-        Ok(Proc::now(pid).unwrap_or(Proc { pid, start: 0 }))
+        Ok(ProcessId::from_pid(pid).unwrap_or(ProcessId { pid, start: 0 }))
     }
 
-    fn crash(&mut self, from: Asker) {
-        self.end = Some(End::With(KILLED));
+    fn crash(&mut self, from: RequestKey) {
+        self.exit_plan = Some(ExitPlan::With(KILLED));
         if self.state.running().is_none() {
-            self.answer(from, Ok(Reply::Done));
-            self.over = Some(KILLED);
+            self.respond(from, Ok(Reply::Done));
+            self.exit_code = Some(KILLED);
             return;
         }
         let saved = self.state.expect_exit();
-        self.kept(saved);
-        self.awaited_by.push(from);
-        self.end_all(Signal::SIGKILL);
+        self.check_saved(saved);
+        self.exit_waiters.push(from);
+        self.terminate_all(Signal::SIGKILL);
     }
 
-    fn stop(&mut self, from: Asker, grace: Ms) {
+    fn stop(&mut self, from: RequestKey, grace: Ms) {
         if self.state.running().is_some() {
-            let (generation, tell) = (self.state.generation(), self.tell_grace.clone());
+            let (generation, tell) = (self.state.generation(), self.grace_tx.clone());
             tokio::spawn(async move {
                 tokio::time::sleep(grace.duration()).await;
                 let _: Result<(), _> = tell.send(generation);
             });
         }
-        self.end_process(from, Signal::SIGTERM);
+        self.stop_and_hold(from, Signal::SIGTERM);
     }
 
-    fn grace_over(&mut self, generation: u32) {
+    fn on_grace_expiry(&mut self, generation: u32) {
         if self.state.running().is_some() && generation == self.state.generation() {
-            self.end_all(Signal::SIGKILL);
+            self.terminate_all(Signal::SIGKILL);
         }
     }
 
-    /// Sends every process of the program SIGTERM, which starts the grace period, or SIGKILL, which ends it.
-    fn end_all(&mut self, signal: Signal) {
+    /// Sends all of the component's processes SIGTERM, which starts the grace period, or SIGKILL, which ends it.
+    fn terminate_all(&mut self, signal: Signal) {
         self.grace = match (signal, self.grace) {
             (Signal::SIGTERM, Grace::None) => Grace::Running,
             (Signal::SIGTERM, grace) => grace,
-            // The leader's exit code would hide that the rest of the program was killed.
+            // The leader's exit code would hide that the other processes were killed.
             (_, Grace::LeaderExited(_)) => Grace::LeaderExited((None, Some(signal as i32))),
             _ => Grace::None,
         };
         let group = self.state.running().map(|process| process.proc.pid);
         // Once each: many nodes treat a second SIGTERM as a request to exit immediately.
         let mut detached = self.processes();
-        detached.retain(|&pid| table::group_of(pid) != group);
+        detached.retain(|&pid| process_table::group_of(pid) != group);
         if let Some(group) = group {
-            table::signal_group(group, signal);
+            process_table::signal_group(group, signal);
         }
         for pid in detached {
-            table::signal(pid, signal);
+            process_table::signal(pid, signal);
         }
     }
 
-    /// Signals the process, which is to end and to stay down, and answers when it has.
-    fn end_process(&mut self, from: Asker, with: Signal) {
-        // Written before the signal: should the container end with it, the next one knows.
-        let saved = self.state.hold(true).and_then(|()| self.state.expect_exit());
-        self.kept(saved);
-        self.hold_lease();
+    /// Signals the process to exit, holds it down, and responds when it has exited.
+    fn stop_and_hold(&mut self, from: RequestKey, with: Signal) {
+        // Save before signaling, in case the container exits with the process.
+        let saved = self.state.set_held(true).and_then(|()| self.state.expect_exit());
+        self.check_saved(saved);
+        self.renew_lease();
         if self.state.running().is_none() {
-            return self.answer(from, Ok(Reply::Done));
+            return self.respond(from, Ok(Reply::Done));
         }
-        self.awaited_by.push(from);
-        self.end_all(with);
-        self.let_go_on();
+        self.exit_waiters.push(from);
+        self.terminate_all(with);
+        self.resume_all();
     }
 
-    /// The platform ends the container.
+    /// Handles the container's stop signal from the kubelet.
     fn terminate(&mut self) {
         if self.state.running().is_none() {
-            self.over = Some(0);
+            self.exit_code = Some(0);
             return;
         }
-        self.end = Some(End::AsProcess);
+        self.exit_plan = Some(ExitPlan::AsProcess);
         let saved = self.state.expect_exit();
-        self.kept(saved);
-        self.end_all(Signal::SIGTERM);
-        self.let_go_on();
+        self.check_saved(saved);
+        self.terminate_all(Signal::SIGTERM);
+        self.resume_all();
     }
 
-    /// Ends a pause, whoever began it: a halted process takes no notice of anything but SIGKILL.
-    fn let_go_on(&mut self) {
+    /// Resumes all processes, however they were paused. A paused process reacts only to SIGKILL.
+    fn resume_all(&mut self) {
         self.signal_all(Signal::SIGCONT);
         self.paused = false;
     }
 
-    fn pause(&mut self) -> Result<(), Trouble> {
-        self.must_run()?;
+    fn pause(&mut self) -> Result<(), InfraError> {
+        self.require_running()?;
         self.signal_all(Signal::SIGSTOP);
         self.paused = true;
-        self.hold_lease();
+        self.renew_lease();
         Ok(())
     }
 
-    fn resume(&mut self) -> Result<(), Trouble> {
-        self.must_run()?;
-        self.let_go_on();
+    fn resume(&mut self) -> Result<(), InfraError> {
+        self.require_running()?;
+        self.resume_all();
         Ok(())
     }
 
-    fn must_run(&self) -> Result<(), Trouble> {
+    fn require_running(&self) -> Result<(), InfraError> {
         match self.state.running() {
             Some(_) => Ok(()),
-            None => Err(self.trouble("infra/node-down", "a process that runs", "it does not")),
+            None => Err(self.infra_error("infra/node-down", "a running process", "the process is down")),
         }
     }
 
-    /// Signals all processes of the program, also those that come while it does.
+    /// Signals all of the component's processes, including any that start meanwhile.
     fn signal_all(&self, signal: Signal) {
         if let Some(process) = self.state.running() {
-            table::signal_group(process.proc.pid, signal);
+            process_table::signal_group(process.proc.pid, signal);
         }
         let mut signalled = BTreeSet::new();
         loop {
@@ -715,189 +741,187 @@ impl Supervisor {
                 return;
             }
             for pid in more {
-                table::signal(pid, signal);
+                process_table::signal(pid, signal);
             }
         }
     }
 
-    /// All processes of the program: whatever was started here, is no prober and does not stress.
+    /// Returns the component's processes: all descendants except probers and stressors.
     fn processes(&self) -> Vec<u32> {
         let probers = self.prober.pids();
-        let mut all = table::descendants(std::process::id());
-        all.retain(|pid| !probers.contains(pid) && !self.stresses.has(*pid));
+        let mut all = process_table::descendants(std::process::id());
+        all.retain(|pid| !probers.contains(pid) && !self.stressors.has(*pid));
         all
     }
 
-    fn wipe(&self) -> Result<(), Trouble> {
-        self.must_be_down("it runs: stop it before a wipe")?;
+    fn wipe(&self) -> Result<(), InfraError> {
+        self.require_down("the process is running; stop it before wiping its data")?;
         files::wipe(&self.spec.node, &self.spec.volumes)
     }
 
-    fn corrupt(&self, damages: &[Damage]) -> Result<(), Trouble> {
-        self.must_be_down("it runs: hold it down before its files are damaged")?;
-        damage::damage(&self.spec.node, self.data()?, damages)
+    fn corrupt(&self, damages: &[Damage]) -> Result<(), InfraError> {
+        self.require_down("the process is running; stop it before corrupting its files")?;
+        corrupt::corrupt_files(&self.spec.node, self.data_volume()?, damages)
     }
 
-    fn copy(&self, copying: &Copying) -> Result<(), Trouble> {
-        self.must_be_down("it runs: hold it down before its data are copied")?;
-        snapshots::copy(&self.spec.node, self.data()?, copying)
+    fn copy(&self, copying: &SnapshotOp) -> Result<(), InfraError> {
+        self.require_down("the process is running; stop it before copying its data")?;
+        snapshots::copy(&self.spec.node, self.data_volume()?, copying)
     }
 
-    fn must_be_down(&self, seen: &str) -> Result<(), Trouble> {
+    fn require_down(&self, observed: &str) -> Result<(), InfraError> {
         match self.state.running() {
-            Some(_) => Err(self.trouble("infra/node-runs", "a process that is down", seen)),
+            Some(_) => Err(self.infra_error("infra/node-runs", "a process that is down", observed)),
             None => Ok(()),
         }
     }
 
-    /// Where the first volume is.
-    fn data(&self) -> Result<&Path, Trouble> {
+    /// Returns the path of the first volume.
+    fn data_volume(&self) -> Result<&Path, InfraError> {
         let first = self.spec.volumes.first().map(PathBuf::as_path);
-        first.ok_or_else(|| self.trouble("infra/home", "a volume with files", "it has none"))
+        first.ok_or_else(|| self.infra_error("infra/home", "a data volume", "the component has no volume"))
     }
 
-    fn look_at_files(&self, from: Asker, pattern: String) {
-        let root = match self.data() {
+    fn probe_files(&self, from: RequestKey, pattern: String) {
+        let root = match self.data_volume() {
             Ok(root) => root.to_owned(),
-            Err(trouble) => return self.answer(from, Err(trouble)),
+            Err(error) => return self.respond(from, Err(error)),
         };
         let node = self.spec.node.clone();
-        self.look(from, Question::Files { node, root, pattern }, |answer| match answer {
-            Answer::Files(digests) => Some(Reply::Digests(digests)),
-            _ => None,
-        });
+        self.run_probe(
+            from,
+            ProberRequest::Files { node, root, pattern },
+            |answer| match answer {
+                ProberResponse::Files(digests) => Some(Reply::Digests(digests)),
+                _ => None,
+            },
+        );
     }
 
-    fn look_at_volume(&self, from: Asker) {
-        let root = match self.data() {
+    fn probe_volume(&self, from: RequestKey) {
+        let root = match self.data_volume() {
             Ok(root) => root.to_owned(),
-            Err(trouble) => return self.answer(from, Err(trouble)),
+            Err(error) => return self.respond(from, Err(error)),
         };
-        self.look(from, Question::Volume(root), |answer| match answer {
-            Answer::Volume(seen) => Some(Reply::Volume(seen)),
+        self.run_probe(from, ProberRequest::Volume(root), |answer| match answer {
+            ProberResponse::Volume(writable) => Some(Reply::Volume(writable)),
             _ => None,
         });
     }
 
-    fn shape(&mut self, shapes: &[LinkShape]) -> Result<(), Trouble> {
+    fn shape(&mut self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         if let Some(unknown) = shapes.iter().find(|shape| !self.links.has(&shape.link)) {
-            return Err(self.unknown(&unknown.link));
+            return Err(self.unknown_link(&unknown.link));
         }
-        let saved = self.state.shape(shapes);
-        self.kept(saved);
+        let saved = self.state.set_links(shapes);
+        self.check_saved(saved);
         self.set_links(shapes);
         Ok(())
     }
 
-    /// Makes the links what they are told to be, under the lease.
+    /// Applies the link states, and renews the lease if any link has a fault.
     fn set_links(&mut self, shapes: &[LinkShape]) {
-        let wanted: BTreeMap<_, Shape> = shapes.iter().map(|shape| (&shape.link, shape.into())).collect();
-        self.links.set(|link, _| wanted.get(link).copied().unwrap_or_default());
-        if self.links.shaped() > 0 {
-            self.hold_lease();
+        let requested: BTreeMap<_, Shape> = shapes.iter().map(|shape| (&shape.link, shape.into())).collect();
+        self.links
+            .set(|link, _| requested.get(link).copied().unwrap_or_default());
+        if self.links.shaped_count() > 0 {
+            self.renew_lease();
         }
     }
 
-    /// Makes what is used beside the program what is wanted, under the lease.
-    fn stress(&mut self, wanted: &BTreeMap<String, Stress>) -> Result<(), Trouble> {
-        if !wanted.is_empty() {
-            self.hold_lease();
+    /// Sets the stressors, and renews the lease if there are any.
+    fn stress(&mut self, requested: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        if !requested.is_empty() {
+            self.renew_lease();
         }
-        let set = self.stresses.set(wanted);
-        set.map_err(|error| {
-            self.trouble(
-                "infra/start-failed",
-                "what is to be used beside it started",
-                error.to_string(),
-            )
-        })
+        let set = self.stressors.set(requested);
+        set.map_err(|error| self.infra_error("infra/start-failed", "the stressor to start", error.to_string()))
     }
 
-    fn look_at_stress(&self, from: Asker, fault: &str) {
-        let Some(proc) = self.stresses.last(fault) else {
-            return self.answer(from, Ok(Reply::Stressed(None)));
+    fn probe_stressor(&self, from: RequestKey, fault: &str) {
+        let Some(proc) = self.stressors.last(fault) else {
+            return self.respond(from, Ok(Reply::Stressed(None)));
         };
-        self.look(from, Question::Stressed(proc), |answer| match answer {
-            Answer::Stressed(seen) => Some(Reply::Stressed(seen)),
+        self.run_probe(from, ProberRequest::Stressed(proc), |answer| match answer {
+            ProberResponse::Stressed(usage) => Some(Reply::Stressed(usage)),
             _ => None,
         });
     }
 
-    fn unknown(&self, LinkId { from, to, port }: &LinkId) -> Trouble {
-        self.trouble(
+    fn unknown_link(&self, LinkId { from, to, port }: &LinkId) -> InfraError {
+        self.infra_error(
             "infra/io",
-            "a link that it dials",
-            format!("{from} -> {to} ({port}) is none"),
+            "a link that this component dials",
+            format!("unknown link {from} -> {to} ({port})"),
         )
     }
 
-    fn hold_lease(&mut self) {
-        self.lease.hold(self.spec.lease);
+    fn renew_lease(&mut self) {
+        self.lease.renew(self.spec.lease);
     }
 
-    /// Nobody has renewed the lease of the faults: they end.
-    fn lease_over(&mut self) {
-        if !self.lease.is_over() {
+    /// Reverts all faults if the lease has expired.
+    fn on_lease_expiry(&mut self) {
+        if !self.lease.try_expire() {
             return;
         }
         let ended = self.state.generation() > 0 && self.state.running().is_none();
-        let excused = self.stresses.fills() || std::mem::take(&mut self.attends);
-        // Down by order, for want of room, or since another component was.
-        let down = self.is_held_down() || excused && ended || self.owes_start;
-        let (links, stresses) = (self.links.shaped(), self.stresses.count());
-        if links == 0 && stresses == 0 && !self.paused && !down && !self.locked {
+        let excused = self.stressors.is_filling() || std::mem::take(&mut self.sibling_down);
+        // Restart a process that is down by request, because of a full disk, or because another component was down.
+        let down = self.is_held_down() || excused && ended || self.restart_pending;
+        let (links, stresses) = (self.links.shaped_count(), self.stressors.count());
+        if links == 0 && stresses == 0 && !self.paused && !down && !self.read_only {
             return;
         }
         let process = match (down, self.paused) {
-            _ if self.locked => "ends with its container, so that the next one can write to its volume",
-            (true, _) => "is started again",
+            _ if self.read_only => "will exit with its container, so that the next container has a writable volume",
+            (true, _) => "will be restarted",
             (false, true) => "was resumed",
-            (false, false) => "was left as it is",
+            (false, false) => "was not changed",
         };
-        let seen = format!(
-            "none came; {links} links were cleared, {stresses} processes beside it ended, and the process {process}"
-        );
-        self.stresses.end_all();
-        let expected = format!("a renewal of the lease within {}", self.spec.lease);
-        let saved = self.state.shape(&[]);
-        self.kept(saved);
+        let observed =
+            format!("no renewal; cleared {links} links and killed {stresses} stressors; the process {process}");
+        self.stressors.kill_all();
+        let expected = format!("a lease renewal within {}", self.spec.lease);
+        let saved = self.state.set_links(&[]);
+        self.check_saved(saved);
         self.set_links(&[]);
         if self.paused {
-            self.let_go_on();
+            self.resume_all();
         }
-        self.complain(self.trouble("infra/lease-lost", expected, seen));
-        if self.locked {
-            return self.end_container();
+        self.report_error(self.infra_error("infra/lease-lost", expected, observed));
+        if self.read_only {
+            return self.exit_container();
         }
         if !down {
             return;
         }
-        // One that is still about to end, or cannot start yet, is looked at again.
-        self.owes_start = self.state.running().is_some() || self.start().is_err();
-        if self.owes_start {
-            self.hold_lease();
+        // If the process is still exiting or cannot start yet, retry at the next expiry.
+        self.restart_pending = self.state.running().is_some() || self.start().is_err();
+        if self.restart_pending {
+            self.renew_lease();
         }
     }
 
-    /// Ends the container, so that the platform makes another, in which the process starts.
-    fn end_container(&mut self) {
-        let saved = self.state.hold(false).and_then(|()| self.state.expect_exit());
-        self.kept(saved);
+    /// Exits the container, so that the kubelet creates a new one in which the process starts.
+    fn exit_container(&mut self) {
+        let saved = self.state.set_held(false).and_then(|()| self.state.expect_exit());
+        self.check_saved(saved);
         match self.state.running() {
             Some(_) => {
-                self.end = Some(End::With(KILLED));
-                self.end_all(Signal::SIGKILL);
+                self.exit_plan = Some(ExitPlan::With(KILLED));
+                self.terminate_all(Signal::SIGKILL);
             }
-            None => self.over = Some(KILLED),
+            None => self.exit_code = Some(KILLED),
         }
     }
 
-    /// Whether a process that once ran was told to end and to stay down.
+    /// Returns whether the process has run before and is now kept down by request.
     fn is_held_down(&self) -> bool {
-        self.state.held() && self.state.generation() > 0
+        self.state.is_held() && self.state.generation() > 0
     }
 
-    fn look_at_process(&self, from: Asker) {
+    fn probe_process(&self, from: RequestKey) {
         let generation = self.state.generation();
         let Some(process) = self.state.process() else {
             let run = RunState::Gone;
@@ -906,10 +930,10 @@ impl Supervisor {
                 generation,
                 run,
             };
-            return self.answer(from, Ok(never));
+            return self.respond(from, Ok(never));
         };
-        self.look(from, Question::State(process.proc), move |answer| match answer {
-            Answer::State(run) => Some(Reply::State {
+        self.run_probe(from, ProberRequest::State(process.proc), move |answer| match answer {
+            ProberResponse::State(run) => Some(Reply::State {
                 pid: Some(process.proc.pid),
                 generation,
                 run,
@@ -918,163 +942,182 @@ impl Supervisor {
         });
     }
 
-    /// Has the prober count or send datagrams, or list sockets.
-    fn pass_on(&self, from: Asker, question: Question) {
-        self.look(from, question, |answer| match answer {
-            Answer::Listens { port } => Some(Reply::Listens { port }),
-            Answer::Sockets(report) => Some(Reply::Sockets(report)),
-            Answer::Sent { took } => Some(Reply::Sent { took }),
-            Answer::Heard { counts, overrun } => Some(Reply::Heard { counts, overrun }),
-            Answer::State(_) | Answer::Links(_) | Answer::Files(_) | Answer::Volume(_) | Answer::Stressed(_) => None,
+    /// Forwards a datagram or socket request to the prober.
+    fn forward_to_prober(&self, from: RequestKey, request: ProberRequest) {
+        self.run_probe(from, request, |answer| match answer {
+            ProberResponse::Listens { port } => Some(Reply::Listens { port }),
+            ProberResponse::Sockets(report) => Some(Reply::Sockets(report)),
+            ProberResponse::Sent { took } => Some(Reply::Sent { took }),
+            ProberResponse::Heard { counts, overrun } => Some(Reply::Heard { counts, overrun }),
+            ProberResponse::State(_)
+            | ProberResponse::Links(_)
+            | ProberResponse::Files(_)
+            | ProberResponse::Volume(_)
+            | ProberResponse::Stressed(_) => None,
         });
     }
 
-    fn look_at_links(&self, from: Asker, wanted: &[LinkId], look: &LinkLook) {
-        let mut links = Vec::with_capacity(wanted.len());
-        for id in wanted {
+    fn probe_links(&self, from: RequestKey, requested: &[LinkId], options: &LinkProbeOptions) {
+        let mut links = Vec::with_capacity(requested.len());
+        for id in requested {
             match self.spec.links.iter().find(|link| link.link == *id) {
-                Some(link) => links.push(Way {
+                Some(link) => links.push(LinkProbe {
                     link: id.clone(),
                     address: link.listen,
-                    past: look.past.then(|| format!("{}:{}", link.host, link.port)),
-                    knock: look.knocks.get(&id.to).cloned().unwrap_or_default(),
+                    past: options.past.then(|| format!("{}:{}", link.host, link.port)),
+                    knock: options.knocks.get(&id.to).cloned().unwrap_or_default(),
                     accepts: None,
                 }),
-                None => return self.answer(from, Err(self.unknown(id))),
+                None => return self.respond(from, Err(self.unknown_link(id))),
             }
         }
-        self.look(
+        self.run_probe(
             from,
-            Question::Links {
+            ProberRequest::Links {
                 links,
-                limit: look.limit,
+                limit: options.limit,
             },
             |answer| match answer {
-                Answer::Links(evidence) => Some(Reply::Links(evidence)),
+                ProberResponse::Links(evidence) => Some(Reply::Links(evidence)),
                 _ => None,
             },
         );
     }
 
-    /// Has the prober look, beside everything else.
-    fn look(
+    /// Runs a probe in the background and responds with its result.
+    fn run_probe(
         &self,
-        (from, id): Asker,
-        question: Question,
-        reply: impl FnOnce(Answer) -> Option<Reply> + Send + 'static,
+        (from, id): RequestKey,
+        request: ProberRequest,
+        reply: impl FnOnce(ProberResponse) -> Option<Reply> + Send + 'static,
     ) {
         let Some(connection) = self.connections.get(&from) else {
             return;
         };
-        let (say, prober) = (connection.say.clone(), self.prober.clone());
-        let other = self.trouble(PROBER, "an answer to the question", "another one");
+        let (sender, prober) = (connection.sender.clone(), self.prober.clone());
+        let other = self.infra_error(
+            PROBER,
+            "a prober response that matches the request",
+            "a response of another type",
+        );
         tokio::spawn(async move {
-            let result = prober.ask(question).await.and_then(|answer| reply(answer).ok_or(other));
-            tell(&say, &Said::Answer { id, result });
+            let result = prober
+                .request(request)
+                .await
+                .and_then(|answer| reply(answer).ok_or(other));
+            send_message(&sender, &SupervisorMessage::Answer { id, result });
         });
     }
 
-    /// Takes notice of all children that have ended.
+    /// Reaps all children that have exited.
     async fn reap(&mut self) {
         let running = self.state.running().map(|process| process.proc.pid);
         let mut ended = None;
         loop {
-            let (pid, how) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+            let (pid, status) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, (Some(code), None)),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, (None, Some(signal as i32))),
-                // Interrupted, or ended by a signal that has no name here; the latter is looked for below.
+                // `EINTR` and `EINVAL` (a signal that `nix` does not know) retry; an exit lost that way is detected
+                // below.
                 Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => break,
                 Ok(_) | Err(Errno::EINTR | Errno::EINVAL) => continue,
                 Err(_) => break,
             };
             let pid = pid.as_raw().cast_unsigned();
             self.prober.reaped(pid);
-            if let Some(fault) = self.stresses.reaped(pid) {
-                let seen = format!("it ended: exit code and signal {how:?}");
-                self.complain(self.trouble("infra/stress-ended", format!("what {fault} uses beside it"), seen));
+            if let Some(fault) = self.stressors.reaped(pid) {
+                let observed = format!("the stressor exited with (code, signal) {status:?}");
+                self.report_error(self.infra_error(
+                    "infra/stress-ended",
+                    format!("a running stressor for fault {fault}"),
+                    observed,
+                ));
             }
             if running == Some(pid) {
-                ended = Some(how);
+                ended = Some(status);
             }
         }
         if let Some(pid) = running
             && ended.is_none()
-            && table::look(pid).is_none()
+            && process_table::process_status(pid).is_none()
         {
             ended = Some((None, None));
         }
-        if let Grace::LeaderExited(how) = self.grace {
-            ended = Some(how);
+        if let Grace::LeaderExited(status) = self.grace {
+            ended = Some(status);
         }
-        let Some(how) = ended else { return };
+        let Some(status) = ended else { return };
         // A launcher script may exit on SIGTERM while its child is still shutting down. The supervisor adopts the
         // child, so its exit leads here again.
-        let killed = how.1 == Some(Signal::SIGKILL as i32);
+        let killed = status.1 == Some(Signal::SIGKILL as i32);
         if self.grace != Grace::None && !killed && !self.processes().is_empty() {
-            self.grace = Grace::LeaderExited(how);
+            self.grace = Grace::LeaderExited(status);
             return;
         }
         self.grace = Grace::None;
-        self.ended(how).await;
+        self.on_exit(status).await;
     }
 
-    /// The process has ended. What it left is ended with it: a component is one thing, and a child that lives on would hold its
-    /// ports and files.
-    async fn ended(&mut self, how: (Option<i32>, Option<i32>)) {
+    /// Handles the process's exit. Kills its remaining children, which would otherwise keep the component's ports and
+    /// files open.
+    async fn on_exit(&mut self, status: (Option<i32>, Option<i32>)) {
         if let Some(process) = self.state.running() {
-            table::signal_group(process.proc.pid, Signal::SIGKILL);
+            process_table::signal_group(process.proc.pid, Signal::SIGKILL);
         }
-        let left = self.end_rest().await;
+        let left = self.kill_remaining().await;
         self.paused = false;
         let output = self.output.take();
         let mut log = match output {
             Some(output) if self.state.running().is_some_and(|process| !process.asked) => output.finish().await,
             _ => ExitLog::default(),
         };
-        // Said first: why goes before what.
-        let asked = self.state.running().is_none_or(|process| process.asked);
-        if !asked && how.1 == Some(Signal::SIGKILL as i32) && memory::kills() > self.memory_kills {
-            let seen = "OOMKilled: the kernel ended its program; give it a larger `memory_limit`";
-            self.complain(self.trouble(
+        // Report the cause before the exit event.
+        let requested_exit = self.state.running().is_none_or(|process| process.asked);
+        if !requested_exit && status.1 == Some(Signal::SIGKILL as i32) && oom::oom_kills() > self.oom_kills {
+            let observed = "OOMKilled: the kernel killed the process; increase `memory_limit`";
+            self.report_error(self.infra_error(
                 "infra/out-of-memory",
-                "no more memory used than the container's limit",
-                seen,
+                "memory usage within the container's limit",
+                observed,
             ));
-            // Beside the last words of the program itself.
-            log.push(format!("\n{seen}").as_bytes());
+            // Append it to the process's own last output.
+            log.push(format!("\n{observed}").as_bytes());
         }
-        let exited = self.state.exited(&self.spec.component, how, &log);
-        self.happened(exited);
-        for from in std::mem::take(&mut self.awaited_by) {
+        let exited = self.state.record_exit(&self.spec.component, status, &log);
+        self.report_event(exited);
+        for from in std::mem::take(&mut self.exit_waiters) {
             let result = if left.is_empty() {
                 Ok(Reply::Done)
             } else {
-                let seen = format!("{left:?} are still there {} after SIGKILL", Ms::from(KILL_LIMIT));
-                Err(self.trouble("infra/node-state", "no process left", seen))
+                let observed = format!(
+                    "processes {left:?} still exist {} after SIGKILL",
+                    Ms::from(KILL_TIMEOUT)
+                );
+                Err(self.infra_error("infra/node-state", "no process left", observed))
             };
-            self.answer(from, result);
+            self.respond(from, result);
         }
-        self.over = self.end.map(|end| match (end, how) {
-            (End::With(code), _) => code,
-            (End::AsProcess, (Some(code), _)) => u8::try_from(code).unwrap_or(u8::MAX),
-            (End::AsProcess, (None, signal)) => {
+        self.exit_code = self.exit_plan.map(|end| match (end, status) {
+            (ExitPlan::With(code), _) => code,
+            (ExitPlan::AsProcess, (Some(code), _)) => u8::try_from(code).unwrap_or(u8::MAX),
+            (ExitPlan::AsProcess, (None, signal)) => {
                 u8::try_from(128 + signal.unwrap_or(Signal::SIGKILL as i32)).unwrap_or(u8::MAX)
             }
         });
     }
 
-    /// Ends every process of the program that is left. Returns those that did not go in time.
-    async fn end_rest(&self) -> BTreeSet<u32> {
-        let deadline = Instant::now() + KILL_LIMIT;
+    /// Kills the component's remaining processes. Returns those that did not exit in time.
+    async fn kill_remaining(&self) -> BTreeSet<u32> {
+        let deadline = Instant::now() + KILL_TIMEOUT;
         loop {
             let left = self.processes();
             if left.is_empty() || Instant::now() >= deadline {
                 return left.into_iter().collect();
             }
             for pid in left {
-                table::signal(pid, Signal::SIGKILL);
+                process_table::signal(pid, Signal::SIGKILL);
             }
-            tokio::time::sleep(KILL_EVERY).await;
+            tokio::time::sleep(KILL_POLL_INTERVAL).await;
         }
     }
 }

@@ -1,18 +1,18 @@
-//! A guard that is wrong on purpose, for the tests of trialnet itself: whatever an injector claims, the probes and the
-//! judge have to find out what really happened. This is the one place that knows the words.
+//! Deliberate malfunctions of the local supervisor, for trialnet's own tests: the probes and the judge must detect what
+//! really happened, regardless of what the injector reports.
 
 use serde::{Deserialize, Serialize};
 
-/// The environment variable from which the guard takes it when trialnet does not say.
+/// The environment variable that sets the tamper mode if the setup request has none.
 pub const VARIABLE: &str = "TRIALNET_GUARD_TAMPER";
 
-/// How the guard is wrong. In every case it answers that all is done.
+/// A malfunction of the local supervisor. It always reports success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tamper {
-    /// No link is ever cut, delayed or bound.
+    /// Links are never cut, delayed or rate-limited.
     CutNothing,
-    /// A link that is cut, slow or narrow stays so (until the teardown).
+    /// Link faults are not reverted until teardown.
     HealNothing,
     /// A kill does nothing.
     KillNothing,
@@ -22,18 +22,18 @@ pub enum Tamper {
     ResumeNothing,
 }
 
-/// A word that names no way of being wrong.
+/// The error for an unknown tamper mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{VARIABLE} is \"{0}\": not one of cut-nothing, heal-nothing, kill-nothing, pause-nothing, resume-nothing")]
 pub struct UnknownTamper(String);
 
 impl Tamper {
-    /// Parses the value of [`VARIABLE`]; empty means none.
+    /// Parses the value of [`VARIABLE`]; an empty string gives `None`.
     ///
     /// # Errors
-    /// When the word is unknown.
-    pub fn parse(word: &str) -> Result<Option<Self>, UnknownTamper> {
-        Ok(Some(match word {
+    /// If the mode is unknown.
+    pub fn parse(name: &str) -> Result<Option<Self>, UnknownTamper> {
+        Ok(Some(match name {
             "" => return Ok(None),
             "cut-nothing" => Self::CutNothing,
             "heal-nothing" => Self::HealNothing,
@@ -50,16 +50,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_those_of_serde() {
-        for word in [
+    fn parsed_names_match_serde_names() {
+        for name in [
             "cut-nothing",
             "heal-nothing",
             "kill-nothing",
             "pause-nothing",
             "resume-nothing",
         ] {
-            let tamper = Tamper::parse(word).unwrap().unwrap();
-            assert_eq!(serde_json::to_string(&tamper).unwrap(), format!("\"{word}\""));
+            let tamper = Tamper::parse(name).unwrap().unwrap();
+            assert_eq!(serde_json::to_string(&tamper).unwrap(), format!("\"{name}\""));
         }
         assert_eq!(Tamper::parse(""), Ok(None));
         assert!(Tamper::parse("cut").unwrap_err().to_string().contains("\"cut\""));

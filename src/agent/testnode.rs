@@ -1,7 +1,6 @@
-//! A probe program for the tests of the backend: it behaves like a node as far as processes and sockets go, and is no chain.
+//! A fake node for backend tests. It has a node's process and socket behavior but runs no chain.
 //!
-//! It greets whoever connects with a byte, sends a byte every few milliseconds over each connection from then on, and
-//! keeps trying to reach those it is told to dial.
+//! It sends a byte on each new connection and then every few milliseconds, and keeps redialing its peers.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -14,36 +13,36 @@ use tokio::net::{TcpListener, TcpStream};
 /// Arguments of the hidden subcommand `testnode`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TestnodeArgs {
-    /// Where it listens
+    /// An address to listen on
     #[arg(long)]
     pub listen: Vec<SocketAddr>,
-    /// Whom it dials, again whenever the connection ends
+    /// An address to dial, and to redial whenever the connection closes
     #[arg(long)]
     pub dial: Vec<SocketAddr>,
-    /// Bytes to write to standard output at the start
+    /// Bytes to write to standard output at startup
     #[arg(long, default_value_t = 0)]
     pub spam: usize,
     /// Milliseconds between the bytes that it sends
     #[arg(long, default_value_t = 10)]
     pub beat: u64,
-    /// Takes no notice of SIGTERM
+    /// Ignore SIGTERM
     #[arg(long)]
     pub stubborn: bool,
-    /// Leaves a child in a session of its own behind
+    /// Leave behind a child process in its own session
     #[arg(long)]
     pub escape: bool,
-    /// Ends with this code after the start
+    /// Exit with this code after startup
     #[arg(long)]
     pub exit: Option<u8>,
-    /// Becomes a session of its own; what `escape` starts
+    /// Start a new session; used by the child of `--escape`
     #[arg(long)]
     pub session: bool,
 }
 
-/// Between two attempts to reach somebody.
+/// The interval between dial attempts.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// Runs until it is ended.
+/// Runs the test node until it is terminated.
 #[must_use]
 pub fn run(args: TestnodeArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -88,7 +87,7 @@ async fn node(args: TestnodeArgs) -> io::Result<ExitCode> {
         let listener = TcpListener::bind(address).await?;
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(talk(stream, beat));
+                tokio::spawn(exchange_heartbeats(stream, beat));
             }
         });
     }
@@ -96,7 +95,7 @@ async fn node(args: TestnodeArgs) -> io::Result<ExitCode> {
         tokio::spawn(async move {
             loop {
                 if let Ok(stream) = TcpStream::connect(address).await {
-                    talk(stream, beat).await;
+                    exchange_heartbeats(stream, beat).await;
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -120,8 +119,8 @@ fn write_lines(bytes: usize) -> io::Result<()> {
     out.flush()
 }
 
-/// Sends a byte at each beat and reads what comes, until the connection ends.
-async fn talk(mut stream: TcpStream, beat: Duration) {
+/// Sends a byte every `beat` and discards incoming data, until the connection closes.
+async fn exchange_heartbeats(mut stream: TcpStream, beat: Duration) {
     drop(stream.set_nodelay(true));
     let (mut from, mut to) = stream.split();
     let mut beat = tokio::time::interval(beat);

@@ -1,10 +1,10 @@
-//! The chain's money: what all accounts hold together has to be what there is by the chain's own rules.
+//! Token totals, used to check that the sum of all balances equals the supply.
 
-/// What there is of the chain's money after the block of some height, in its smallest unit.
+/// The token totals at one height, in the token's smallest unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Balances {
-    /// What all accounts hold together.
+    /// The sum of all account balances.
     pub sum: u128,
-    /// What there is by the chain's own rules.
+    /// The supply according to the chain's rules.
     pub supply: u128,
 }

@@ -2,14 +2,14 @@
 
 use trialnet_model::Ms;
 
-/// The monotonic clock of a run: milliseconds since its start. A copy reads the same clock.
+/// The monotonic clock of a run, in milliseconds since its start. Copies read the same clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: tokio::time::Instant,
 }
 
 impl Clock {
-    /// Starts now.
+    /// Starts the clock.
     #[must_use]
     pub fn start() -> Self {
         Self {
@@ -17,13 +17,13 @@ impl Clock {
         }
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since the start.
     #[must_use]
     pub fn now(&self) -> Ms {
         self.origin.elapsed().into()
     }
 
-    /// The moment of the runtime's clock at which `at` is reached.
+    /// Returns the runtime instant that corresponds to `at`.
     #[must_use]
     pub fn instant(&self, at: Ms) -> tokio::time::Instant {
         self.origin + at.duration()

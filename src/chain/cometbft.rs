@@ -1,13 +1,13 @@
-//! CometBFT 0.37, 0.38 and 1.0 with the kvstore application that is built in, or with one of your own in a component beside it.
+//! Adapter for CometBFT 0.37, 0.38 and 1.0, with the built-in kvstore application or an external application in a
+//! second component.
 //!
-//! Every file of a node is made here; the chain's own program only runs. Peers are fixed: each pair dials from both sides, so that a
-//! node which starts again dials the others at once, whichever side lost the connection (a dialler tries again only every 5 to 8
-//! seconds). The address book and peer exchange are off, so links are exactly the plan's. A node that is dialled never dials back to
-//! the address that its peer reports, because that is none of its persistent peers (`p2p/transport.go`, `wrapPeer`): all
-//! traffic stays on the links that were reserved.
+//! The adapter generates all node files. Peers are fixed, and both sides of a pair dial, so that a restarted node
+//! reconnects at once (a dialer retries only every 5 to 8 seconds). The address book and peer exchange are disabled, so
+//! the links are exactly those of the plan. A node never dials the address that an inbound peer reports, because it is
+//! not a persistent peer (`p2p/transport.go`, `wrapPeer`). All traffic therefore stays on the reserved links.
 //!
-//! After a cut a link is there again at once when its connection lived (CometBFT gives one up after 60 s + 45 s without a pong), and
-//! otherwise within about 8 s. Only cuts of more than some 8 minutes meet the dialler's growing pauses.
+//! After a cut, a link recovers at once if its connection survived (CometBFT closes it after 60 s + 45 s without a
+//! pong), and otherwise within about 8 s. Only cuts longer than about 8 minutes reach the dialer's exponential backoff.
 
 mod config;
 
@@ -15,38 +15,39 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use trialnet_model::membership::PowerChange;
-use trialnet_model::quorum::Engine;
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{
-    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Place, Port, Program, SOCKETS, Write,
+    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Placement, Port, Program, SOCKETS, WritePolicy,
 };
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Start, Version};
 
 use super::keys::{Key, Purpose};
 use super::membership::kvstore_tx;
 use super::{
-    ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, GENESIS_TIME, HOME, P2P, PathError, RPC,
-    Rendered, ValidatorKey, addresses_of, chain_id, comet_ports, dialled, genesis, genesis_validators, home, insert,
-    json_file, listen, program_of, tolerated, topology, validator_key,
+    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, GENESIS_TIME, HOME, MembershipMethod, P2P,
+    PathError, RPC, Rendered, ValidatorKey, addresses_of, chain_id, comet_ports, dialed_peers, genesis,
+    genesis_validators, home, insert, json_file, listen_address, resolve_program, tolerated_failures, topology,
+    validator_key,
 };
 
-/// The adapter.
+/// The CometBFT adapter.
 #[derive(Clone, Copy, Debug)]
 pub struct Cometbft;
 
-/// A node's only component, where the application is built in.
-const ALONE: &str = "cometbft";
+/// The name of a node's only component if the application is built in.
+const SINGLE_COMPONENT: &str = "cometbft";
 /// The application's socket in the volume [`SOCKETS`].
 const SOCKET: &str = "app.sock";
-/// How long a job that makes or shows a key may take; a pod has to start for it.
-const KEY_LIMIT: Ms = Ms::secs(60);
+/// The timeout of a job that generates or prints a key. It includes the time to start a pod.
+const KEY_JOB_TIMEOUT: Ms = Ms::secs(60);
 
-/// Up to this many nodes all are peers of one another.
-const SMALL: usize = 12;
+/// The largest number of nodes that form a full mesh.
+const MAX_MESH_NODES: usize = 12;
 
-/// The version taken when the file names none.
+/// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.38.17";
 
-/// Lines of versions that differ in files or answers.
+/// Release series that differ in file formats or RPC responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
     /// 0.37.x
@@ -58,7 +59,7 @@ pub(crate) enum Family {
 }
 
 impl Family {
-    /// The family of a version number such as `0.38.17`; `None` for other names.
+    /// Returns the family of a version number such as `0.38.17`, or `None` for other names.
     fn of(number: &str) -> Option<Self> {
         let mut parts = number.split('.').map(|part| part.parse::<u32>().ok());
         match (parts.next()??, parts.next()??, parts.next()??, parts.next()) {
@@ -70,23 +71,22 @@ impl Family {
     }
 }
 
-/// The family of a version of the plan: by its number, or by what it reports; a version of which neither says anything is taken for a
-/// 0.38.
+/// Returns the family of a plan's version, from its name or else from the version that it reports. Defaults to 0.38.
 pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
     let reports = || plan.versions.get(version)?.reports.as_deref().and_then(Family::of);
     Family::of(version).or_else(reports).unwrap_or(Family::V0_38)
 }
 
-/// Where a node remembers the last that it has signed.
-const SIGNED: &str = "data/priv_validator_state.json";
+/// The file in which a validator records what it last signed.
+const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
 
 impl ChainAdapter for Cometbft {
     fn name(&self) -> &'static str {
         "cometbft"
     }
 
-    fn engine(&self) -> Engine {
-        Engine::Bft
+    fn engine(&self) -> ConsensusModel {
+        ConsensusModel::Bft
     }
 
     fn dialect(&self, _network: &Network) -> Dialect {
@@ -102,7 +102,7 @@ impl ChainAdapter for Cometbft {
         Some(Version {
             binary: Some(format!("cometbft-{name}")),
             image: Some(format!("cometbft/cometbft:v{name}")),
-            // The release 0.37.18 carries the number of an earlier one (measured).
+            // Release 0.37.18 reports an earlier version number (measured).
             reports: Some(if name == "0.37.18" { "0.37.16" } else { name }.to_owned()),
             ..Version::default()
         })
@@ -124,7 +124,7 @@ impl ChainAdapter for Cometbft {
     }
 
     fn check_paths(&self, plan: &Plan, _own: &BTreeMap<String, Value>) -> Vec<PathError> {
-        genesis_document(plan, &ForeignKeys::new()).1
+        genesis_document(plan, &ExternalKeys::new()).1
     }
 
     fn initial_height(&self, network: &Network) -> Option<u64> {
@@ -135,37 +135,37 @@ impl ChainAdapter for Cometbft {
         key.starts_with(genesis::PREFIX)
     }
 
-    fn takes_app(&self) -> bool {
+    fn supports_external_app(&self) -> bool {
         true
     }
 
-    fn makes_keys(&self) -> bool {
+    fn can_generate_keys(&self) -> bool {
         true
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::both_ways(nodes, SMALL)
+        topology::bidirectional(nodes, MAX_MESH_NODES)
     }
 
     fn ports(&self, _network: &Network) -> Vec<Port> {
         comet_ports()
     }
 
-    fn changes_validators(&self) -> Option<ChangedBy> {
-        Some(ChangedBy::Transaction)
+    fn membership_method(&self) -> Option<MembershipMethod> {
+        Some(MembershipMethod::Transaction)
     }
 
-    /// Before 0.38 its kvstore knows no key types and has a colon where later ones have `=`.
+    /// Before 0.38, the kvstore has no key types and uses `:` instead of `=`.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
         let old = family_of(plan, version) == Family::V0_37;
         kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
     }
 
-    fn signed(&self) -> Option<&'static [&'static str]> {
-        Some(&[SIGNED])
+    fn signing_state_files(&self) -> Option<&'static [&'static str]> {
+        Some(&[SIGNING_STATE_FILE])
     }
 
-    fn alarms(&self) -> &'static [&'static str] {
+    fn fatal_log_patterns(&self) -> &'static [&'static str] {
         &[
             "panic: ",
             "CONSENSUS FAILURE!!!",
@@ -183,16 +183,16 @@ impl ChainAdapter for Cometbft {
     fn components(&self, network: &Network) -> Vec<&'static str> {
         match network.app {
             Some(_) => vec![App::COMPONENT, App::CORE],
-            None => vec![ALONE],
+            None => vec![SINGLE_COMPONENT],
         }
     }
 
-    /// With f validators down, up to f proposers in a row may be dead (with many validators hardly more than five), each of which
-    /// costs the time-outs of a round. To twice that come three block intervals and five seconds for a busy machine.
+    /// With f validators down, up to f consecutive proposers may be down (rarely more than five), and each costs the
+    /// timeouts of one round. `max_stall` is twice that, plus three block times and five seconds for a busy host.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
-        let pace = Pace::of(network);
-        let rounds = tolerated(network).min(5);
-        let dead: u64 = (0..rounds).map(|round| pace.round(round)).sum();
+        let timeouts = ConsensusTimeouts::of(network);
+        let rounds = tolerated_failures(network).min(5);
+        let dead: u64 = (0..rounds).map(|round| timeouts.failed_round_ms(round)).sum();
         let stall = Ms(2 * dead + 3 * network.block_time.0 + 5_000);
         (stall, super::default_lag(network.block_time))
     }
@@ -203,13 +203,14 @@ impl ChainAdapter for Cometbft {
         Ok(programs)
     }
 
-    /// `CMTHOME`, which the official image sets, and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides `config.toml`.
+    /// `CMTHOME`, which the official image sets, and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides
+    /// `config.toml`.
     fn overriding_env(&self, _binary: &str) -> Vec<String> {
         vec!["CMT".into(), "TMHOME".into()]
     }
 
-    /// Keys in place: the chain's own program makes each validator's key in its home, where there is none yet, and then shows its
-    /// public half.
+    /// For in-place keys, runs the chain's binary to generate each validator's key in its home, unless one exists, and
+    /// to print the public key.
     fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let mut jobs = Vec::new();
         for node in validators_in_place(plan) {
@@ -224,7 +225,7 @@ impl ChainAdapter for Cometbft {
                     args: vec![command.into(), "--home".into(), home.clone()],
                     env: BTreeMap::new(),
                     user: user(plan, node),
-                    limit: KEY_LIMIT,
+                    timeout: KEY_JOB_TIMEOUT,
                     node: Some(node.name.clone()),
                     volumes: self.volumes(&plan.network),
                 });
@@ -233,10 +234,10 @@ impl ChainAdapter for Cometbft {
         Ok(jobs)
     }
 
-    /// As if every key came from the seed.
-    fn stand_ins(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
+    /// Uses the keys derived from the seed as placeholders.
+    fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
         let output = |node: &Node| {
-            let key = validator_key(plan, &ForeignKeys::new(), &node.name)?;
+            let key = validator_key(plan, &ExternalKeys::new(), &node.name)?;
             let shown = json!({ "type": "tendermint/PubKeyEd25519", "value": key.public });
             let stdout = shown.to_string().into_bytes();
             Some((key_job(node), JobOutput { stdout }))
@@ -250,9 +251,9 @@ impl ChainAdapter for Cometbft {
         addresses: &Addresses,
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
-        let mut keys = ForeignKeys::new();
+        let mut keys = ExternalKeys::new();
         for node in validators_in_place(plan) {
-            keys.insert(node.name.clone(), key_made(node, outputs)?);
+            keys.insert(node.name.clone(), generated_key(node, outputs)?);
         }
         let (document, errors) = genesis_document(plan, &keys);
         if let Some(error) = errors.into_iter().next() {
@@ -269,42 +270,49 @@ impl ChainAdapter for Cometbft {
     }
 }
 
-/// The validators whose keys are made where they run, also those that join later.
+/// Returns the validators whose keys are generated in place, including those that join later.
 fn validators_in_place(plan: &Plan) -> impl Iterator<Item = &Node> {
     let in_place = plan.network.keys == Keys::InPlace;
     let nodes = plan.network.nodes.iter();
     nodes.filter(move |node| in_place && node.role == Role::Validator)
 }
 
-/// The job that shows the public key of a node.
+/// Returns the name of the job that prints a node's public key.
 fn key_job(node: &Node) -> String {
     format!("key-{}", node.name)
 }
 
-/// The public key that a job showed: CometBFT's `show-validator` prints `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
-fn key_made(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<ValidatorKey, ChainError> {
+/// Parses the public key from a job's output. CometBFT's `show-validator` prints
+/// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
+fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<ValidatorKey, ChainError> {
     let failed = |why: String| ChainError {
         what: format!("the key of {}", node.name),
         why,
     };
     let output = outputs
         .get(&key_job(node))
-        .ok_or_else(|| failed("it is made where the node runs, and that has not been done".into()))?;
+        .ok_or_else(|| failed("the job that generates it on the node has not run".into()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let shown: Value = serde_json::from_str(text.trim()).unwrap_or_default();
     let public = match (shown["type"].as_str(), shown["value"].as_str()) {
-        (Some("tendermint/PubKeyEd25519"), Some(public)) => ValidatorKey::of_public(public),
+        (Some("tendermint/PubKeyEd25519"), Some(public)) => ValidatorKey::from_base64(public),
         _ => None,
     };
-    public.ok_or_else(|| failed(format!("`show-validator` printed no ed25519 key but {:?}", text.trim())))
+    public.ok_or_else(|| {
+        failed(format!(
+            "`show-validator` printed {:?} instead of an ed25519 key",
+            text.trim()
+        ))
+    })
 }
 
-/// The time-outs of consensus in milliseconds, by their names in the configuration.
+/// The consensus timeouts in milliseconds, named after their configuration keys.
 ///
-/// `block_time` becomes `timeout_commit`, the pause after a block, less what deciding a block takes by itself. From a block time of one
-/// second on the other time-outs are CometBFT's own; for faster chains they shrink with it, not below the time that a busy
-/// machine needs, so that a dead proposer costs about four block times instead of always four seconds. `[network.config]` overrules all.
-struct Pace {
+/// `timeout_commit`, the pause after a block, is `block_time` minus the time that consensus itself takes. With a block
+/// time of one second or more, the other timeouts are CometBFT's defaults. For faster chains they shrink, down to what
+/// a busy host needs, so that a dead proposer costs about four block times instead of four seconds. `[network.config]`
+/// overrides all of them.
+struct ConsensusTimeouts {
     commit: u64,
     propose: u64,
     propose_delta: u64,
@@ -312,20 +320,21 @@ struct Pace {
     vote_delta: u64,
 }
 
-/// What a block of four local validators takes beside `timeout_commit`, in milliseconds (measured: see `tests/it/chain.rs`).
-const DECIDING: u64 = 60;
+/// The time per block in addition to `timeout_commit`, in milliseconds, with four local validators (measured: see
+/// `tests/it/chain.rs`).
+const CONSENSUS_OVERHEAD_MS: u64 = 60;
 
-impl Pace {
+impl ConsensusTimeouts {
     fn of(network: &Network) -> Self {
         let block = network.block_time.0;
         let time = |key: &str, default: u64| {
             let given = network.config.get(key).and_then(Value::as_str);
-            given.and_then(config::duration).map_or(default, |time| time.0)
+            given.and_then(config::parse_duration).map_or(default, |time| time.0)
         };
         Self {
             commit: time(
                 "consensus.timeout_commit",
-                block.saturating_sub(DECIDING).max(block / 4).max(1),
+                block.saturating_sub(CONSENSUS_OVERHEAD_MS).max(block / 4).max(1),
             ),
             propose: time("consensus.timeout_propose", (3 * block).clamp(1_000, 3_000)),
             propose_delta: time("consensus.timeout_propose_delta", 500),
@@ -334,8 +343,8 @@ impl Pace {
         }
     }
 
-    /// What a round with a dead proposer takes: nobody hears a proposal, then everybody waits for stray precommits.
-    fn round(&self, round: u64) -> u64 {
+    /// Returns the duration of a round with a dead proposer: the propose timeout plus the precommit timeout.
+    fn failed_round_ms(&self, round: u64) -> u64 {
         self.propose + self.vote + round * (self.propose_delta + self.vote_delta)
     }
 
@@ -365,8 +374,8 @@ fn node_spec(
     let settings = settings.filter(|(key, _)| !Cometbft.is_shared(key));
     let config = core_toml(plan, addresses, index, family_of(plan, &node.version), settings)?;
     let mut files = vec![
-        file("config/config.toml", config.into_bytes(), false, Write::Always),
-        file("config/genesis.json", genesis.to_vec(), false, Write::Always),
+        file("config/config.toml", config.into_bytes(), false, WritePolicy::Always),
+        file("config/genesis.json", genesis.to_vec(), false, WritePolicy::Always),
     ];
     files.extend(key_files(plan, node));
     let mut components = Vec::new();
@@ -374,7 +383,12 @@ fn node_spec(
         components.push(app_component(app, node, reserved)?);
     }
     components.push(Component {
-        name: if components.is_empty() { ALONE } else { App::CORE }.into(),
+        name: if components.is_empty() {
+            SINGLE_COMPONENT
+        } else {
+            App::CORE
+        }
+        .into(),
         program: program(plan, node)?,
         version: node.version.clone(),
         args: vec!["start".into(), "--home".into(), home(node, reserved)?],
@@ -386,37 +400,37 @@ fn node_spec(
     });
     Ok(NodeSpec {
         name: node.name.clone(),
-        place: Place::default(),
+        placement: Placement::default(),
         components,
         volumes: Cometbft.volumes(&plan.network),
         started: node.start == Start::Auto,
     })
 }
 
-/// What identifies a node to its peers and signs for it, and what it has signed.
+/// Returns a node's identity key, consensus key and signing state files.
 pub(super) fn key_files(plan: &Plan, node: &Node) -> Vec<File> {
-    let key = Key::derive(plan.seed, Purpose::Validator, node.key_of());
+    let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
     let public = key.validator();
     let validator_key = json!({
         "address": public.address,
         "pub_key": { "type": "tendermint/PubKeyEd25519", "value": public.public },
-        "priv_key": private(&key),
+        "priv_key": private_key_json(&key),
     });
-    let node_key = json!({ "priv_key": private(&Key::derive(plan.seed, Purpose::Node, &node.name)) });
+    let node_key = json!({ "priv_key": private_key_json(&Key::derive(plan.seed, Purpose::Node, &node.name)) });
     let state = json!({ "height": "0", "round": 0, "step": 0 });
     let mut files = vec![
-        file("config/node_key.json", json_file(&node_key), true, Write::Always),
-        // To go back in it would be to sign twice.
-        file(SIGNED, json_file(&state), false, Write::Once),
+        file("config/node_key.json", json_file(&node_key), true, WritePolicy::Always),
+        // Resetting this file would allow double-signing.
+        file(SIGNING_STATE_FILE, json_file(&state), false, WritePolicy::Once),
     ];
     if plan.network.keys == Keys::Seed || node.role != Role::Validator {
         let key = json_file(&validator_key);
-        files.push(file("config/priv_validator_key.json", key, true, Write::Always));
+        files.push(file("config/priv_validator_key.json", key, true, WritePolicy::Always));
     }
     files
 }
 
-fn file(path: &str, content: Vec<u8>, secret: bool, write: Write) -> File {
+fn file(path: &str, content: Vec<u8>, secret: bool, write: WritePolicy) -> File {
     File {
         volume: HOME.into(),
         path: path.into(),
@@ -426,7 +440,8 @@ fn file(path: &str, content: Vec<u8>, secret: bool, write: Write) -> File {
     }
 }
 
-/// The application of a node. The socket that a killed one left would keep the next from listening.
+/// Builds a node's application component. It removes the socket that a killed instance leaves, which would block the
+/// next one from listening.
 fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Component, ChainError> {
     let socket = socket(node, reserved)?;
     let source = app.binary.as_deref().or(app.image.as_deref());
@@ -443,7 +458,7 @@ fn app_component(app: &App, node: &Node, reserved: &NodeAddresses) -> Result<Com
             path: SOCKET.into(),
             content: Vec::new(),
             secret: false,
-            write: Write::Absent,
+            write: WritePolicy::Absent,
         }],
         user: None,
         resources: node.resources.clone(),
@@ -456,7 +471,7 @@ fn app_program(app: &App) -> Program {
         binary: app.binary.clone(),
         image: app.image.clone(),
         program: app.program.clone().or_else(of_binary).unwrap_or_default(),
-        hint: "`[network.app]` names it: a program on PATH, or a path".into(),
+        hint: "set `binary` in `[network.app]` to a name on PATH or to a path".into(),
         table: "`[network.app]`".into(),
         unset_env: Vec::new(),
     }
@@ -466,32 +481,34 @@ fn last_segment(path: &str) -> String {
     path.rsplit('/').next().unwrap_or(path).to_owned()
 }
 
-/// Where the application listens, as both components see it.
+/// Returns the path of the application's socket, as both components see it.
 fn socket(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
-    let folder = reserved.volumes.get(SOCKETS).ok_or_else(|| ChainError {
+    let directory = reserved.volumes.get(SOCKETS).ok_or_else(|| ChainError {
         what: node.name.clone(),
         why: format!("no volume `{SOCKETS}` was reserved for it"),
     })?;
-    Ok(folder.join(SOCKET).display().to_string())
+    Ok(directory.join(SOCKET).display().to_string())
 }
 
-/// Who runs a node's version, where the file says so.
+/// Returns the UID that runs a node's version, if the scenario sets one.
 fn user(plan: &Plan, node: &Node) -> Option<u32> {
     plan.versions.get(&node.version).and_then(|version| version.user)
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    let get = "`go install github.com/cometbft/cometbft/cmd/cometbft@v{version}` makes a program `cometbft`; put it on PATH as `{binary}`";
-    program_of(&Cometbft, plan, node, "cometbft", get)
+    let install_hint = "`go install github.com/cometbft/cometbft/cmd/cometbft@v{version}` builds the binary \
+                        `cometbft`; put it on PATH as `{binary}`";
+    resolve_program(&Cometbft, plan, node, "cometbft", install_hint)
 }
 
-fn private(key: &Key) -> Value {
+fn private_key_json(key: &Key) -> Value {
     json!({ "type": "tendermint/PrivKeyEd25519", "value": key.private_base64() })
 }
 
-/// CometBFT's `types.GenesisDoc`: 64-bit integers are strings. What differs by version are consensus parameters, each at its default.
-/// Returns it with the scenario's keys applied, and an error for each key that does not fit.
-fn genesis_document(plan: &Plan, keys: &ForeignKeys) -> (Value, Vec<PathError>) {
+/// Builds CometBFT's `types.GenesisDoc`, in which 64-bit integers are strings. Versions differ only in consensus
+/// parameters, which get their defaults. Returns the document with the scenario's keys applied, and an error for each
+/// key that does not fit.
+fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
             let own = || Key::derive(plan.seed, Purpose::Validator, &node.name).validator();
@@ -535,8 +552,8 @@ pub(super) fn check_core(key: &str, value: &Value) -> Result<(), ConfigProblem> 
     config::check(None, key, value).map(|_| ())
 }
 
-/// The `config.toml` of a node: the keys that a network under test needs, and over them those that the file sets; for all others the program has its
-/// defaults.
+/// Renders a node's `config.toml`: the settings that a test network needs, overridden by the scenario's. All other keys
+/// keep CometBFT's defaults.
 pub(super) fn core_toml<'a>(
     plan: &Plan,
     addresses: &Addresses,
@@ -546,7 +563,7 @@ pub(super) fn core_toml<'a>(
 ) -> Result<String, ChainError> {
     let node = &plan.network.nodes[index];
     let reserved = addresses_of(addresses, node)?;
-    let peers: Vec<String> = dialled(plan, addresses, index)?
+    let peers: Vec<String> = dialed_peers(plan, addresses, index)?
         .into_iter()
         .map(|(peer, address)| {
             let id = Key::derive(plan.seed, Purpose::Node, &peer.name).id();
@@ -558,19 +575,25 @@ pub(super) fn core_toml<'a>(
         ("moniker", node.name.as_str().into()),
         ("proxy_app", "persistent_kvstore".into()),
         ("db_backend", "goleveldb".into()),
-        ("rpc.laddr", format!("tcp://{}", listen(node, reserved, RPC)?).into()),
-        ("p2p.laddr", format!("tcp://{}", listen(node, reserved, P2P)?).into()),
+        (
+            "rpc.laddr",
+            format!("tcp://{}", listen_address(node, reserved, RPC)?).into(),
+        ),
+        (
+            "p2p.laddr",
+            format!("tcp://{}", listen_address(node, reserved, P2P)?).into(),
+        ),
         ("p2p.persistent_peers", peers.join(",").into()),
         ("p2p.pex", false.into()),
         ("p2p.addr_book_strict", false.into()),
         ("p2p.allow_duplicate_ip", true.into()),
         ("p2p.max_num_inbound_peers", many.clone()),
         ("p2p.max_num_outbound_peers", many),
-        // As in 1.0. With the 100 ms of before each message of consensus may wait that long.
+        // The default since 1.0. The earlier default of 100 ms can delay every consensus message by that long.
         ("p2p.flush_throttle_timeout", "10ms".into()),
         ("consensus.peer_gossip_sleep_duration", "20ms".into()),
     ]);
-    settings.extend(Pace::of(&plan.network).settings());
+    settings.extend(ConsensusTimeouts::of(&plan.network).settings());
     for (key, value) in given {
         let value = config::check(Some(family), key, value).map_err(|problem| ChainError {
             what: format!("the configuration of {}", node.name),

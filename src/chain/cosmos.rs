@@ -1,10 +1,11 @@
-//! Chains of the Cosmos SDK: `simd`, which comes with the SDK, or any program that is made with it.
+//! Adapter for Cosmos SDK chains: the SDK's own `simd`, or any binary built with the SDK.
 //!
-//! Consensus, keys, configuration and most of RPC are CometBFT's. What is the application's own comes from its program: `init` prints the state that
-//! every module begins with. The accounts, balances and validators are put in here, with keys that follow from the seed, so that nothing
-//! of a program's keyring is needed, and the same plan has the same genesis.
+//! Consensus, keys, configuration and most of the RPC are CometBFT's. The initial state of each module comes from the
+//! binary's `init` command. The adapter adds accounts, balances and validators with keys derived from the seed, so no
+//! keyring is needed and the same plan always has the same genesis.
 //!
-//! A power of 1 is a stake of a million tokens. Everybody has an account, and each step that sends one of its own.
+//! One unit of voting power is a stake of a million tokens. Every node's operator has an account, as does every step
+//! that sends transactions.
 
 mod bank;
 mod genesis;
@@ -16,50 +17,50 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
-use trialnet_model::membership::{By, PowerChange};
-use trialnet_model::quorum::Engine;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, Write};
+use trialnet_model::membership::{ChangeMethod, PowerChange};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::upgrade::KeyMove;
-use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncBy, Version};
-use tx::{Account, Candidate, For, STAKE, restake, send, signed, unjail};
+use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncMode, Version};
+use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
 
 use super::cometbft::{self, Cometbft, Family};
 use super::genesis::PREFIX as GENESIS;
-use super::membership::asks;
+use super::membership::has_action_id;
 use super::path::{self, PathError};
 use super::rpc::{Rpc, RpcError};
 use super::{
-    Answer, Balances, ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, Governance, HOME,
-    Rendered, SENDERS, StateSync, ValidatorKey, addresses_of, chain_id, comet_ports, home, insert, json_file,
-    program_of, single, validator_key,
+    Balances, ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, Governance, HOME, MembershipMethod,
+    Rendered, RpcFuture, SENDERS, StateSync, ValidatorKey, addresses_of, chain_id, comet_ports, home, insert,
+    json_file, resolve_program, single_component_spec, validator_key,
 };
 
-/// The adapter.
+/// The Cosmos SDK adapter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CosmosSdk;
 
-/// A node's only component.
+/// The name of a node's only component.
 const COMPONENT: &str = "node";
-/// The version taken when the file names none.
+/// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.46.16";
-/// The job that asks the program for its genesis, and the folder that this leaves.
+/// The name of the job that gets the default genesis from the binary, and of the directory that it creates.
 const INIT: &str = "genesis";
-const INIT_LIMIT: Ms = Ms::secs(60);
+const INIT_TIMEOUT: Ms = Ms::secs(60);
 
-/// What keys of `app.toml` begin with in a scenario.
+/// The prefix of `app.toml` keys in a scenario.
 const APP: &str = "app.";
-/// After how many blocks each a node offers the application's state, where some begin with it.
-const SNAPSHOTS: i64 = 5;
-/// With what addresses begin.
-const PREFIX: &str = "bech32_prefix";
+/// The snapshot interval in blocks, used if any node state-syncs.
+const SNAPSHOT_INTERVAL: i64 = 5;
+/// The configuration key for the address prefix.
+const BECH32_PREFIX_KEY: &str = "bech32_prefix";
 
 impl ChainAdapter for CosmosSdk {
     fn name(&self) -> &'static str {
         "cosmos-sdk"
     }
 
-    fn engine(&self) -> Engine {
-        Engine::Bft
+    fn engine(&self) -> ConsensusModel {
+        ConsensusModel::Bft
     }
 
     fn dialect(&self, _network: &Network) -> Dialect {
@@ -70,7 +71,7 @@ impl ChainAdapter for CosmosSdk {
         DEFAULT_VERSION
     }
 
-    /// Those of `simd`.
+    /// Recognizes the versions of `simd`.
     fn version(&self, name: &str) -> Option<Version> {
         let rest = name.strip_prefix("0.45.").or_else(|| name.strip_prefix("0.46."))?;
         let fits = !rest.is_empty() && rest.len() <= 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
@@ -88,20 +89,20 @@ impl ChainAdapter for CosmosSdk {
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
         // Bech32 allows 83 characters, including the suffix `valoper`.
         let lower = |text: &str| (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase());
-        if key == PREFIX && !value.as_str().is_some_and(lower) {
+        if key == BECH32_PREFIX_KEY && !value.as_str().is_some_and(lower) {
             return Err(ConfigProblem {
                 message: format!("`{key}` takes up to 76 lower-case letters such as \"cosmos\", not {value}"),
                 help: None,
                 key: false,
             });
         }
-        if is_own(key) {
+        if is_sdk_key(key) {
             return Ok(());
         }
         cometbft::check_core(key, value).map_err(|mut problem| {
             if problem.key && problem.help.is_none() {
                 problem.help = Some(format!(
-                    "keys of app.toml begin with `{APP}`, those of the genesis with `{GENESIS}`"
+                    "app.toml keys start with `{APP}`, and genesis keys with `{GENESIS}`"
                 ));
             }
             problem
@@ -121,7 +122,7 @@ impl ChainAdapter for CosmosSdk {
     }
 
     fn is_shared(&self, key: &str) -> bool {
-        key == PREFIX || key.starts_with(GENESIS)
+        key == BECH32_PREFIX_KEY || key.starts_with(GENESIS)
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
@@ -132,7 +133,7 @@ impl ChainAdapter for CosmosSdk {
         comet_ports()
     }
 
-    fn alarms(&self) -> &'static [&'static str] {
+    fn fatal_log_patterns(&self) -> &'static [&'static str] {
         &[
             "panic: ",
             "CONSENSUS FAILURE!!!",
@@ -154,30 +155,30 @@ impl ChainAdapter for CosmosSdk {
                 ("statesync.rpc_servers", trusted.servers.join(",").into()),
                 ("statesync.trust_height", trusted.height.into()),
                 ("statesync.trust_hash", trusted.hash.as_str().into()),
-                // The least that it takes.
+                // The minimum that CometBFT accepts.
                 ("statesync.discovery_time", "5s".into()),
             ];
             settings.map(|(key, value)| (key.to_owned(), value)).into()
         })
     }
 
-    fn changes_validators(&self) -> Option<ChangedBy> {
-        Some(ChangedBy::Transaction)
+    fn membership_method(&self) -> Option<MembershipMethod> {
+        Some(MembershipMethod::Transaction)
     }
 
-    fn jails(&self) -> bool {
+    fn has_jailing(&self) -> bool {
         true
     }
 
-    /// Only where the file says after how many blocks: see `genesis::suited`.
-    fn jails_soon(&self, network: &Network) -> bool {
+    /// True only if the scenario sets the signed blocks window; see `genesis::test_network_overrides`.
+    fn has_fast_jailing(&self, network: &Network) -> bool {
         network
             .config
             .contains_key(&format!("{GENESIS}{}", genesis::SIGNED_WINDOW))
     }
 
-    /// The bank names all holders since SDK 0.46.
-    fn tells_balances(&self, version: &str) -> Option<bool> {
+    /// The bank module can list all holders since SDK 0.46.
+    fn reports_balances(&self, version: &str) -> Option<bool> {
         Some(!version.starts_with("0.45."))
     }
 
@@ -186,26 +187,26 @@ impl ChainAdapter for CosmosSdk {
     }
 
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, _key: &ValidatorKey, _version: &str) -> Vec<u8> {
-        staked(plan, id, change)
+        staking_tx(plan, id, change)
     }
 
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> Answer<'a, String> {
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
         Box::pin(send_load(plan, load, rpc, n))
     }
 
-    fn balances<'a>(&'a self, _plan: &'a Plan, rpc: &'a Rpc, height: u64) -> Answer<'a, Balances> {
+    fn balances<'a>(&'a self, _plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
         Box::pin(bank::balances(rpc, height))
     }
 
-    /// Of a program with the few modules that everybody has.
-    fn stand_ins(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
+    /// Uses an application state with only the modules that every chain has.
+    fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
         let printed = json!({ "app_message": genesis::placeholder_state() });
         let stdout = printed.to_string().into_bytes();
         BTreeMap::from([(INIT.to_owned(), JobOutput { stdout })])
     }
 
-    fn signed(&self) -> Option<&'static [&'static str]> {
-        Cometbft.signed()
+    fn signing_state_files(&self) -> Option<&'static [&'static str]> {
+        Cometbft.signing_state_files()
     }
 
     fn governance(&self) -> Option<&dyn Governance> {
@@ -233,7 +234,7 @@ impl ChainAdapter for CosmosSdk {
         vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))]
     }
 
-    /// The state that each module of the program begins with, which only the program knows.
+    /// Runs `init` to get the initial state of each module, which only the binary knows.
     fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let Some(node) = plan
             .network
@@ -243,7 +244,10 @@ impl ChainAdapter for CosmosSdk {
         else {
             return Err(ChainError {
                 what: "the genesis".into(),
-                why: format!("no node runs version {}, whose program makes it", plan.network.version),
+                why: format!(
+                    "no node runs version {}, whose binary generates it",
+                    plan.network.version
+                ),
             });
         };
         let args = ["init", "trialnet", "--chain-id", &chain_id(plan), "--home", INIT];
@@ -253,7 +257,7 @@ impl ChainAdapter for CosmosSdk {
             args: args.map(str::to_owned).into(),
             env: BTreeMap::new(),
             user: user(plan, node),
-            limit: INIT_LIMIT,
+            timeout: INIT_TIMEOUT,
             node: None,
             volumes: Vec::new(),
         }])
@@ -267,42 +271,43 @@ impl ChainAdapter for CosmosSdk {
     ) -> Result<Rendered, ChainError> {
         let printed = outputs.get(INIT).ok_or_else(|| ChainError {
             what: "the genesis".into(),
-            why: "the chain's program makes it, and that has not been done".into(),
+            why: "the `init` job that generates it has not run".into(),
         })?;
         let genesis = json_file(&genesis::document(plan, printed)?);
         let nodes = plan.network.nodes.iter().enumerate();
         let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
         Ok(Rendered {
             nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ForeignKeys::new(),
+            keys: ExternalKeys::new(),
             ..Rendered::default()
         })
     }
 }
 
-/// Whether a key of the configuration is none of CometBFT's.
-fn is_own(key: &str) -> bool {
-    key == PREFIX || key.starts_with(APP) || key.starts_with(GENESIS)
+/// Returns whether a configuration key belongs to the SDK rather than to CometBFT.
+fn is_sdk_key(key: &str) -> bool {
+    key == BECH32_PREFIX_KEY || key.starts_with(APP) || key.starts_with(GENESIS)
 }
 
-/// With what the addresses of the chain begin.
+/// Returns the chain's address prefix.
 fn bech32_prefix(plan: &Plan) -> &str {
-    let given = plan.network.config.get(PREFIX).and_then(Value::as_str);
+    let given = plan.network.config.get(BECH32_PREFIX_KEY).and_then(Value::as_str);
     given.unwrap_or("cosmos")
 }
 
-/// The name of the account that stakes for a node.
+/// Returns the name of the operator account that stakes for a node.
 fn operator(node: &str) -> String {
     format!("operator of {node}")
 }
 
-/// Who has an account, in the order in which the chain numbers them: the operators of all nodes, and whoever sends or proposes something in a step.
+/// Returns the account names in account number order: the operators of all nodes, then the senders and proposers of
+/// steps.
 fn accounts(plan: &Plan) -> Vec<String> {
     let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
     for step in &plan.steps {
         match &step.action {
             Action::Tx(tx) => names.push(tx.id.clone()),
-            Action::Load(load) => names.extend((0..SENDERS).map(|place| sender(load, place))),
+            Action::Load(load) => names.extend((0..SENDERS).map(|slot| sender(load, slot))),
             _ => {}
         }
     }
@@ -310,8 +315,8 @@ fn accounts(plan: &Plan) -> Vec<String> {
     names
 }
 
-fn sender(load: &Load, place: u64) -> String {
-    format!("{}/{place}", load.id)
+fn sender(load: &Load, slot: u64) -> String {
+    format!("{}/{slot}", load.id)
 }
 
 fn node_spec(
@@ -327,10 +332,10 @@ fn node_spec(
         path: path.into(),
         content,
         secret: false,
-        write: Write::Always,
+        write: WritePolicy::Always,
     };
     let config = plan.network.config.iter().chain(&node.config);
-    let core = config.filter(|(key, _)| !is_own(key));
+    let core = config.filter(|(key, _)| !is_sdk_key(key));
     let core = cometbft::core_toml(plan, addresses, index, Family::V0_37, core)?;
     let mut files = vec![
         file("config/config.toml", core.into_bytes()),
@@ -339,12 +344,12 @@ fn node_spec(
     ];
     files.extend(cometbft::key_files(plan, node));
     let args = ["start".to_owned(), "--home".to_owned(), home(node, reserved)?];
-    let mut spec = single(node, COMPONENT, program(plan, node)?, args.into(), files);
+    let mut spec = single_component_spec(node, COMPONENT, program(plan, node)?, args.into(), files);
     spec.components[0].user = user(plan, node);
     Ok(spec)
 }
 
-/// What the application has to be told; for all else the program has its defaults.
+/// Returns the `app.toml` settings that trialnet needs. All other keys keep the binary's defaults.
 fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
     let mut document = toml::Table::new();
     let settings: [(&str, toml::Value); 7] = [
@@ -359,10 +364,10 @@ fn app_defaults(plan: &Plan, ip: IpAddr) -> Value {
     for (key, value) in settings {
         insert(&mut document, key, value);
     }
-    if plan.network.nodes.iter().any(|node| node.sync == SyncBy::State) {
-        // SDK 0.45 refuses to keep the state of a height that it does not keep for ever; 0 snapshots are all of them.
+    if plan.network.nodes.iter().any(|node| node.sync == SyncMode::State) {
+        // SDK 0.45 refuses to snapshot a height that it will prune. A `snapshot-keep-recent` of 0 keeps all snapshots.
         insert(&mut document, "pruning", "nothing".into());
-        insert(&mut document, "state-sync.snapshot-interval", SNAPSHOTS.into());
+        insert(&mut document, "state-sync.snapshot-interval", SNAPSHOT_INTERVAL.into());
         insert(&mut document, "state-sync.snapshot-keep-recent", 0.into());
     }
     json!(document)
@@ -389,43 +394,44 @@ fn app_toml(plan: &Plan, node: &Node, reserved: &NodeAddresses) -> Result<String
     })
 }
 
-/// Who runs a node's version, where the file says so.
+/// Returns the UID that runs a node's version, if the scenario sets one.
 fn user(plan: &Plan, node: &Node) -> Option<u32> {
     plan.versions.get(&node.version).and_then(|version| version.user)
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    let get = "build `simapp/simd` of github.com/cosmos/cosmos-sdk at v{version}, and put it on PATH as `{binary}`";
-    program_of(&CosmosSdk, plan, node, "simd", get)
+    let install_hint =
+        "build `simapp/simd` of github.com/cosmos/cosmos-sdk at v{version}, and put it on PATH as `{binary}`";
+    resolve_program(&CosmosSdk, plan, node, "simd", install_hint)
 }
 
-/// Sends the `n`th transaction of a load, of about `size` bytes beside what every transfer has. Where the account is further than its turn says (one of its
-/// transactions was refused or lost), the node says where it is.
+/// Sends the `n`th transaction of a load, a transfer with a memo of `size` bytes. If an earlier transaction of the
+/// account was rejected or lost, the node's error supplies the correct sequence.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
     let sender = sender(load, n % SENDERS);
     let memo = "x".repeat(load.size);
-    in_turn(rpc, n / SENDERS, |sequence| transfer(plan, &sender, sequence, &memo)).await
+    send_with_sequence(rpc, n / SENDERS, |sequence| transfer(plan, &sender, sequence, &memo)).await
 }
 
-/// Sends the transaction of an account's turn, or of the one that the node says it is.
-async fn in_turn(rpc: &Rpc, sequence: u64, make: impl Fn(u64) -> Vec<u8>) -> Result<String, RpcError> {
+/// Sends the transaction with `sequence`, and retries once with the sequence that the node expects if they differ.
+async fn send_with_sequence(rpc: &Rpc, sequence: u64, make: impl Fn(u64) -> Vec<u8>) -> Result<String, RpcError> {
     let sent = rpc.send_tx(&make(sequence)).await;
-    match sent.as_ref().err().and_then(expected) {
+    match sent.as_ref().err().and_then(expected_sequence) {
         Some(sequence) => rpc.send_tx(&make(sequence)).await,
         None => sent,
     }
 }
 
-/// The sequence that a node expects (`ErrWrongSequence`): `account sequence mismatch, expected 5, got 4`.
-fn expected(error: &RpcError) -> Option<u64> {
-    let RpcError::Refused { words, .. } = error else {
+/// Parses the expected sequence from an `ErrWrongSequence`: `account sequence mismatch, expected 5, got 4`.
+fn expected_sequence(error: &RpcError) -> Option<u64> {
+    let RpcError::Refused { message, .. } = error else {
         return None;
     };
-    let (_, after) = words.split_once("sequence mismatch, expected ")?;
+    let (_, after) = message.split_once("sequence mismatch, expected ")?;
     after.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// One token, sent with a text beside it by the account of this name.
+/// Builds a transfer of one token, with a memo, from the named account.
 fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
     let account = |name: &str| Account::derive(plan.seed, name, bech32_prefix(plan));
     let (sender, receiver) = (account(from), account(&format!("to {from}")));
@@ -434,35 +440,36 @@ fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
 
 fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &proto::Message, memo: &str) -> Vec<u8> {
     let number = accounts(plan).iter().position(|other| other == name);
-    let of = For {
+    let of = SignerData {
         chain_id: &chain_id(plan),
         number: number.unwrap_or_default() as u64,
         sequence,
     };
-    signed(message, memo, account, &of)
+    signed_tx(message, memo, account, &of)
 }
 
-/// What gives the key of a node another power in the step with this id: whoever stakes for the key puts in what is missing, takes out what is too much, or asks for
-/// a jailed validator to be let out. That is the operator of the node that had the key at first.
-fn staked(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerChange) -> Vec<u8> {
-    let here = plan.steps.iter().position(|step| asks(step, id));
+/// Builds the transaction of the step `id` that changes a validator's power: it creates the validator, delegates or
+/// undelegates the difference, or unjails. The signer is the operator of the node that originally had the key.
+fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerChange) -> Vec<u8> {
+    let here = plan.steps.iter().position(|step| has_action_id(step, id));
     let here = here.unwrap_or(plan.steps.len());
     let owner = owner_of_key(plan, validator, here);
     let node = plan.network.nodes.iter().find(|node| node.name == owner);
     let in_genesis = node.filter(|node| node.role == Role::Validator && node.power > 0);
-    // A key that moves to another node keeps its stake, and who is jailed does so too, without a transaction.
-    let asked = |step: &Step| !matches!(step.action, Action::Upgrade(_)) && by(step) != By::Jail;
+    // Key moves and jailing keep the stake and involve no transaction.
+    let sends_tx =
+        |step: &Step| !matches!(step.action, Action::Upgrade(_)) && change_method(step) != ChangeMethod::Jail;
     let earlier: Vec<u64> = (plan.power_changes())
-        .filter(|(step, ..)| step.index < here && asked(step))
+        .filter(|(step, ..)| step.index < here && sends_tx(step))
         .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)
         .map(|(.., power)| power)
         .collect();
     let before = earlier.last().copied().or(in_genesis.map(|node| node.power));
     let name = operator(owner);
     let account = Account::derive(plan.seed, &name, bech32_prefix(plan));
-    let key = validator_key(plan, &ForeignKeys::new(), owner).map(|key| key.public);
+    let key = validator_key(plan, &ExternalKeys::new(), owner).map(|key| key.public);
     let message = match before {
-        _ if plan.steps.get(here).map(by) == Some(By::Unjail) => unjail(&account),
+        _ if plan.steps.get(here).map(change_method) == Some(ChangeMethod::Unjail) => unjail(&account),
         Some(before) => restake(&account, before, *power),
         None => Candidate {
             moniker: owner,
@@ -477,15 +484,15 @@ fn staked(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerChange)
     sign(plan, &name, &account, sequence, &message, "")
 }
 
-/// How a step changes validators.
-fn by(step: &Step) -> By {
+/// Returns how a step changes the validator set.
+fn change_method(step: &Step) -> ChangeMethod {
     match &step.action {
         Action::Membership(membership) => membership.by,
-        _ => By::Request,
+        _ => ChangeMethod::Request,
     }
 }
 
-/// Who had the key at first that a node has when a step begins.
+/// Returns the original owner of the key that `node` holds at the start of a step.
 fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
     let earlier = plan.upgrades().filter(|(other, _)| other.index < step);
     let moves: Vec<&KeyMove> = earlier.filter_map(|(_, upgrade)| upgrade.keys.as_ref()).collect();
@@ -507,7 +514,7 @@ mod tests {
     use trialnet_model::{ChainKind, Tx, TxBody};
 
     use super::*;
-    use crate::sample::{addresses, plan, sends};
+    use crate::sample::{addresses, plan, set_tx_steps};
     use crate::tx_bytes;
 
     fn text<'a>(spec: &'a NodeSpec, path: &str) -> &'a str {
@@ -517,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_node() {
+    fn renders_node_files() {
         let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
         for (key, value) in [
             ("app.api.enable", json!(true)),
@@ -528,7 +535,7 @@ mod tests {
             plan.network.config.insert(key.into(), value);
         }
         let rendered = CosmosSdk
-            .render(&plan, &addresses(&plan), &CosmosSdk.stand_ins(&plan))
+            .render(&plan, &addresses(&plan), &CosmosSdk.placeholder_outputs(&plan))
             .unwrap();
         let spec = &rendered.nodes[1];
         let app: toml::Table = text(spec, "config/app.toml").parse().unwrap();
@@ -549,7 +556,7 @@ mod tests {
         );
     }
 
-    /// The genesis with these keys, for a binary that has the module `gov`.
+    /// Builds the genesis with these keys, for a binary that has the `gov` module.
     fn genesis_with(keys: &[(&str, Value)]) -> Result<Value, ChainError> {
         let mut plan = plan(ChainKind::CosmosSdk, 2, 0);
         for (key, value) in keys {
@@ -603,7 +610,7 @@ mod tests {
         let bytes = tx_bytes(
             crate::adapter(plan.network.chain),
             plan,
-            &ForeignKeys::new(),
+            &ExternalKeys::new(),
             tx,
             DEFAULT_VERSION,
         )
@@ -612,25 +619,25 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_has_what_it_will_stake() {
+    fn operators_are_funded_for_later_stakes() {
         let mut plan = plan(ChainKind::CosmosSdk, 1, 1);
         let all = [
             power("new", "full-0", 2_000_000),
             power("gone", "full-0", 0),
             power("again", "full-0", 3_000_000),
         ];
-        sends(&mut plan, &all);
+        set_tx_steps(&mut plan, &all);
         let rendered = CosmosSdk
-            .render(&plan, &addresses(&plan), &CosmosSdk.stand_ins(&plan))
+            .render(&plan, &addresses(&plan), &CosmosSdk.placeholder_outputs(&plan))
             .unwrap();
         let genesis: Value = serde_json::from_str(text(&rendered.nodes[0], "config/genesis.json")).unwrap();
         let balances = genesis["app_state"]["bank"]["balances"].as_array().unwrap();
         let amount = |balance: &Value| balance["coins"][0]["amount"].as_str().unwrap().parse::<u128>().unwrap();
-        assert!(balances.iter().map(amount).min() > Some(5_000_000 * tx::OF_POWER));
+        assert!(balances.iter().map(amount).min() > Some(5_000_000 * tx::TOKENS_PER_POWER));
     }
 
     #[test]
-    fn a_power_moves_by_what_is_missing() {
+    fn power_change_stakes_the_difference() {
         let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
         let all = [
             power("more", "validator-1", 15),
@@ -639,29 +646,29 @@ mod tests {
             power("gone", "full-0", 0),
             power("again", "full-0", 8),
         ];
-        sends(&mut plan, &all);
-        let has = |tx: &Tx, words: [&str; 2]| {
+        set_tx_steps(&mut plan, &all);
+        let has = |tx: &Tx, fragments: [&str; 2]| {
             let text = text_of(&plan, tx);
-            assert!(words.iter().all(|word| text.contains(word)), "{text}");
+            assert!(fragments.iter().all(|word| text.contains(word)), "{text}");
         };
         has(&all[0], ["MsgDelegate", "5000000"]);
         has(&all[1], ["MsgUndelegate", "10000000"]);
         has(&all[2], ["MsgCreateValidator", "7000000"]);
-        // Without any stake it would be jailed, and stay so.
+        // With no stake at all, the validator would be jailed and stay jailed.
         has(&all[3], ["MsgUndelegate", "6999999"]);
         has(&all[4], ["MsgDelegate", "7999999"]);
     }
 
-    /// Jail takes the power and leaves the stake, and the operator's transactions are numbered without it.
+    /// Jailing removes the power but keeps the stake, and does not advance the operator's sequence.
     #[test]
-    fn who_was_jailed_has_its_stake_still() {
+    fn jailed_validator_keeps_its_stake() {
         let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
         let all = [
             power("jailed", "validator-1", 0),
             power("out", "validator-1", 10),
             power("more", "validator-1", 12),
         ];
-        sends(&mut plan, &all);
+        set_tx_steps(&mut plan, &all);
         let membership = |tx: &Tx, by, power| {
             Action::Membership(Membership {
                 id: tx.id.clone(),
@@ -674,30 +681,30 @@ mod tests {
                 within: Ms::secs(1),
             })
         };
-        plan.steps[0].action = membership(&all[0], By::Jail, 0);
-        plan.steps[1].action = membership(&all[1], By::Unjail, 10);
+        plan.steps[0].action = membership(&all[0], ChangeMethod::Jail, 0);
+        plan.steps[1].action = membership(&all[1], ChangeMethod::Unjail, 10);
         let operator = Account::derive(plan.seed, &operator("validator-1"), "cosmos").operator();
         let out = text_of(&plan, &all[1]);
         assert!(out.contains("MsgUnjail") && out.contains(&operator), "{out}");
         let more = text_of(&plan, &all[2]);
         assert!(more.contains("MsgDelegate") && more.contains("2000000"), "{more}");
-        // Nothing but the step between them differs, so the numbers of the transactions are what the bytes differ in.
+        // Only an earlier step differs, so any difference in the bytes comes from the sequence.
         let without = |index: usize| {
             let mut plan = plan.clone();
             plan.steps[index].action = Action::Wait(Ms(1));
             text_of(&plan, &all[2])
         };
-        assert_eq!(without(0), more, "jail is no transaction");
-        assert_ne!(without(1), more, "to be let out is one");
+        assert_eq!(without(0), more, "jailing sends no transaction");
+        assert_ne!(without(1), more, "unjailing sends a transaction");
     }
 
-    /// The stake stays with the key: after the move it is still the old holder's operator who has it, and the new holder's who has none.
+    /// After a key move, the old holder's operator still has the stake, and the new holder's operator has none.
     #[test]
-    fn who_stakes_for_a_key_does_so_wherever_it_is() {
+    fn operator_follows_a_moved_key() {
         let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
         let moved = power("moved", "validator-0", 0);
         let all = [moved, power("more", "full-0", 12), power("new", "validator-0", 7)];
-        sends(&mut plan, &all);
+        set_tx_steps(&mut plan, &all);
         plan.steps[0].action = Action::Upgrade(key_move("validator-0", "full-0"));
         let account = |node: &str| Account::derive(plan.seed, &operator(node), "cosmos").operator();
         let (more, new) = (text_of(&plan, &all[1]), text_of(&plan, &all[2]));
@@ -737,13 +744,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_which_sequence_it_expects() {
-        let refused = |words: &str| RpcError::Refused {
+    fn parses_expected_sequence_from_error() {
+        let refused = |message: &str| RpcError::Refused {
             code: 32,
-            words: words.to_owned(),
+            message: message.to_owned(),
         };
-        let words = "account sequence mismatch, expected 5, got 4: incorrect account sequence";
-        assert_eq!(expected(&refused(words)), Some(5));
-        assert_eq!(expected(&refused("out of gas")), None);
+        let message = "account sequence mismatch, expected 5, got 4: incorrect account sequence";
+        assert_eq!(expected_sequence(&refused(message)), Some(5));
+        assert_eq!(expected_sequence(&refused("out of gas")), None);
     }
 }

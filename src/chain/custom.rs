@@ -1,39 +1,39 @@
-//! A chain that the scenario describes itself: any program, and how its nodes are asked (`chain = "custom"`).
+//! Adapter for a chain that the scenario defines (`chain = "custom"`): any binary, and how to query its nodes.
 //!
-//! Nothing is known of it but what the file says, and what it does not say is not judged. Its texts are filled in here: where a node listens, whom it
-//! dials, where its files are. Each pair of nodes dials from both sides, as with the other chains that somebody else wrote, so that a node which
-//! starts again is connected at once.
+//! Trialnet knows only what the scenario declares, and judges nothing else. The adapter fills in the placeholders for
+//! listen addresses, peers and file paths. As with the other third-party chains, both sides of a pair dial, so that a
+//! restarted node reconnects at once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde_json::Value;
 use trialnet_model::custom::{Custom as Described, fill};
-use trialnet_model::quorum::Engine;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::{Ms, Network, Node, Plan, Version};
 
 use super::{
-    ChainAdapter, ChainError, ConfigProblem, Dialect, ForeignKeys, HOME, Rendered, ValidatorKey, addresses_of,
-    chain_id, default_lag, dialled, ethereum, home, single, topology,
+    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, HOME, Rendered, ValidatorKey, addresses_of,
+    chain_id, default_lag, dialed_peers, ethereum, home, single_component_spec, topology,
 };
 
-/// The adapter.
+/// The custom chain adapter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Custom;
 
-/// A node's only component.
+/// The name of a node's only component.
 const COMPONENT: &str = "node";
-/// Up to this many nodes all are peers of one another.
-const SMALL: usize = 12;
+/// The largest number of nodes that form a full mesh.
+const MAX_MESH_NODES: usize = 12;
 
 impl ChainAdapter for Custom {
     fn name(&self) -> &'static str {
         "custom"
     }
 
-    fn engine(&self) -> Engine {
-        Engine::Unknown
+    fn engine(&self) -> ConsensusModel {
+        ConsensusModel::Unknown
     }
 
     fn dialect(&self, network: &Network) -> Dialect {
@@ -41,7 +41,7 @@ impl ChainAdapter for Custom {
         custom.map_or(Dialect::Eth, |custom| custom.dialect.clone())
     }
 
-    /// The file says what runs.
+    /// Returns a placeholder name, because the scenario defines the binary.
     fn default_version(&self) -> &'static str {
         "given"
     }
@@ -58,7 +58,7 @@ impl ChainAdapter for Custom {
         Ms::secs(1)
     }
 
-    /// Its keys are placeholders, of which the file says what they mean.
+    /// Accepts every key, because keys are placeholders that the scenario defines.
     fn check_config(&self, _version: &str, _key: &str, _value: &Value) -> Result<(), ConfigProblem> {
         Ok(())
     }
@@ -68,7 +68,7 @@ impl ChainAdapter for Custom {
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::both_ways(nodes, SMALL)
+        topology::bidirectional(nodes, MAX_MESH_NODES)
     }
 
     fn ports(&self, network: &Network) -> Vec<Port> {
@@ -87,7 +87,8 @@ impl ChainAdapter for Custom {
         vec![COMPONENT]
     }
 
-    /// Generous, since nobody knows what a round without its leader costs there, nor how soon a node looks around for what it has missed.
+    /// Returns generous defaults, because the cost of a round without a leader and the chain's sync interval are
+    /// unknown.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let block = network.block_time;
         (
@@ -112,19 +113,19 @@ impl ChainAdapter for Custom {
     ) -> Result<Rendered, ChainError> {
         let described = plan.network.custom.as_ref().ok_or_else(|| ChainError {
             what: "the network".into(),
-            why: "nothing says what its nodes are".into(),
+            why: "`[network.custom]` is missing".into(),
         })?;
         let nodes = plan.network.nodes.iter();
-        let knocks = nodes
+        let handshakes = nodes
             .clone()
-            .filter_map(|node| Some((node.name.clone(), knock(plan, described, node)?)));
+            .filter_map(|node| Some((node.name.clone(), handshake_payload(plan, described, node)?)));
         Ok(Rendered {
             nodes: nodes
                 .enumerate()
                 .map(|(index, node)| node_spec(plan, described, addresses, index, node))
                 .collect::<Result<_, _>>()?,
-            keys: ForeignKeys::new(),
-            knocks: knocks.collect(),
+            keys: ExternalKeys::new(),
+            handshakes: handshakes.collect(),
         })
     }
 }
@@ -138,13 +139,13 @@ fn node_spec(
 ) -> Result<NodeSpec, ChainError> {
     let reserved = addresses_of(addresses, node)?;
     let home = home(node, reserved)?;
-    let peers: Vec<String> = dialled(plan, addresses, index)?
+    let peers: Vec<String> = dialed_peers(plan, addresses, index)?
         .into_iter()
         .map(|(peer, address)| peer_text(plan, described, peer, address))
         .collect();
     let block = plan.network.block_time.0;
-    let value = |word: &str| {
-        Some(match word {
+    let value = |placeholder: &str| {
+        Some(match placeholder {
             "name" => node.name.clone(),
             "index" => index.to_string(),
             "ip" => reserved.ip.to_string(),
@@ -156,10 +157,14 @@ fn node_spec(
             "block_time_ms" => block.to_string(),
             "nodekey" => ethereum::node_key(plan.seed, &node.name).0,
             "peers" => peers.join(&described.separator),
-            word => match node.config.get(word).or_else(|| plan.network.config.get(word)) {
+            placeholder => match node
+                .config
+                .get(placeholder)
+                .or_else(|| plan.network.config.get(placeholder))
+            {
                 Some(Value::String(text)) => text.clone(),
                 Some(value) => value.to_string(),
-                None => reserved.ports.get(word)?.to_string(),
+                None => reserved.ports.get(placeholder)?.to_string(),
             },
         })
     };
@@ -168,11 +173,11 @@ fn node_spec(
             return vec![fill(arg, value)];
         }
         let with = |peer: &String| {
-            fill(arg, |word| {
-                if word == "peer" {
+            fill(arg, |placeholder| {
+                if placeholder == "peer" {
                     Some(peer.clone())
                 } else {
-                    value(word)
+                    value(placeholder)
                 }
             })
         };
@@ -183,10 +188,10 @@ fn node_spec(
         path: path.into(),
         content: fill(text, value).into_bytes(),
         secret: text.contains("{nodekey}"),
-        write: Write::Always,
+        write: WritePolicy::Always,
     });
     let (program, user) = program(plan, node)?;
-    let mut spec = single(node, COMPONENT, program, args.collect(), files.collect());
+    let mut spec = single_component_spec(node, COMPONENT, program, args.collect(), files.collect());
     let component = &mut spec.components[0];
     component.env = (described.env.iter())
         .map(|(name, text)| (name.clone(), fill(text, value)))
@@ -196,10 +201,10 @@ fn node_spec(
     Ok(spec)
 }
 
-/// A peer as the file wants it written.
+/// Formats a peer with the scenario's `peer` template.
 fn peer_text(plan: &Plan, described: &Described, peer: &Node, address: SocketAddr) -> String {
-    fill(&described.peer, |word| {
-        Some(match word {
+    fill(&described.peer, |placeholder| {
+        Some(match placeholder {
             "address" => address.to_string(),
             "ip" => address.ip().to_string(),
             "port" => address.port().to_string(),
@@ -211,24 +216,24 @@ fn peer_text(plan: &Plan, described: &Described, peer: &Node, address: SocketAdd
     })
 }
 
-/// What has to be said to a node at its port `p2p` before it answers; `None`: it speaks first, or is nobody's peer.
-fn knock(plan: &Plan, described: &Described, node: &Node) -> Option<Vec<u8>> {
-    if !described.dials() {
+/// Returns the handshake payload for a node's `p2p` port, or `None` if the node sends data first or has no peers.
+fn handshake_payload(plan: &Plan, described: &Described, node: &Node) -> Option<Vec<u8>> {
+    if !described.has_p2p() {
         return None;
     }
     if described.knock.is_empty() && described.peer.contains("{enode}") {
-        return Some(ethereum::knock(plan.seed, &node.name));
+        return Some(ethereum::handshake_payload(plan.seed, &node.name));
     }
-    described.knock_bytes().filter(|knock| !knock.is_empty())
+    described.handshake_bytes().filter(|knock| !knock.is_empty())
 }
 
-/// Milliseconds as seconds, with a point only where there has to be one.
+/// Formats milliseconds as seconds, without trailing zeros.
 fn seconds(ms: u64) -> String {
     let text = format!("{}.{:03}", ms / 1000, ms % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// The program of a node's version, and who runs it.
+/// Returns the binary of a node's version and the UID that runs it.
 fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainError> {
     let Version {
         binary,
@@ -243,14 +248,14 @@ fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainErro
     let (Some(program), true) = (program.or(of_binary), binary.is_some() || image.is_some()) else {
         return Err(ChainError {
             what: node.name.clone(),
-            why: format!("nothing says which program version {} is", node.version),
+            why: format!("no binary is set for version {}", node.version),
         });
     };
     let program = Program::Chain {
         binary,
         image,
         program,
-        hint: "`[network.custom]` names it: a program on PATH, or a path".into(),
+        hint: "set `binary` in `[network.custom]` to a name on PATH or to a path".into(),
         table: format!("`[network.custom]` or {}", super::version_table(&node.version)),
         unset_env: Vec::new(),
     };
@@ -298,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_filled_in() {
+    fn placeholders_are_filled_in() {
         let plan = network(3, described());
         let (rendered, nodes) = rendered(&plan);
         let peers = ["validator-0@127.99.0.1:26656", "validator-2@127.99.0.3:26656"];
@@ -314,7 +319,7 @@ mod tests {
         assert_eq!(nodes[1].env["CHAIN_NAME"], "validator-1 of a-test-c0ffee");
         assert!(nodes[1].files[0].secret);
         assert_ne!(nodes[0].files[0].content, nodes[1].files[0].content);
-        assert!(rendered.knocks.is_empty(), "these speak first");
+        assert!(rendered.handshakes.is_empty(), "these nodes send data first");
         let Program::Chain { program, .. } = &nodes[0].program else {
             panic!("{:?}", nodes[0].program);
         };
@@ -333,23 +338,23 @@ mod tests {
     }
 
     #[test]
-    fn whoever_needs_a_word_gets_it() {
-        let knocks = |described: Described| rendered(&network(2, described)).0.knocks;
+    fn handshake_is_rlpx_or_the_configured_payload() {
+        let handshakes = |described: Described| rendered(&network(2, described)).0.handshakes;
         let enode = Described {
             peer: "enode://{enode}@{address}".into(),
             ..described()
         };
-        assert!(knocks(enode.clone())["validator-0"].len() > 100);
-        let said = |knock: &str| {
+        assert!(handshakes(enode.clone())["validator-0"].len() > 100);
+        let payload = |knock: &str| {
             let knock = knock.to_owned();
-            knocks(Described { knock, ..enode.clone() })["validator-0"].clone()
+            handshakes(Described { knock, ..enode.clone() })["validator-0"].clone()
         };
-        assert_eq!(said("hello\n"), b"hello\n");
-        assert_eq!(said("0x00ff"), [0, 255]);
+        assert_eq!(payload("hello\n"), b"hello\n");
+        assert_eq!(payload("0x00ff"), [0, 255]);
     }
 
     #[test]
-    fn intervals_in_seconds() {
+    fn formats_milliseconds_as_seconds() {
         assert_eq!([2_000, 500, 1_250, 60_000].map(seconds), ["2", "0.5", "1.25", "60"]);
     }
 }

@@ -1,40 +1,41 @@
-//! Trialnet's own small BFT chain: `trialnet devnode`, the same executable.
+//! Adapter for trialnet's built-in BFT chain, `trialnet devnode`.
 //!
-//! Of each pair one node dials, the later in the plan: devnodes dial again within a second, so that a second link would gain nothing.
+//! In each pair, only the node that comes later in the plan dials. Devnodes redial within a second, so a second link
+//! would gain nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use trialnet_model::misbehave::Spec;
-use trialnet_model::quorum::Engine;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::{BackendKind, Ms, Network, Node, Plan, Version};
 
 use super::keys::{Key, Purpose};
 use super::{
-    ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, GENESIS_TIME, HOME, P2P, RPC, Rendered,
-    addresses_of, chain_id, comet_ports, dialled, genesis_validators, home, json_file, listen, single, tolerated,
-    topology,
+    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, GENESIS_TIME, HOME, MembershipMethod, P2P, RPC,
+    Rendered, addresses_of, chain_id, comet_ports, dialed_peers, genesis_validators, home, json_file, listen_address,
+    single_component_spec, tolerated_failures, topology,
 };
 
-/// The adapter.
+/// The devnode adapter.
 #[derive(Clone, Copy, Debug)]
 pub struct Devnode;
 
 /// The name of a node's only component.
 const COMPONENT: &str = "devnode";
-/// Up to this many nodes all are peers of one another.
-const SMALL: usize = 12;
+/// The largest number of nodes that form a full mesh.
+const MAX_MESH_NODES: usize = 12;
 
-/// The keys that a scenario may set.
-const TIMES: [&str; 4] = ["timeout_propose", "timeout_prevote", "timeout_precommit", "start_delay"];
+/// The duration keys that a scenario may set.
+const DURATION_KEYS: [&str; 4] = ["timeout_propose", "timeout_prevote", "timeout_precommit", "start_delay"];
 const MISBEHAVE: &str = "misbehave";
-/// The key with the last height of a node.
+/// The key for the height at which a node exits.
 const HALT: &str = "halt_height";
 
-/// The keys of the node's `config.json` that are trialnet's to set.
-const OURS: [&str; 7] = [
+/// The keys of `config.json` that trialnet sets.
+const MANAGED_KEYS: [&str; 7] = [
     "name",
     "chain_id",
     "p2p_listen",
@@ -49,8 +50,8 @@ impl ChainAdapter for Devnode {
         "devnode"
     }
 
-    fn engine(&self) -> Engine {
-        Engine::Bft
+    fn engine(&self) -> ConsensusModel {
+        ConsensusModel::Bft
     }
 
     fn dialect(&self, _network: &Network) -> Dialect {
@@ -61,10 +62,10 @@ impl ChainAdapter for Devnode {
         env!("CARGO_PKG_VERSION")
     }
 
-    /// Any word is a version of the devnode: the program is the same, and reports what it is told to.
+    /// Accepts any simple name, because all versions use the same binary, which reports the configured version.
     fn version(&self, name: &str) -> Option<Version> {
-        let word = |char: char| char.is_ascii_alphanumeric() || "._-+".contains(char);
-        let fits = !name.is_empty() && name.len() <= 64 && name.chars().all(word);
+        let is_valid_char = |char: char| char.is_ascii_alphanumeric() || "._-+".contains(char);
+        let fits = !name.is_empty() && name.len() <= 64 && name.chars().all(is_valid_char);
         fits.then(|| Version {
             reports: Some(name.to_owned()),
             ..Version::default()
@@ -72,7 +73,7 @@ impl ChainAdapter for Devnode {
     }
 
     fn versions(&self) -> &'static [&'static str] {
-        &["any word of letters, digits, dots and dashes"]
+        &["any name made of letters, digits, dots and dashes"]
     }
 
     fn default_block_time(&self) -> Ms {
@@ -84,7 +85,7 @@ impl ChainAdapter for Devnode {
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        let pairs = topology::pairs(nodes, SMALL);
+        let pairs = topology::pairs(nodes, MAX_MESH_NODES);
         pairs.into_iter().map(|(earlier, later)| (later, earlier)).collect()
     }
 
@@ -92,8 +93,8 @@ impl ChainAdapter for Devnode {
         comet_ports()
     }
 
-    fn changes_validators(&self) -> Option<ChangedBy> {
-        Some(ChangedBy::Transaction)
+    fn membership_method(&self) -> Option<MembershipMethod> {
+        Some(MembershipMethod::Transaction)
     }
 
     fn halt_key(&self) -> Option<&'static str> {
@@ -104,18 +105,18 @@ impl ChainAdapter for Devnode {
         vec![HOME.to_owned()]
     }
 
-    /// As CometBFT's: twice what the rounds of up to f (at most five) dead proposers in a row take, three block intervals, and five
-    /// seconds for a busy machine.
+    /// Uses CometBFT's formula: twice the rounds of up to f (at most five) consecutive dead proposers, plus three block
+    /// times and five seconds for a busy host.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let time = |key: &str, default: u64| {
             let given = network.config.get(key).and_then(Value::as_str);
             given.and_then(duration).map_or(default, |time| Ms::from(time).0)
         };
         let block = network.block_time.0;
-        // The node's own defaults; each further round takes half as much more.
+        // The devnode's defaults. Each further round adds half of the base timeouts.
         let propose = time("timeout_propose", (2 * block + 200).max(400));
         let vote = time("timeout_precommit", block.max(200));
-        let rounds = tolerated(network).min(5);
+        let rounds = tolerated_failures(network).min(5);
         let dead: u64 = (0..rounds).map(|round| (propose + vote) * (2 + round) / 2).sum();
         (Ms(2 * dead + 3 * block + 5_000), super::default_lag(network.block_time))
     }
@@ -143,7 +144,7 @@ impl ChainAdapter for Devnode {
         let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
         Ok(Rendered {
             nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ForeignKeys::new(),
+            keys: ExternalKeys::new(),
             ..Rendered::default()
         })
     }
@@ -163,7 +164,7 @@ fn node_spec(
         path: path.into(),
         content,
         secret,
-        write: Write::Always,
+        write: WritePolicy::Always,
     };
     let files = vec![
         file("config.json", json_file(&config(plan, addresses, index, node)?), false),
@@ -176,12 +177,12 @@ fn node_spec(
     ];
     let version = plan.versions.get(&node.version);
     let args = vec!["devnode".into(), "--home".into(), home(node, reserved)?];
-    let mut spec = single(node, COMPONENT, program(plan, node), args, files);
+    let mut spec = single_component_spec(node, COMPONENT, program(plan, node), args, files);
     spec.components[0].user = version.and_then(|version| version.user);
     Ok(spec)
 }
 
-/// Another build of trialnet if the node's version names one, else the running one.
+/// Returns the trialnet build that the node's version names, or else the running one.
 fn program(plan: &Plan, node: &Node) -> Program {
     match plan.versions.get(&node.version) {
         Some(Version {
@@ -190,7 +191,7 @@ fn program(plan: &Plan, node: &Node) -> Program {
             binary: binary.clone(),
             image: image.clone(),
             program: program.clone().unwrap_or_else(|| "trialnet".into()),
-            hint: "it has to be a build of trialnet; without `binary` the running one is taken".into(),
+            hint: "it must be a build of trialnet; omit `binary` to use the running one".into(),
             table: super::version_table(&node.version),
             unset_env: Vec::new(),
         },
@@ -198,10 +199,10 @@ fn program(plan: &Plan, node: &Node) -> Program {
     }
 }
 
-/// The node's `config.json`.
+/// Builds the node's `config.json`.
 fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Result<Value, ChainError> {
     let reserved = addresses_of(addresses, node)?;
-    let peers: Vec<Value> = dialled(plan, addresses, index)?
+    let peers: Vec<Value> = dialed_peers(plan, addresses, index)?
         .into_iter()
         .map(|(peer, address)| {
             let key = Key::derive(plan.seed, Purpose::Validator, &peer.name).validator();
@@ -215,8 +216,8 @@ fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Resu
     let mut config = json!({
         "name": node.name,
         "chain_id": chain_id(plan),
-        "p2p_listen": listen(node, reserved, P2P)?.to_string(),
-        "rpc_listen": listen(node, reserved, RPC)?.to_string(),
+        "p2p_listen": listen_address(node, reserved, P2P)?.to_string(),
+        "rpc_listen": listen_address(node, reserved, RPC)?.to_string(),
         "peers": peers,
         "block_time": format!("{}ms", plan.network.block_time.0),
         "version": reports.unwrap_or_else(|| node.version.clone()),
@@ -226,13 +227,13 @@ fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Resu
             what: format!("the configuration of {}", node.name),
             why: format!("`{key}`: {}", problem.message),
         })?;
-        if let Some(stranger) = strangers(plan, key, value).next() {
+        if let Some(unknown_peer) = unknown_peers(plan, key, value).next() {
             return Err(ChainError {
                 what: format!("the configuration of {}", node.name),
-                why: format!("`{key}` names {stranger}, and the network has no such node"),
+                why: format!("`{key}` names the unknown node {unknown_peer}"),
             });
         }
-        // One misbehaviour may stand without the brackets of a list.
+        // A single misbehavior may be written without list brackets.
         let value = match value {
             Value::String(one) if key == MISBEHAVE => json!([one]),
             other => other.clone(),
@@ -253,13 +254,13 @@ fn genesis(plan: &Plan) -> Value {
 }
 
 fn check(key: &str, value: &Value) -> Result<(), ConfigProblem> {
-    if OURS.contains(&key) {
+    if MANAGED_KEYS.contains(&key) {
         return Err(ConfigProblem {
             message: format!("`{key}` is set by trialnet"),
             help: Some(match key {
-                "block_time" => "say `block_time` in [network]".into(),
-                "version" => "say `version` in [network] or in the group".into(),
-                _ => "leave it out".into(),
+                "block_time" => "set `block_time` in [network]".into(),
+                "version" => "set `version` in [network] or in the group".into(),
+                _ => "remove the key".into(),
             }),
             key: true,
         });
@@ -269,9 +270,9 @@ fn check(key: &str, value: &Value) -> Result<(), ConfigProblem> {
         help: None,
         key: false,
     };
-    if TIMES.contains(&key) {
+    if DURATION_KEYS.contains(&key) {
         let time = value.as_str().and_then(duration);
-        // A node that waits for no proposal at all never agrees on one.
+        // With a zero timeout a node would never agree on a proposal.
         let fits = time.is_some_and(|time| !time.is_zero() || key == "start_delay");
         return if fits {
             Ok(())
@@ -284,9 +285,9 @@ fn check(key: &str, value: &Value) -> Result<(), ConfigProblem> {
         return if fits { Ok(()) } else { Err(wrong("a height above 0")) };
     }
     if key == MISBEHAVE {
-        return specs(value).map_err(|what| wrong(&what));
+        return check_misbehaviors(value).map_err(|what| wrong(&what));
     }
-    let known = TIMES.iter().copied().chain([HALT, MISBEHAVE]);
+    let known = DURATION_KEYS.iter().copied().chain([HALT, MISBEHAVE]);
     let near = known
         .clone()
         .map(|known| (strsim::damerau_levenshtein(known, key), known))
@@ -296,13 +297,13 @@ fn check(key: &str, value: &Value) -> Result<(), ConfigProblem> {
         message: format!("the devnode has no configuration key `{key}`"),
         help: Some(match near {
             Some((_, near)) => format!("did you mean `{near}`?"),
-            None => format!("it has {}", known.collect::<Vec<_>>().join(", ")),
+            None => format!("valid keys: {}", known.collect::<Vec<_>>().join(", ")),
         }),
         key: true,
     })
 }
 
-/// One value, or a list.
+/// Returns the elements of a list, or a single value as a one-element slice.
 fn list(value: &Value) -> &[Value] {
     match value {
         Value::Array(list) => list,
@@ -310,22 +311,22 @@ fn list(value: &Value) -> &[Value] {
     }
 }
 
-/// The peers towards whom a node shall misbehave and which are not there.
-fn strangers<'a>(plan: &'a Plan, key: &str, value: &'a Value) -> impl Iterator<Item = String> + 'a {
+/// Returns the peers that a misbehavior targets but that are not in the plan.
+fn unknown_peers<'a>(plan: &'a Plan, key: &str, value: &'a Value) -> impl Iterator<Item = String> + 'a {
     let list = if key == MISBEHAVE { list(value) } else { &[] };
     let specs = list.iter().filter_map(|one| one.as_str()?.parse::<Spec>().ok());
     let peers = specs.flat_map(|spec| spec.peers);
     peers.filter(|peer| plan.node_index(peer).is_none())
 }
 
-/// Misbehaviours as the devnode reads them: one, or a list.
-fn specs(value: &Value) -> Result<(), String> {
+/// Checks that `value` is a valid misbehavior or a list of them.
+fn check_misbehaviors(value: &Value) -> Result<(), String> {
     for one in list(value) {
         let text = one
             .as_str()
-            .ok_or("a misbehaviour such as \"crash@15\", or a list of them")?;
+            .ok_or("a misbehavior such as \"crash@15\", or a list of them")?;
         text.parse::<Spec>()
-            .map_err(|error| format!("misbehaviours, and this is none ({error})"))?;
+            .map_err(|error| format!("valid misbehaviors ({error})"))?;
     }
     Ok(())
 }
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_node() {
+    fn renders_node_files() {
         let mut plan = plan(ChainKind::Devnode, 4, 1);
         plan.network.config.insert("timeout_propose".into(), json!("700ms"));
         plan.network.nodes[2]
@@ -366,8 +367,10 @@ mod tests {
         assert_eq!(config["rpc_listen"], "127.99.0.3:26657");
         assert_eq!(config["version"], env!("CARGO_PKG_VERSION"));
         let peers = config["peers"].as_array().unwrap();
-        assert_eq!(peers.len(), 2, "it dials those before it");
-        let first = validator_key(&plan, &ForeignKeys::new(), "validator-0").unwrap().public;
+        assert_eq!(peers.len(), 2, "a node dials the nodes before it");
+        let first = validator_key(&plan, &ExternalKeys::new(), "validator-0")
+            .unwrap()
+            .public;
         assert_eq!(peers[0]["public_key"], first.as_str());
         let genesis = parsed(spec, "genesis.json");
         assert_eq!(genesis["validators"].as_array().unwrap().len(), 4);
@@ -376,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_what_the_node_is_told_to_report() {
+    fn node_reports_the_configured_version() {
         let mut plan = plan(ChainKind::Devnode, 1, 0);
         plan.network.nodes[0].version = "0.2.0".into();
         let report = |plan: &Plan| {
@@ -395,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_keys() {
+    fn validates_configuration_keys() {
         assert_eq!(check("timeout_prevote", &json!("1s")), Ok(()));
         assert_eq!(check("start_delay", &json!("0s")), Ok(()));
         assert_eq!(check("misbehave", &json!(["hang", "crash@15"])), Ok(()));

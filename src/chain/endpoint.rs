@@ -5,20 +5,20 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use trialnet_model::record::Silence;
+use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
-use crate::rpc::Inside;
+use crate::rpc::InProcessNode;
 
-/// Where a port of a node is reached.
+/// The endpoint of a node's port.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// On this machine.
+    /// The address on the host.
     pub address: SocketAddr,
-    /// What is known of the way from there to the node, where there is one.
+    /// The status of the port-forward to the node, if there is one.
     pub tunnel: Option<Tunnel>,
-    /// The node itself, where it is no process: it is asked without a connection.
-    pub inside: Option<Arc<dyn Inside>>,
+    /// The simulated node, which is queried without a connection; `None` for a real process.
+    pub in_process: Option<Arc<dyn InProcessNode>>,
 }
 
 impl From<SocketAddr> for Endpoint {
@@ -26,39 +26,39 @@ impl From<SocketAddr> for Endpoint {
         Self {
             address,
             tunnel: None,
-            inside: None,
+            in_process: None,
         }
     }
 }
 
-/// What is known of the tunnel to a port: whoever sees a connection break asks here whether that was the node or the way to it. Copies
-/// are the same tunnel.
+/// The status of a port-forward, used to attribute a broken connection to either the node or the port-forward. Clones
+/// share the status.
 #[derive(Clone, Debug, Default)]
-pub struct Tunnel(Arc<Mutex<Option<(Silence, String)>>>);
+pub struct Tunnel(Arc<Mutex<Option<(RpcFailure, String)>>>);
 
 impl Tunnel {
-    /// A connection could not be led to the port, or was lost on the way: [`Silence::Refused`] where nobody listens at it,
-    /// [`Silence::Tunnel`] where the way is broken.
-    pub fn failed(&self, cause: Silence, detail: impl Into<String>) {
+    /// Records that a connection failed or was lost: [`RpcFailure::Refused`] if nothing listens on the port,
+    /// [`RpcFailure::Tunnel`] if the port-forward is broken.
+    pub fn record_failure(&self, cause: RpcFailure, detail: impl Into<String>) {
         *lock(&self.0) = Some((cause, detail.into()));
     }
 
-    /// Bytes came through.
-    pub fn carries(&self) {
+    /// Records that data got through.
+    pub fn record_success(&self) {
         *lock(&self.0) = None;
     }
 
-    /// Why the last connection failed, if it did.
+    /// Returns why the last connection failed, if it did.
     #[must_use]
-    pub fn last(&self) -> Option<(Silence, String)> {
+    pub fn last_failure(&self) -> Option<(RpcFailure, String)> {
         lock(&self.0).clone()
     }
 }
 
-/// A connection's bytes.
-pub trait Bytes: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A bidirectional byte stream.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Bytes for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// Connects to a process of trialnet's own that is elsewhere; gives the reason in words where that fails.
-pub type Dial = Arc<dyn Fn() -> BoxFuture<'static, Result<Box<dyn Bytes>, String>> + Send + Sync>;
+/// A function that connects to a remote trialnet process. The error is the reason for the failure.
+pub type Dialer = Arc<dyn Fn() -> BoxFuture<'static, Result<Box<dyn ByteStream>, String>> + Send + Sync>;

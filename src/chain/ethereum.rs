@@ -1,20 +1,21 @@
-//! Ethereum as geth 1.12 and 1.13 run it by themselves: proof of authority by Clique (EIP-225).
+//! Adapter for standalone geth 1.12 and 1.13 with Clique proof of authority (EIP-225).
 //!
-//! Validators are the sealers, who count one each; full nodes follow. Every file of a node is made here, keys included, and the genesis
-//! stands in the node's own configuration: geth writes it into an empty database when it starts, so that nothing has to run beforehand.
+//! Validators are the sealers, each with one vote. The adapter generates all node files, including keys. The genesis is
+//! part of the node's configuration, and geth writes it to an empty database at startup, so no setup job is needed.
 //!
-//! Peers are fixed, without discovery. Each pair dials from both sides, so that a node which starts again is connected at once: geth dials a lost peer
-//! again only every 35 seconds (`p2p/dial.go`). Whoever is dialled first wins, and every connection is over a link that was
-//! reserved. All peers are trusted, since each side may take any number of them then, and `MaxPeers` is as many as a node has: geth fetches what it missed at once
-//! only while it has five peers or `MaxPeers`, and else every ten seconds (`eth/sync.go`).
+//! Peers are fixed and discovery is disabled. Both sides of a pair dial, so that a restarted node reconnects at once;
+//! geth redials a lost peer only every 35 seconds (`p2p/dial.go`). The first connection wins, and every connection uses
+//! a reserved link. All peers are trusted, which exempts them from connection limits. `MaxPeers` equals the node's peer
+//! count, because geth syncs missed blocks at once only while it has five or `MaxPeers` peers, and otherwise every ten
+//! seconds (`eth/sync.go`).
 //!
-//! Blocks near the tip may be replaced: a block counts as final when so many stand on it as are needed for a majority
-//! ([`trialnet_model::quorum::Engine::depth`]).
+//! Blocks near the tip may be reorganized. A block counts as final once enough blocks for a majority of sealers are
+//! built on it ([`trialnet_model::has_quorum::ConsensusModel::finality_depth`]).
 
 mod config;
 mod forks;
+mod handshake;
 pub(super) mod keys;
-mod knock;
 mod rlp;
 mod tx;
 
@@ -23,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use keys::Key;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use trialnet_model::quorum::Engine;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, Write};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::{Action, Call, Load, Ms, Network, Node, Plan, Role, Version};
 use tx::Transaction;
 
@@ -33,45 +34,48 @@ use super::keys::Purpose;
 use super::rpc::{Rpc, RpcError};
 use super::tx::SENDERS;
 use super::{
-    Answer, ChainAdapter, ChainError, ChangedBy, ConfigProblem, Dialect, ForeignKeys, HOME, P2P, RPC, Rendered,
-    ValidatorKey, addresses_of, chain_id, dialled, genesis_validators, home, insert, json_file, listen, port_list,
-    program_of, single, topology,
+    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, HOME, MembershipMethod, P2P, RPC, Rendered,
+    RpcFuture, ValidatorKey, addresses_of, chain_id, dialed_peers, genesis_validators, home, insert, json_file,
+    listen_address, port_list, resolve_program, single_component_spec, topology,
 };
 
-/// The adapter.
+/// The Ethereum adapter.
 #[derive(Clone, Copy, Debug)]
 pub struct Ethereum;
 
-/// A node's only component.
+/// The name of a node's only component.
 const COMPONENT: &str = "geth";
-/// Its configuration, below its home.
+/// The path of the configuration file, relative to the node's home.
 const CONFIG: &str = "config.toml";
-/// The version taken when the file names none: the last one with Clique.
+/// The version to use if the scenario names none. It is the last one with Clique.
 const DEFAULT_VERSION: &str = "1.13.15";
-/// Up to this many nodes all are peers of one another.
-const SMALL: usize = 12;
+/// The largest number of nodes that form a full mesh.
+const MAX_MESH_NODES: usize = 12;
 
-/// 2025-01-01 in Unix time, as in all geneses. Clique asks for no time between the genesis and the first block but the period.
+/// 2025-01-01 in Unix time, as in every other genesis. Clique only requires one period between the genesis and the
+/// first block.
 const GENESIS_TIME: i64 = 1_735_689_600;
-/// What a block may hold.
+/// The block gas limit.
 const GAS_LIMIT: i64 = 30_000_000;
-/// What each account of the genesis has: a million ether.
+/// The balance of each genesis account: a million ether.
 const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
-/// Blocks between two that name all sealers, as EIP-225 suggests.
+/// The number of blocks between checkpoints that list all sealers, as EIP-225 suggests.
 const EPOCH: i64 = 30_000;
 
-/// A sealer whose turn it is not waits up to so long for each of the majority (`consensus/clique/clique.go`, `wiggleTime`).
+/// The maximum delay of an out-of-turn sealer, in milliseconds per member of the majority
+/// (`consensus/clique/clique.go`, `wiggleTime`).
 const WIGGLE: u64 = 500;
-/// A node that has lost its place looks so often for others that are ahead (`eth/sync.go`, `forceSyncCycle`).
-const LOOK_AROUND: u64 = 10_000;
+/// The interval, in milliseconds, at which a node checks for peers that are ahead of it (`eth/sync.go`,
+/// `forceSyncCycle`).
+const FORCE_SYNC_MS: u64 = 10_000;
 
 impl ChainAdapter for Ethereum {
     fn name(&self) -> &'static str {
         "ethereum"
     }
 
-    fn engine(&self) -> Engine {
-        Engine::Clique
+    fn engine(&self) -> ConsensusModel {
+        ConsensusModel::Clique
     }
 
     fn dialect(&self, _network: &Network) -> Dialect {
@@ -82,7 +86,7 @@ impl ChainAdapter for Ethereum {
         DEFAULT_VERSION
     }
 
-    /// Later versions have no Clique, earlier ones were not tried.
+    /// Later versions have no Clique, and earlier ones are untested.
     fn version(&self, name: &str) -> Option<Version> {
         let rest = name.strip_prefix("1.12.").or_else(|| name.strip_prefix("1.13."))?;
         let fits = !rest.is_empty() && rest.len() <= 4 && rest.bytes().all(|byte| byte.is_ascii_digit());
@@ -102,8 +106,8 @@ impl ChainAdapter for Ethereum {
         Ms::secs(2)
     }
 
-    /// Clique counts in whole seconds.
-    fn block_step(&self) -> Ms {
+    /// Clique's period is in whole seconds.
+    fn block_time_step(&self) -> Ms {
         Ms::secs(1)
     }
 
@@ -111,15 +115,15 @@ impl ChainAdapter for Ethereum {
         key.starts_with("Eth.Genesis.") && !forks::is_scheduled(key)
     }
 
-    fn genesis_given(&self, spec: &NodeSpec) -> Option<String> {
-        forks::given(spec)
+    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String> {
+        forks::describe_configured(spec)
     }
 
-    fn genesis_told<'a>(&'a self, rpc: &'a Rpc) -> Answer<'a, String> {
-        Box::pin(async { Ok(forks::told(&rpc.chain_config().await?)) })
+    fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String> {
+        Box::pin(async { Ok(forks::describe_reported(&rpc.chain_config().await?)) })
     }
 
-    fn alarms(&self) -> &'static [&'static str] {
+    fn fatal_log_patterns(&self) -> &'static [&'static str] {
         &[
             "Fatal: ",
             "panic: ",
@@ -130,8 +134,8 @@ impl ChainAdapter for Ethereum {
         ]
     }
 
-    /// A sealer remembers nothing but its blocks: to seal again at a height is what it does whenever one of them is replaced (EIP-225).
-    fn moves_with_key(&self) -> Option<&'static [&'static str]> {
+    /// A sealer has no signing state. Sealing again at the same height is normal after a reorganization (EIP-225).
+    fn files_moved_with_key(&self) -> Option<&'static [&'static str]> {
         Some(&[])
     }
 
@@ -139,23 +143,23 @@ impl ChainAdapter for Ethereum {
         config::check(key, value).map(|_| ())
     }
 
-    fn check_together(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
+    fn check_combined_config(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
         forks::check(&network.config, own)
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::both_ways(nodes, SMALL)
+        topology::bidirectional(nodes, MAX_MESH_NODES)
     }
 
     fn ports(&self, _network: &Network) -> Vec<Port> {
         port_list([(P2P, 30303), (RPC, 8545)])
     }
 
-    fn changes_validators(&self) -> Option<ChangedBy> {
-        Some(ChangedBy::Votes)
+    fn membership_method(&self) -> Option<MembershipMethod> {
+        Some(MembershipMethod::Votes)
     }
 
-    fn tells_balances(&self, _version: &str) -> Option<bool> {
+    fn reports_balances(&self, _version: &str) -> Option<bool> {
         Some(true)
     }
 
@@ -163,21 +167,21 @@ impl ChainAdapter for Ethereum {
         Some(sealer(seed, node))
     }
 
-    /// A transfer from an account of its own to another of its own, which nobody else knows, with the text on board.
+    /// Builds a transfer between two accounts that only this step uses, with the text as data.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
         transfer(plan, id, 0, text.as_bytes())
     }
 
-    /// Each step has an account of its own.
+    /// Signs with the step's own account.
     fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Option<Vec<u8>> {
-        Some(for_code(plan, id, 0, of, data))
+        Some(deploy_or_call(plan, id, 0, of, data))
     }
 
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> Answer<'a, String> {
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
         Box::pin(send_load(plan, load, rpc, n))
     }
 
-    fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> Answer<'a, Balances> {
+    fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
         Box::pin(balances(plan, rpc, height))
     }
 
@@ -189,15 +193,15 @@ impl ChainAdapter for Ethereum {
         vec![COMPONENT]
     }
 
-    /// A block costs its interval and, where it is a dead sealer's turn, what the others wait for one another. Sealers that stand on
-    /// different blocks may need the time in which they look around. Five seconds are for a busy machine. A node that missed a block follows
-    /// again after the same look around, which explains its lag.
+    /// A block takes its interval, plus the out-of-turn delay if the in-turn sealer is down. Sealers on different forks
+    /// may need one forced sync cycle, and five seconds allow for a busy host. A node that missed a block also catches
+    /// up after one sync cycle, which determines `max_lag`.
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let sealers = network.nodes.iter().filter(|node| node.role == Role::Validator).count();
         let majority = sealers as u64 / 2 + 1;
         let block = network.block_time.0;
-        let stall = LOOK_AROUND + 3 * block + 2 * majority * WIGGLE + 5_000;
-        (Ms(stall), 3 + (LOOK_AROUND + 2_000).div_ceil(block.max(1)))
+        let stall = FORCE_SYNC_MS + 3 * block + 2 * majority * WIGGLE + 5_000;
+        (Ms(stall), 3 + (FORCE_SYNC_MS + 2_000).div_ceil(block.max(1)))
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
@@ -225,24 +229,26 @@ impl ChainAdapter for Ethereum {
         let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
         Ok(Rendered {
             nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ForeignKeys::new(),
-            knocks: names.map(|name| (name.clone(), knock::auth(plan.seed, name))).collect(),
+            keys: ExternalKeys::new(),
+            handshakes: names
+                .map(|name| (name.clone(), handshake::auth(plan.seed, name)))
+                .collect(),
         })
     }
 }
 
-/// The key by which a node is known to its peers: the private half as a `nodekey` file has it, and the id that stands in an `enode`, both in hex.
+/// Returns a node's P2P identity in hex: the private key as in a `nodekey` file, and the ID used in an `enode` URL.
 pub(super) fn node_key(seed: u64, node: &str) -> (String, String) {
     let key = Key::derive(seed, Purpose::Node, node);
     (key.private(), key.public())
 }
 
-/// What somebody says first who dials a node with that key.
-pub(super) fn knock(seed: u64, node: &str) -> Vec<u8> {
-    knock::auth(seed, node)
+/// Returns the RLPx handshake payload for a node.
+pub(super) fn handshake_payload(seed: u64, node: &str) -> Vec<u8> {
+    handshake::auth(seed, node)
 }
 
-/// The account of a node that seals, or would if the others let it.
+/// Returns the account with which a node seals, or would seal once authorized.
 fn sealer(seed: u64, node: &str) -> ValidatorKey {
     let address = Key::derive(seed, Purpose::Validator, node).address().to_uppercase();
     ValidatorKey {
@@ -251,33 +257,34 @@ fn sealer(seed: u64, node: &str) -> ValidatorKey {
     }
 }
 
-/// Makes a contract of the code `data`, or hands `data` over to the one that the step `of` has made, by an account that has sent `nonce` transactions before.
-fn for_code(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &str) -> Vec<u8> {
+/// Builds a transaction that deploys the code `data`, or calls the contract deployed by the step `of` with `data` as
+/// input.
+fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &str) -> Vec<u8> {
     let account = |name: &str| Key::derive(plan.seed, Purpose::Account, name);
     let transaction = Transaction {
         nonce,
-        to: of.map(|step| tx::made_by(&account(step).account())),
+        to: of.map(|step| tx::contract_address(&account(step).account())),
         data: &hex::decode(data).unwrap_or_default(),
         chain_id: network_id(plan),
     };
-    transaction.signed_for_code(&account(from))
+    transaction.sign_contract_tx(&account(from))
 }
 
-/// Sends the `n`th transaction of a load: a call, or a transfer of `size` bytes beside what every one has. Its account's number is asked of the node, since a transaction that was
-/// refused or lost takes none: the next would wait for it for ever.
+/// Sends the `n`th transaction of a load: a call, or a transfer with `size` bytes of data. The nonce is queried from
+/// the node, because a rejected or lost transaction would leave a gap that blocks all later ones.
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
     let sender = sender(load, n % SENDERS);
     let account = Key::derive(plan.seed, Purpose::Account, &sender).address();
     let nonce = rpc.nonce(&account).await?;
     let bytes = match &load.call {
-        Some(Call { contract, input }) => for_code(plan, &sender, nonce, Some(contract), input),
+        Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
         None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
     };
     rpc.send_tx(&bytes).await
 }
 
-fn sender(load: &Load, place: u64) -> String {
-    format!("{}/{place}", load.id)
+fn sender(load: &Load, slot: u64) -> String {
+    format!("{}/{slot}", load.id)
 }
 
 fn transfer(plan: &Plan, from: &str, nonce: u64, data: &[u8]) -> Vec<u8> {
@@ -287,11 +294,12 @@ fn transfer(plan: &Plan, from: &str, nonce: u64, data: &[u8]) -> Vec<u8> {
         data,
         chain_id: network_id(plan),
     };
-    transfer.signed(&Key::derive(plan.seed, Purpose::Account, from))
+    transfer.sign_transfer(&Key::derive(plan.seed, Purpose::Account, from))
 }
 
-/// Blocks are worth nothing here, and fees go to the sealers, but for what each block burns: so there is what the genesis has given out, less that. Nobody else can hold
-/// any of it than whom the genesis funds, whom steps send to, and who seals.
+/// Returns the sum of balances and the supply. There are no block rewards and fees go to the sealers, so the supply is
+/// the genesis allocation minus the burned base fees. Only genesis accounts, the recipients of steps and the sealers
+/// can hold ether.
 async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
     let funded = funded(plan);
     let given = BALANCE * funded.len() as u128;
@@ -300,32 +308,32 @@ async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcEr
     let sealers = nodes.map(|node| Key::derive(plan.seed, Purpose::Validator, &node.name).address());
     let holders: BTreeSet<String> = receivers.chain(sealers).chain(funded).collect();
     let holders: Vec<String> = holders.into_iter().collect();
-    let (sum, burnt) = tokio::try_join!(rpc.held(&holders, height), rpc.burnt(height))?;
+    let (sum, burnt) = tokio::try_join!(rpc.total_balance(&holders, height), rpc.burned_fees(height))?;
     Ok(Balances {
         sum,
         supply: given.saturating_sub(burnt),
     })
 }
 
-/// Whom an account sends to.
+/// Returns the recipient of an account's transfers.
 fn receiver(plan: &Plan, from: &str) -> Key {
     Key::derive(plan.seed, Purpose::Account, &format!("to {from}"))
 }
 
-/// The names of the accounts that steps send from.
+/// Returns the names of the accounts that steps send from.
 fn senders(plan: &Plan) -> Vec<String> {
     let mut names = Vec::new();
     for step in &plan.steps {
         match &step.action {
             Action::Tx(tx) => names.push(tx.id.clone()),
-            Action::Load(load) => names.extend((0..SENDERS).map(|place| sender(load, place))),
+            Action::Load(load) => names.extend((0..SENDERS).map(|slot| sender(load, slot))),
             _ => {}
         }
     }
     names
 }
 
-/// What the genesis funds: the accounts that steps send from, and the sealers.
+/// Returns the accounts that the genesis funds: the senders of steps, and the sealers.
 fn funded(plan: &Plan) -> BTreeSet<String> {
     let steps = senders(plan)
         .into_iter()
@@ -334,14 +342,15 @@ fn funded(plan: &Plan) -> BTreeSet<String> {
     steps.chain(sealers).collect()
 }
 
-/// The number that transactions are signed for and peers ask one another for: from the name and the seed, and none that a public network has.
+/// Returns the chain ID and network ID. It derives from the scenario name and the seed, in a range that avoids public
+/// networks.
 fn network_id(plan: &Plan) -> u64 {
     let digest = Sha256::digest(chain_id(plan));
     let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
     1_000_000_000 + u64::from(number) % 1_000_000_000
 }
 
-/// The sealers of the genesis in the order of their turns, which is that of their addresses.
+/// Returns the genesis sealers in turn order, which is the order of their addresses.
 fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
     let mut sealers: Vec<[u8; 20]> = genesis_validators(plan)
         .map(|node| Key::derive(plan.seed, Purpose::Validator, &node.name).account())
@@ -350,15 +359,16 @@ fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
     sealers
 }
 
-/// Whether it is the turn of this one of several to seal the first block.
-fn begins(plan: &Plan, key: &Key) -> bool {
+/// Returns whether there are several sealers and this key is in turn for the first block.
+fn seals_first_block(plan: &Plan, key: &Key) -> bool {
     let sealers = sealers(plan);
     sealers.len() > 1 && sealers[1] == key.account()
 }
 
-/// The keys of the configuration that make up the genesis but for its forks, the same on all nodes.
+/// Returns the configuration keys of the genesis, except the forks. They are the same on all nodes.
 fn genesis(plan: &Plan) -> Vec<(String, toml::Value)> {
-    // 32 bytes for anybody, the sealers in the order of their addresses, and 65 for a signature that the first block does not need.
+    // 32 vanity bytes, the sealers in address order, and 65 bytes for a signature, which the genesis block leaves
+    // empty.
     let extra = [vec![0; 32], sealers(plan).concat(), vec![0; 65]].concat();
     let extra: Vec<toml::Value> = extra.into_iter().map(|byte| i64::from(byte).into()).collect();
     let period = i64::try_from(plan.network.block_time.0 / 1_000).unwrap_or(1);
@@ -397,7 +407,7 @@ fn node_spec(
         path: path.into(),
         content,
         secret,
-        write: Write::Always,
+        write: WritePolicy::Always,
     };
     let node_key = Key::derive(plan.seed, Purpose::Node, &node.name);
     let config = config_toml(plan, addresses, index, node, genesis)?;
@@ -423,12 +433,12 @@ fn node_spec(
     ]
     .map(str::to_owned)
     .into();
-    // Who seals later has its key from the beginning; until the others let it, nobody takes its blocks.
+    // A future sealer has its key from the start. Other nodes reject its blocks until it is voted in.
     if plan.ever_validates(node) {
-        let key = Key::derive(plan.seed, Purpose::Validator, node.key_of());
+        let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
         files.push(file(
             "keystore/sealer.json",
-            json_file(&key.file(begins(plan, &key))),
+            json_file(&key.keystore_file(seals_first_block(plan, &key))),
             true,
         ));
         files.push(file("password", keys::PASSWORD.into(), true));
@@ -441,17 +451,18 @@ fn node_spec(
         ];
         args.extend(unlock.map(str::to_owned));
     }
-    let mut spec = single(node, COMPONENT, program(plan, node)?, args, files);
+    let mut spec = single_component_spec(node, COMPONENT, program(plan, node)?, args, files);
     spec.components[0].user = plan.versions.get(&node.version).and_then(|version| version.user);
     Ok(spec)
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    let get = "`go install github.com/ethereum/go-ethereum/cmd/geth@v{version}` makes a program `geth`; put it on PATH as `{binary}`";
-    program_of(&Ethereum, plan, node, "geth", get)
+    let install_hint = "`go install github.com/ethereum/go-ethereum/cmd/geth@v{version}` builds the binary `geth`; \
+                        put it on PATH as `{binary}`";
+    resolve_program(&Ethereum, plan, node, "geth", install_hint)
 }
 
-/// How much the program writes to its log.
+/// Returns geth's log level for a node.
 fn verbosity(plan: &Plan, node: &Node) -> String {
     let given = |config: &BTreeMap<String, Value>| config.get(config::VERBOSITY).and_then(Value::as_u64);
     given(&node.config)
@@ -468,22 +479,22 @@ fn config_toml(
     genesis: &[(String, toml::Value)],
 ) -> Result<String, ChainError> {
     let reserved = addresses_of(addresses, node)?;
-    let peers: Vec<toml::Value> = dialled(plan, addresses, index)?
+    let peers: Vec<toml::Value> = dialed_peers(plan, addresses, index)?
         .into_iter()
         .map(|(peer, address)| {
             let id = Key::derive(plan.seed, Purpose::Node, &peer.name).public();
             format!("enode://{id}@{address}").into()
         })
         .collect();
-    let rpc = listen(node, reserved, RPC)?;
-    let account = Key::derive(plan.seed, Purpose::Validator, node.key_of()).address();
+    let rpc = listen_address(node, reserved, RPC)?;
+    let account = Key::derive(plan.seed, Purpose::Validator, node.key_owner()).address();
     let id = i64::try_from(network_id(plan)).unwrap_or(1);
     let modules = ["admin", "clique", "eth", "net", "txpool", "web3"];
     let mut document = toml::Table::new();
     let settings: [(&str, toml::Value); 20] = [
         ("Eth.NetworkId", id.into()),
         ("Eth.SyncMode", "full".into()),
-        // Every state is on the disk at once: else a killed node would come back many blocks behind itself.
+        // Write every state to disk at once. Otherwise a killed node would restart many blocks behind.
         ("Eth.NoPruning", true.into()),
         ("Eth.Miner.Etherbase", format!("0x{account}").into()),
         ("Node.DataDir", home(node, reserved)?.into()),
@@ -494,16 +505,19 @@ fn config_toml(
         ("Node.HTTPPort", i64::from(rpc.port()).into()),
         ("Node.HTTPVirtualHosts", vec!["*"].into()),
         ("Node.HTTPModules", modules.to_vec().into()),
-        // Nobody asks there; it cannot be left out.
+        // The Engine API is unused but cannot be disabled.
         ("Node.AuthAddr", "127.0.0.1".into()),
         ("Node.AuthPort", 0.into()),
-        ("Node.P2P.ListenAddr", listen(node, reserved, P2P)?.to_string().into()),
+        (
+            "Node.P2P.ListenAddr",
+            listen_address(node, reserved, P2P)?.to_string().into(),
+        ),
         ("Node.P2P.NoDiscovery", true.into()),
         (
             "Node.P2P.MaxPeers",
             i64::try_from(peers.len().max(1)).unwrap_or(1).into(),
         ),
-        // The share of peers that may be dialled: all of them.
+        // Allow all peer slots to be used for outbound connections.
         ("Node.P2P.DialRatio", 1.into()),
         ("Node.P2P.StaticNodes", peers.clone().into()),
         ("Node.P2P.TrustedNodes", peers.into()),

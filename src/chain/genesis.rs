@@ -14,7 +14,7 @@ const INITIAL_HEIGHT: &str = "genesis.initial_height";
 /// The largest initial height. It leaves room to grow below 2^53, up to which the HTML report's numbers are exact.
 const MAX_INITIAL_HEIGHT: u64 = 1 << 52;
 
-/// The height of the first block; `None` if the key has an invalid value.
+/// Returns the height of the first block, or `None` if the key has an invalid value.
 pub(super) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
     let height = match config.get(INITIAL_HEIGHT) {
         None => 1,
@@ -34,7 +34,7 @@ pub(super) fn apply(document: &mut Value, optional: &Value, config: &BTreeMap<St
         .filter_map(|(key, value)| set(document, optional, key, value).err())
         .collect();
     if initial_height(config).is_none() {
-        let reason = format!("it takes a whole number from 1 to {MAX_INITIAL_HEIGHT}");
+        let reason = format!("it must be an integer from 1 to {MAX_INITIAL_HEIGHT}");
         errors.push(PathError::invalid(INITIAL_HEIGHT, reason));
     }
     errors
@@ -49,13 +49,13 @@ fn set(document: &mut Value, optional: &Value, key: &str, value: &Value) -> Resu
     }
     let default = path::get(document, at).or_else(|| path::get(optional, at));
     let (known, quoted) = (default.is_some(), default.is_some_and(Value::is_string));
-    let place = path::entry(document, PREFIX, key)?;
+    let slot = path::entry(document, PREFIX, key)?;
     if !known && field != "app_state" {
         let reason = "the genesis has no such field; `trialnet render` shows the genesis";
         return Err(PathError::invalid(key, reason));
     }
-    // Go's JSON has 64-bit integers as strings, and rejects them as numbers.
-    *place = match value {
+    // Go's JSON encodes 64-bit integers as strings and rejects them as numbers.
+    *slot = match value {
         Value::Number(number) if quoted => json!(number.to_string()),
         _ => value.clone(),
     };

@@ -1,5 +1,5 @@
-//! Keys of nodes, made from the run's seed: ed25519, in the forms that CometBFT and the devnode share. What Ethereum makes of the same
-//! secrets is in [`super::ethereum`].
+//! Ed25519 node keys derived from the run's seed, in the formats that CometBFT and the devnode share.
+//! [`super::ethereum`] derives its secp256k1 keys from the same secrets.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -7,35 +7,35 @@ use ed25519_dalek::SigningKey;
 use sha2::{Digest, Sha256};
 use trialnet_model::Plan;
 
-use super::{ForeignKeys, adapter};
+use super::{ExternalKeys, adapter};
 
-/// The public half of a node's consensus key.
+/// The public part of a node's consensus key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorKey {
-    /// An ed25519 key in base64; on Ethereum, where only the address counts, the address.
+    /// The ed25519 public key in base64. On Ethereum, which only uses addresses, the address.
     pub public: String,
-    /// Upper-case hex: the first 20 bytes of an ed25519 key's SHA-256, or the account of a sealer.
+    /// The address in upper-case hex: the first 20 bytes of the SHA-256 of an ed25519 key, or a sealer's account.
     pub address: String,
 }
 
-/// The consensus key of a node, whether or not it is a validator yet; `None` if the plan has no such node, or nobody knows its key. Unless it is among `foreign`, it
-/// depends on the kind of key, the seed and the name alone.
+/// Returns a node's consensus key, whether or not the node is a validator yet, or `None` if the node or its key is
+/// unknown. A key that is not in `foreign` depends only on the key type, the seed and the node name.
 #[must_use]
-pub fn validator_key(plan: &Plan, foreign: &ForeignKeys, node: &str) -> Option<ValidatorKey> {
+pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;
     let own = || adapter(plan.network.chain).key(plan.seed, node);
-    foreign.get(node).cloned().or_else(own)
+    external.get(node).cloned().or_else(own)
 }
 
-/// The ed25519 key that a node has from the seed.
+/// Derives a node's ed25519 consensus key from the seed.
 pub(super) fn ed25519(seed: u64, node: &str) -> ValidatorKey {
     Key::derive(seed, Purpose::Validator, node).validator()
 }
 
 impl ValidatorKey {
-    /// The key whose 32 public bytes these are in base64; `None`: they are not.
+    /// Parses a base64 public key. Returns `None` unless it decodes to 32 bytes.
     #[must_use]
-    pub fn of_public(public: &str) -> Option<Self> {
+    pub fn from_base64(public: &str) -> Option<Self> {
         let bytes: [u8; 32] = BASE64.decode(public).ok()?.try_into().ok()?;
         Some(Self {
             public: public.to_owned(),
@@ -44,19 +44,19 @@ impl ValidatorKey {
     }
 }
 
-/// What a key is for; a node has one of each.
+/// The purpose of a key. A node has one key for each purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Signs votes.
     Validator,
     /// Identifies the node to its peers.
     Node,
-    /// Sends transactions: of a step, or of who stakes for a node.
+    /// Signs the transactions of a step or of a node's operator.
     Account,
 }
 
-/// The secret of a run for one purpose: a SHA-256 over the run's seed, the purpose and the name of whose it is, so that no two nodes, purposes or runs share
-/// one.
+/// Derives a secret as the SHA-256 of the seed, the purpose and the owner's name, so that no two nodes, purposes or
+/// runs share one.
 pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
     let purpose: &[u8] = match purpose {
         Purpose::Validator => b"validator",
@@ -77,42 +77,43 @@ pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
 pub(crate) struct Key(SigningKey);
 
 impl Key {
-    /// The key of a node in a run.
+    /// Derives a node's key from the run's seed.
     pub(crate) fn derive(seed: u64, purpose: Purpose, node: &str) -> Self {
         Self::from_seed(secret(seed, purpose, node))
     }
 
-    /// The key with this ed25519 seed.
+    /// Creates a key from an ed25519 seed.
     pub(crate) fn from_seed(seed: [u8; 32]) -> Self {
         Self(SigningKey::from_bytes(&seed))
     }
 
-    /// The seed itself, which RFC 8032 calls the private key, in base64.
+    /// Returns the ed25519 seed, which RFC 8032 calls the private key, in base64.
     pub(crate) fn seed_base64(&self) -> String {
         BASE64.encode(self.0.to_bytes())
     }
 
-    /// The public key.
+    /// Returns the public key.
     pub(crate) fn public(&self) -> [u8; 32] {
         self.0.verifying_key().to_bytes()
     }
 
-    /// The public key in base64.
+    /// Returns the public key in base64.
     pub(crate) fn public_base64(&self) -> String {
         BASE64.encode(self.public())
     }
 
-    /// The private key as CometBFT writes it: base64 of seed and public key, 64 bytes.
+    /// Returns the private key in CometBFT's format: the seed and the public key (64 bytes), in base64.
     pub(crate) fn private_base64(&self) -> String {
         BASE64.encode(self.0.to_keypair_bytes())
     }
 
-    /// The address (of a validator key) or id (of a node key): the first 20 bytes of the public key's SHA-256, lower-case hex.
+    /// Returns the address of a validator key or the ID of a node key: the first 20 bytes of the public key's SHA-256,
+    /// in lower-case hex.
     pub(crate) fn id(&self) -> String {
         hex::encode(&Sha256::digest(self.public())[..20])
     }
 
-    /// The public half.
+    /// Returns the public key and its address.
     pub(crate) fn validator(&self) -> ValidatorKey {
         ValidatorKey {
             public: self.public_base64(),
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_depend_on_everything_that_they_are_derived_from() {
+    fn keys_depend_on_seed_purpose_and_name() {
         let id = |seed, purpose, node| Key::derive(seed, purpose, node).id();
         let one = id(1, Purpose::Validator, "validator-0");
         assert_eq!(one, id(1, Purpose::Validator, "validator-0"));

@@ -1,6 +1,6 @@
-//! Chain adapters: what a node is made of, which dialect it speaks, which arithmetic its consensus follows.
+//! Chain adapters: each defines a chain's node components and files, its RPC dialect and its consensus model.
 //!
-//! An adapter never knows where a node runs.
+//! Adapters are independent of the backend that runs the nodes.
 
 mod balances;
 pub mod clock;
@@ -27,24 +27,26 @@ use std::net::SocketAddr;
 pub use balances::Balances;
 use futures::future::BoxFuture;
 pub use keys::{ValidatorKey, validator_key};
-pub use membership::{ChangedBy, power_tx};
+pub use membership::{MembershipMethod, power_tx};
 pub use path::PathError;
 use rpc::{Rpc, RpcError};
 pub use trialnet_model::custom::Dialect;
 use trialnet_model::link::LinkId;
 use trialnet_model::membership::PowerChange;
-use trialnet_model::quorum::Engine;
-use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Place, Port, Program};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::spec::{
+    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Placement, Port, Program,
+};
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{ChainKind, Load, Ms, Network, Node, NodeName, Plan, Role, Start, Version};
 pub use tx::{SENDERS, load_tx, tx_bytes, tx_hash};
 
-/// The port that the observer talks to.
+/// Name of the port that the observer polls.
 pub const RPC: &str = "rpc";
-/// The port where links lead.
+/// Name of the port that peer links connect to.
 pub const P2P: &str = "p2p";
 
-/// The adapter of a chain.
+/// Returns the adapter for a chain.
 #[must_use]
 pub fn adapter(kind: ChainKind) -> &'static dyn ChainAdapter {
     match kind {
@@ -56,50 +58,51 @@ pub fn adapter(kind: ChainKind) -> &'static dyn ChainAdapter {
     }
 }
 
-/// What a node answers.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, RpcError>>;
+/// The future result of an RPC call to a node.
+pub type RpcFuture<'a, T> = BoxFuture<'a, Result<T, RpcError>>;
 
-/// What trialnet knows of a chain.
+/// The chain-specific behavior that trialnet needs to run a network.
 pub trait ChainAdapter: Send + Sync {
-    /// The word of the scenario language.
+    /// Returns the chain's name as written in scenarios.
     fn name(&self) -> &'static str;
 
-    /// Which arithmetic its consensus follows, where the file has no say in it.
-    fn engine(&self) -> Engine;
+    /// Returns the consensus model, unless the scenario sets one.
+    fn engine(&self) -> ConsensusModel;
 
-    /// How the nodes of a network are talked to.
+    /// Returns the RPC dialect of the network's nodes.
     fn dialect(&self, network: &Network) -> Dialect;
 
-    /// The version taken when the file names none.
+    /// Returns the version to use if the scenario names none.
     fn default_version(&self) -> &'static str;
 
-    /// What a version is when the file does not say; `None`: this chain has no such version, or the file has to say it.
+    /// Returns the built-in defaults for a version, or `None` if the version is unknown and the scenario must define
+    /// it.
     fn version(&self, name: &str) -> Option<Version>;
 
-    /// Which names [`ChainAdapter::version`] takes, for people; `*` stands for any number.
+    /// Returns the patterns that [`ChainAdapter::version`] accepts, for display. `*` matches any number.
     fn versions(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// The block interval asked for when the file says none.
+    /// Returns the block time to use if the scenario sets none.
     fn default_block_time(&self) -> Ms;
 
-    /// The interval between blocks is a multiple of this.
-    fn block_step(&self) -> Ms {
+    /// Returns the granularity of the block time, which must be a multiple of this value.
+    fn block_time_step(&self) -> Ms {
         Ms(1)
     }
 
-    /// Checks configuration keys and values as far as they are known.
+    /// Validates one configuration key and its value, as far as the adapter knows them.
     ///
     /// # Errors
-    /// A message for each key that is wrong, by key, with what would be right.
+    /// If the key or the value is invalid.
     fn check_config(&self, version: &str, key: &str, value: &serde_json::Value) -> Result<(), ConfigProblem>;
 
-    /// Checks that the keys of the network, and a node's `own` over them, go together.
+    /// Checks that the network's configuration is consistent once a node's overrides (`own`) are applied.
     ///
     /// # Errors
-    /// Why they do not.
-    fn check_together(
+    /// If keys conflict.
+    fn check_combined_config(
         &self,
         _network: &Network,
         _own: &BTreeMap<String, serde_json::Value>,
@@ -107,8 +110,8 @@ pub trait ChainAdapter: Send + Sync {
         Ok(())
     }
 
-    /// Returns an error for each key, of the network or of a node's `own`, that is a path which cannot be applied to its
-    /// document. A path into a part that only a setup job produces is checked when the network is rendered.
+    /// Returns an error for each key, of the network or of a node's `own`, that is a path which cannot be applied to
+    /// its document. A path into a part that only a setup job produces is checked when the network is rendered.
     fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
         Vec::new()
     }
@@ -118,163 +121,173 @@ pub trait ChainAdapter: Send + Sync {
         Some(1)
     }
 
-    /// Whether a configuration key is the network's alone, as those of a genesis that all nodes share: no node can have a value of its own.
+    /// Returns whether a configuration key is network-wide, like those of a shared genesis. Nodes cannot override such
+    /// a key.
     fn is_shared(&self, _key: &str) -> bool {
         false
     }
 
-    /// What an upgrade can change of the genesis, as the files of a node have it, in words; `None`: nothing that its nodes tell.
-    fn genesis_given(&self, _spec: &NodeSpec) -> Option<String> {
+    /// Describes the genesis settings that an upgrade can change, as rendered in a node's files. Returns `None` if
+    /// nodes of this chain do not report them.
+    fn configured_genesis(&self, _spec: &NodeSpec) -> Option<String> {
         None
     }
 
-    /// The same as a running node tells it: the same words if it runs by those files.
+    /// Describes the genesis settings that a running node reports. The text equals [`ChainAdapter::configured_genesis`]
+    /// if the node uses those files.
     ///
     /// # Errors
-    /// The node does not answer, or refuses, as all do of a chain that tells none.
-    fn genesis_told<'a>(&'a self, _rpc: &'a Rpc) -> Answer<'a, String> {
-        let words = "nodes of this chain do not tell their genesis".to_owned();
-        Box::pin(async { Err(RpcError::Refused { code: 0, words }) })
+    /// If the node does not respond or refuses the request. Always fails on chains whose nodes do not report their
+    /// genesis.
+    fn reported_genesis<'a>(&'a self, _rpc: &'a Rpc) -> RpcFuture<'a, String> {
+        let message = "nodes of this chain do not report their genesis".to_owned();
+        Box::pin(async { Err(RpcError::Refused { code: 0, message }) })
     }
 
-    /// Whether its application may be a program of its own, beside the chain's (`[network.app]`).
-    fn takes_app(&self) -> bool {
+    /// Returns whether the application can run as a separate process (`[network.app]`).
+    fn supports_external_app(&self) -> bool {
         false
     }
 
-    /// Whether its program can make a validator's key where the node runs (`keys = "in-place"`).
-    fn makes_keys(&self) -> bool {
+    /// Returns whether the chain's binary can generate a validator key on the node itself (`keys = "in-place"`).
+    fn can_generate_keys(&self) -> bool {
         false
     }
 
-    /// Who dials whom, as pairs of indices into the nodes.
+    /// Returns the links as (dialer, listener) pairs of indices into `nodes`.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)>;
 
-    /// The ports of a node. The one named `rpc` is what the observer talks to; the one named `p2p` is where links lead.
+    /// Returns a node's ports. The observer polls `rpc`, and peer links connect to `p2p`.
     fn ports(&self, network: &Network) -> Vec<Port>;
 
-    /// How its validators are changed while it runs; `None`: trialnet knows no way.
-    fn changes_validators(&self) -> Option<ChangedBy> {
+    /// Returns how the validator set is changed at runtime, or `None` if trialnet cannot change it.
+    fn membership_method(&self) -> Option<MembershipMethod> {
         None
     }
 
-    /// Whether the chain takes the power of validators by itself: of those that sign twice, or too few blocks.
-    fn jails(&self) -> bool {
+    /// Returns whether the chain jails validators that double-sign or miss too many blocks.
+    fn has_jailing(&self) -> bool {
         false
     }
 
-    /// Whether it does so with those that sign too few blocks soon enough to be waited for.
-    fn jails_soon(&self, _network: &Network) -> bool {
+    /// Returns whether downtime jailing happens soon enough for a scenario to wait for it.
+    fn has_fast_jailing(&self, _network: &Network) -> bool {
         false
     }
 
-    /// The configuration key by which a node ends by itself, with the exit code 0, when it has the block of a height; `None`: there is none.
+    /// Returns the configuration key that makes a node exit with code 0 at a given height, if the chain has one.
     fn halt_key(&self) -> Option<&'static str> {
         None
     }
 
-    /// What has to be said to a node so that it begins with the application's state of a late height; `None`: nodes of this chain fetch every block.
+    /// Returns the function that configures a node for state sync, or `None` if nodes of this chain must fetch every
+    /// block.
     fn state_sync(&self) -> Option<StateSync> {
         None
     }
 
-    /// The files below a node's home in which it remembers what it has signed; `None`: that cannot be told from its other data, so that a validator with
-    /// older data may sign twice.
-    fn signed(&self) -> Option<&'static [&'static str]> {
+    /// Returns the files, relative to the node's home, that record what a validator has signed. `None` means that this
+    /// state cannot be separated from the node's other data, so a validator restored from older data may double-sign.
+    fn signing_state_files(&self) -> Option<&'static [&'static str]> {
         None
     }
 
-    /// The files that go with a consensus key to another node; `None`: it could sign twice there.
-    fn moves_with_key(&self) -> Option<&'static [&'static str]> {
-        self.signed()
+    /// Returns the files that must move with a consensus key to another node, or `None` if moving the key could cause
+    /// double-signing.
+    fn files_moved_with_key(&self) -> Option<&'static [&'static str]> {
+        self.signing_state_files()
     }
 
-    /// How its validators decide on upgrade plans; `None`: they do not.
+    /// Returns the interface for voting on upgrade plans, or `None` if the chain has no governance.
     fn governance(&self) -> Option<&dyn Governance> {
         None
     }
 
-    /// Whether a program that calls itself this version says what all accounts hold together; `None`: there is no money on this chain.
-    fn tells_balances(&self, _version: &str) -> Option<bool> {
+    /// Returns whether a node that reports this version can return the sum of all balances, or `None` if the chain has
+    /// no token.
+    fn reports_balances(&self, _version: &str) -> Option<bool> {
         None
     }
 
-    /// Texts in a node's log by which its program says that it is broken.
-    fn alarms(&self) -> &'static [&'static str] {
+    /// Returns the substrings that mark a fatal error in a node's log.
+    fn fatal_log_patterns(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// The consensus key that a node has from the seed; `None`: whatever it has, the file gave it.
+    /// Returns the consensus key derived from the seed for a node, or `None` if the scenario supplies the keys.
     fn key(&self, seed: u64, node: &str) -> Option<ValidatorKey> {
         Some(keys::ed25519(seed, node))
     }
 
-    /// The bytes of the `tx` step `id` that carries a text: by itself, as the kvstore applications of CometBFT and the devnode read it.
+    /// Encodes the `tx` step `id` that carries a text. The default is the raw text, as CometBFT's kvstore applications
+    /// and the devnode expect.
     fn text_tx(&self, _plan: &Plan, _id: &str, text: &str) -> Vec<u8> {
         text.as_bytes().to_vec()
     }
 
-    /// The bytes of the `tx` step `id` that makes a contract of the code `data`, or hands `data` over to the one that the step `of` has made; both in hexadecimal.
-    /// `None`: there are no contracts on this chain.
+    /// Encodes the `tx` step `id` that deploys the code `data`, or calls the contract deployed by the step `of` with
+    /// `data` as input. `data` is hex. Returns `None` if the chain has no contracts.
     fn contract_tx(&self, _plan: &Plan, _id: &str, _of: Option<&str>, _data: &str) -> Option<Vec<u8>> {
         None
     }
 
-    /// The transaction by which the step `id` gives the key of a node another power, as the application of the version reads it that the receiving node runs.
+    /// Encodes the transaction of the step `id` that changes a validator's voting power, in the format of the receiving
+    /// node's version.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, _version: &str) -> Vec<u8> {
         membership::kvstore_tx("val=ed25519!", plan, id, change, key)
     }
 
-    /// Sends the `n`th transaction of a load; its hash.
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> Answer<'a, String> {
+    /// Sends the `n`th transaction of a load and returns its hash.
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
         Box::pin(async move { rpc.send_tx(&load_tx(plan.seed, &load.id, n, load.size)).await })
     }
 
-    /// What a node says of all balances after the block of this height.
-    fn balances<'a>(&'a self, _plan: &'a Plan, _rpc: &'a Rpc, _height: u64) -> Answer<'a, Balances> {
-        let words = "this chain has no money".to_owned();
-        Box::pin(async { Err(RpcError::Refused { code: 0, words }) })
+    /// Queries a node for the sum of all balances and the supply after the block at `height`.
+    fn balances<'a>(&'a self, _plan: &'a Plan, _rpc: &'a Rpc, _height: u64) -> RpcFuture<'a, Balances> {
+        let message = "this chain has no token".to_owned();
+        Box::pin(async { Err(RpcError::Refused { code: 0, message }) })
     }
 
-    /// The volumes of a node by name.
+    /// Returns the names of a node's volumes.
     fn volumes(&self, network: &Network) -> Vec<String>;
 
-    /// The names of a node's components, in the order in which they start.
+    /// Returns the names of a node's components, in start order.
     fn components(&self, network: &Network) -> Vec<&'static str>;
 
-    /// Safe defaults of the invariants for this network, with as many nodes down as it stands: (max_stall, max_lag).
+    /// Returns defaults for (`max_stall`, `max_lag`) that hold even with as many nodes down as the network tolerates.
     fn default_invariants(&self, network: &Network) -> (Ms, u64);
 
-    /// The programs that a node of this version runs, each with its name for people, for example `version 0.38.17`.
+    /// Returns the binaries that a node runs, each with a display name such as `version 0.38.17`.
     ///
     /// # Errors
-    /// The plan names no binary or image for the version.
+    /// If the plan names no binary or image for the node's version.
     fn programs(&self, _plan: &Plan, _node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
         Ok(Vec::new())
     }
 
-    /// Prefixes of the environment variables that override the flags and files of a node. `binary` is the file name of
-    /// its program.
+    /// Returns the prefixes of environment variables that override a node's flags and files. `binary` is the file name
+    /// of the node's binary.
     fn overriding_env(&self, _binary: &str) -> Vec<String> {
         Vec::new()
     }
 
-    /// What has to run before the nodes can be rendered: those of one node in their order, those of different nodes side by side.
+    /// Returns the setup jobs that must run before rendering. The jobs of one node run in order, and those of different
+    /// nodes run concurrently.
     ///
     /// # Errors
-    /// What cannot be prepared, in words.
+    /// If a job cannot be built from the plan.
     fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError>;
 
-    /// What these jobs would print, as far as a plan can be shown without running them.
-    fn stand_ins(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
+    /// Returns placeholder output for the setup jobs, so that a plan can be rendered without running them.
+    fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
         BTreeMap::new()
     }
 
-    /// The nodes of a plan; `outputs` is what the jobs of [`ChainAdapter::prepare`] printed, by their names. Deterministic: the same plan,
-    /// addresses and outputs give the same bytes (keys come from the seed).
+    /// Renders the nodes of a plan. `outputs` holds the output of the [`ChainAdapter::prepare`] jobs, keyed by job
+    /// name. The same plan, addresses and outputs always give the same bytes, because keys derive from the seed.
     ///
     /// # Errors
-    /// What cannot be rendered, in words.
+    /// If a node or the genesis cannot be rendered.
     fn render(
         &self,
         plan: &Plan,
@@ -283,81 +296,82 @@ pub trait ChainAdapter: Send + Sync {
     ) -> Result<Rendered, ChainError>;
 }
 
-/// How the validators of a chain decide on upgrade plans. What it asks a node may fail as [`Rpc::send_tx`] and [`Rpc::query`] do.
+/// On-chain voting on upgrade plans. Requests fail in the same ways as [`Rpc::send_tx`] and [`Rpc::query`].
 pub trait Governance: Send + Sync {
-    /// For how long is voted.
-    fn voting(&self, network: &Network) -> Ms;
+    /// Returns the length of the voting period.
+    fn voting_period(&self, network: &Network) -> Ms;
 
-    /// Proposes the plan of a step.
-    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> Answer<'a, ()>;
+    /// Submits the upgrade proposal of a step.
+    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
 
-    /// Has all operators vote for the proposal of a step.
-    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> Answer<'a, ()>;
+    /// Casts every operator's vote in favor of a step's proposal.
+    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
 
-    /// What has become of the proposal of a step, as a node has it; one that does not know it yet refuses.
-    fn stage<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> Answer<'a, Stage>;
+    /// Queries a node for the status of a step's proposal. A node that does not know the proposal yet refuses the
+    /// request.
+    fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
 }
 
-/// What has become of a proposal.
+/// The status of a governance proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// It is voted on.
+pub enum ProposalStatus {
+    /// The proposal is in its voting period.
     Open,
-    /// It counts.
+    /// The proposal passed.
     Passed,
-    /// It does not, and why, in words.
-    Lost(&'static str),
+    /// The proposal did not pass, for the given reason.
+    Failed(&'static str),
 }
 
-/// The configuration keys of a node that begins with the application's state of a late height.
-pub type StateSync = fn(&Trusted) -> BTreeMap<String, serde_json::Value>;
+/// A function that returns the configuration keys that make a node use state sync.
+pub type StateSync = fn(&TrustOptions) -> BTreeMap<String, serde_json::Value>;
 
-/// What a node believes that comes to a network which has been running for long.
+/// The trusted block and RPC servers from which a node state-syncs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trusted {
-    /// A height that the network has passed.
+pub struct TrustOptions {
+    /// A height that the network has already committed.
     pub height: u64,
-    /// The hash of its block, in hex.
+    /// The hash of the block at `height`, in hex.
     pub hash: String,
-    /// Where others answer RPC, as `host:port`; by them it checks what it is offered.
+    /// The RPC addresses (`host:port`) of other nodes, used to verify snapshots.
     pub servers: Vec<String>,
 }
 
-/// What an adapter made of a plan.
+/// The result of rendering a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rendered {
-    /// One for each node of the plan, in its order.
+    /// One spec per node, in plan order.
     pub nodes: Vec<NodeSpec>,
-    /// The consensus keys that do not come from the seed.
-    pub keys: ForeignKeys,
-    /// What has to be said to a node at the port `p2p` before it answers; whoever is not here speaks first.
-    pub knocks: Knocks,
+    /// The consensus keys that are not derived from the seed.
+    pub keys: ExternalKeys,
+    /// The handshake payload for each node's `p2p` port. Nodes without an entry send data first.
+    pub handshakes: Handshakes,
 }
 
-/// What has to be said to nodes before they answer.
-pub type Knocks = BTreeMap<NodeName, Vec<u8>>;
+/// Handshake bytes that a probe sends to each node's P2P port to get a response.
+pub type Handshakes = BTreeMap<NodeName, Vec<u8>>;
 
-/// Consensus keys that do not come from the seed, by node.
-pub type ForeignKeys = BTreeMap<NodeName, ValidatorKey>;
+/// Consensus keys that are not derived from the seed, by node.
+pub type ExternalKeys = BTreeMap<NodeName, ValidatorKey>;
 
-/// A configuration key or value that the chain would not take.
+/// A configuration key or value that the chain would reject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigProblem {
-    /// What is wrong.
+    /// A description of the problem.
     pub message: String,
-    /// What would be right.
+    /// A suggested fix.
     pub help: Option<String>,
-    /// Whether the key (rather than its value) is what is wrong.
+    /// Whether the problem is the key itself rather than its value.
     pub key: bool,
 }
 
-/// A plan that cannot be rendered.
+/// An error in rendering a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("render {what}: {why}")]
+#[error("cannot render {what}: {why}")]
 pub struct ChainError {
-    /// What.
+    /// The node or document that could not be rendered.
     pub what: String,
-    /// Why not.
+    /// The cause.
     pub why: String,
 }
 
@@ -370,8 +384,8 @@ impl From<PathError> for ChainError {
     }
 }
 
-/// The chain id of a run: the scenario's name and the seed, at most 50 characters (CometBFT's limit), so that nodes of two runs never
-/// take one another for peers.
+/// Returns the chain ID of a run, built from the scenario name and the seed so that nodes of different runs never peer.
+/// It has at most 50 characters, which is CometBFT's limit.
 #[must_use]
 pub fn chain_id(plan: &Plan) -> String {
     let name: String = plan
@@ -383,28 +397,34 @@ pub fn chain_id(plan: &Plan) -> String {
     format!("{name}-{:x}", plan.seed)
 }
 
-/// The time in every genesis: fixed, so that rendering is deterministic, and long past, since nodes sleep until a genesis that is still
-/// to come. Only the first block carries it; from the second on blocks have the time of their votes.
+/// The time in every genesis. It is fixed so that rendering is deterministic, and in the past because nodes sleep until
+/// a future genesis time. Only the first block has this time; later blocks take theirs from votes.
 pub(crate) const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
 
-/// The volume that holds a node's home; every node has this one.
+/// The volume that holds a node's home directory. Every node has it.
 pub(crate) const HOME: &str = "home";
 
-/// The ports of a node that speaks CometBFT's RPC, with CometBFT's numbers.
+/// Returns CometBFT's default P2P and RPC ports.
 pub(crate) fn comet_ports() -> Vec<Port> {
     port_list([(P2P, 26656), (RPC, 26657)])
 }
 
-/// Ports by their names.
+/// Builds a port list from (name, number) pairs.
 fn port_list<const N: usize>(ports: [(&'static str, u16); N]) -> Vec<Port> {
     ports.map(|(name, number)| Port::new(name, number)).into()
 }
 
-/// A node of one component that is named like its chain and has all ports, with its home as the only volume.
-pub(crate) fn single(node: &Node, chain: &str, program: Program, args: Vec<String>, files: Vec<File>) -> NodeSpec {
+/// Builds the spec of a node that has one component, named `chain`, with all ports and the home volume only.
+pub(crate) fn single_component_spec(
+    node: &Node,
+    chain: &str,
+    program: Program,
+    args: Vec<String>,
+    files: Vec<File>,
+) -> NodeSpec {
     NodeSpec {
         name: node.name.clone(),
-        place: Place::default(),
+        placement: Placement::default(),
         components: vec![Component {
             name: chain.into(),
             program,
@@ -421,41 +441,39 @@ pub(crate) fn single(node: &Node, chain: &str, program: Program, args: Vec<Strin
     }
 }
 
-/// The program of a node's version: what the plan says of it, else what the chain knows. `usual` is its name in an image, `get` how to get it, where `{version}`
-/// and `{binary}` stand for those.
-pub(crate) fn program_of(
+/// Resolves the binary or image for a node's version, from the plan or else from the adapter's defaults. `usual` is the
+/// binary's name in an image. `get` is an installation hint with the placeholders `{version}` and `{binary}`.
+pub(crate) fn resolve_program(
     adapter: &dyn ChainAdapter,
     plan: &Plan,
     node: &Node,
-    usual: &str,
-    get: &str,
+    default_name: &str,
+    install_hint: &str,
 ) -> Result<Program, ChainError> {
     let name = &node.version;
     let own = adapter.version(name);
-    let hint = own.is_some().then(|| get.replace("{version}", name));
+    let hint = own.is_some().then(|| install_hint.replace("{version}", name));
     let known = own.unwrap_or_default();
     let given = plan.versions.get(name).cloned().unwrap_or_default();
-    // What the plan leaves out of a version that it has was left out on purpose.
+    // If the plan defines the version, its omitted fields are intentional and get no defaults.
     let stated = plan.versions.contains_key(name);
     let binary = given.binary.or(known.binary.filter(|_| !stated));
     let image = given.image.or(known.image.filter(|_| !stated));
     if binary.is_none() && image.is_none() {
         return Err(ChainError {
             what: node.name.clone(),
-            why: format!(
-                "nothing says which program version {name} is; say `[versions.\"{name}\"] binary = \"/path/to/it\"`"
-            ),
+            why: format!("version {name} has no binary or image; set `[versions.\"{name}\"] binary = \"/path/to/it\"`"),
         });
     }
-    let own = format!("`[versions.\"{name}\"] binary = \"/path/to/it\"` in the scenario names another program");
+    let own = format!("set `[versions.\"{name}\"] binary = \"/path/to/it\"` in the scenario to use another binary");
     let hint = match hint {
-        Some(get) => format!(
-            "{}. Or: {own}",
-            get.replace("{binary}", binary.as_deref().unwrap_or(usual))
+        Some(install_hint) => format!(
+            "{}. Or {own}",
+            install_hint.replace("{binary}", binary.as_deref().unwrap_or(default_name))
         ),
         None => own,
     };
-    let program = given.program.unwrap_or_else(|| usual.into());
+    let program = given.program.unwrap_or_else(|| default_name.into());
     Ok(Program::Chain {
         binary,
         image,
@@ -466,18 +484,18 @@ pub(crate) fn program_of(
     })
 }
 
-/// The table of a version in the scenario, as messages write it.
+/// Formats the name of a version's scenario table for messages.
 fn version_table(version: &str) -> String {
     format!("`[versions.\"{version}\"]`")
 }
 
-/// A node's own program as an entry of [`ChainAdapter::programs`].
+/// Labels a node's main binary with its version, for [`ChainAdapter::programs`].
 fn named_by_version(node: &Node, program: Program) -> (String, Program) {
     (format!("version {}", node.version), program)
 }
 
-/// Puts a value at `section.key` (or deeper) of a TOML document. Only for keys that an adapter knows; a path from a
-/// scenario goes through [`path::entry`].
+/// Inserts a value at a dotted key of a TOML document. Use it only for keys that an adapter knows; paths from a
+/// scenario go through [`path::entry`].
 pub(crate) fn insert(table: &mut toml::Table, key: &str, value: toml::Value) {
     let Some((section, rest)) = key.split_once('.') else {
         table.insert(key.to_owned(), value);
@@ -489,18 +507,18 @@ pub(crate) fn insert(table: &mut toml::Table, key: &str, value: toml::Value) {
     }
 }
 
-/// A JSON file as people read it.
+/// Serializes a value as a pretty-printed JSON file.
 pub(crate) fn json_file(value: &serde_json::Value) -> Vec<u8> {
     format!("{value:#}\n").into_bytes()
 }
 
-/// The validators of the genesis.
+/// Returns the validators in the genesis.
 pub(crate) fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
     let validator = |node: &&Node| node.role == Role::Validator && node.power > 0;
     plan.network.nodes.iter().filter(validator)
 }
 
-/// What was reserved for a node.
+/// Returns the addresses reserved for a node.
 pub(crate) fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a NodeAddresses, ChainError> {
     addresses.nodes.get(&node.name).ok_or_else(|| ChainError {
         what: node.name.clone(),
@@ -508,8 +526,8 @@ pub(crate) fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<
     })
 }
 
-/// Where a node listens at one of its ports.
-pub(crate) fn listen(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
+/// Returns the listen address of one of a node's ports.
+pub(crate) fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
     let number = reserved.ports.get(port).ok_or_else(|| ChainError {
         what: node.name.clone(),
         why: format!("no port `{port}` was reserved for it"),
@@ -517,7 +535,7 @@ pub(crate) fn listen(node: &Node, reserved: &NodeAddresses, port: &str) -> Resul
     Ok(SocketAddr::new(reserved.ip, *number))
 }
 
-/// Where a node's home is, as its process sees it.
+/// Returns a node's home directory as its process sees it.
 pub(crate) fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
     let path = reserved.volumes.get(HOME).ok_or_else(|| ChainError {
         what: node.name.clone(),
@@ -525,12 +543,12 @@ pub(crate) fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, Chai
     })?;
     path.to_str().map(str::to_owned).ok_or_else(|| ChainError {
         what: node.name.clone(),
-        why: format!("its home {} is no text", path.display()),
+        why: format!("its home directory {} is not valid UTF-8", path.display()),
     })
 }
 
-/// The nodes that `index` dials, each with the address of the link to it.
-pub(crate) fn dialled<'a>(
+/// Returns the peers that the node at `index` dials, each with the address of the link.
+pub(crate) fn dialed_peers<'a>(
     plan: &'a Plan,
     addresses: &Addresses,
     index: usize,
@@ -553,9 +571,9 @@ pub(crate) fn dialled<'a>(
     Ok(peers)
 }
 
-/// How many validators may be down while the network has to go on: the most nodes, the weakest first, with less than a third of the
-/// power.
-pub(crate) fn tolerated(network: &Network) -> u64 {
+/// Returns how many validators can be down while the chain still makes progress: the largest number, counted from the
+/// weakest, that holds less than a third of the voting power.
+pub(crate) fn tolerated_failures(network: &Network) -> u64 {
     let mut powers: Vec<u64> = network
         .nodes
         .iter()
@@ -576,8 +594,8 @@ pub(crate) fn tolerated(network: &Network) -> u64 {
     count
 }
 
-/// The lag that needs no explanation: three blocks, and what the chain makes in two seconds (samples of two nodes are up to a second
-/// apart, and a busy machine adds to that).
+/// Returns the default `max_lag`: three blocks plus two seconds' worth. Samples of two nodes are up to a second apart,
+/// and more on a busy host.
 pub(crate) fn default_lag(block_time: Ms) -> u64 {
     3 + 2_000_u64.div_ceil(block_time.0.max(1))
 }

@@ -1,4 +1,4 @@
-//! How a chain is asked for other validators.
+//! Transactions that change a chain's validator set.
 
 use std::fmt::Write as _;
 
@@ -6,26 +6,26 @@ use trialnet_model::membership::PowerChange;
 use trialnet_model::{Action, Plan, Step};
 
 use super::keys::{ValidatorKey, validator_key};
-use super::{ChainAdapter, ChainError, ForeignKeys};
+use super::{ChainAdapter, ChainError, ExternalKeys};
 
-/// How the validators of a chain are changed while it runs.
+/// The way in which a chain's validator set is changed at runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangedBy {
-    /// By a transaction that any node takes: the kvstore applications of CometBFT and the devnode, and who stakes on a chain of the Cosmos SDK.
+pub enum MembershipMethod {
+    /// A transaction sent to any node. Used by CometBFT's kvstore applications, the devnode and Cosmos SDK staking.
     Transaction,
-    /// By votes of the sealers, of whom more than half have to agree (Clique, EIP-225).
+    /// A vote of more than half of the sealers (Clique, EIP-225).
     Votes,
 }
 
-/// The transaction that gives the key of a node another voting power, as the application of the version reads it that the receiving node runs.
+/// Encodes the transaction that changes a validator's voting power, in the format of the receiving node's `version`.
 /// `id` is the step that sends it.
 ///
 /// # Errors
-/// A node that the plan does not have.
+/// If the plan has no such node.
 pub fn power_tx(
     chain: &dyn ChainAdapter,
     plan: &Plan,
-    keys: &ForeignKeys,
+    keys: &ExternalKeys,
     id: &str,
     change: &PowerChange,
     version: &str,
@@ -38,17 +38,17 @@ pub fn power_tx(
     Ok(chain.power_tx(plan, id, change, &key, version))
 }
 
-/// The same for a kvstore application, which knows it by how it begins.
+/// Encodes a power change for a kvstore application, which recognizes it by the prefix `begins`.
 ///
-/// Nodes refuse bytes that they have seen lately; a change that the plan makes more than once is told apart by leading zeros in the power, which the
-/// applications ignore.
-pub(super) fn kvstore_tx(begins: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
+/// Nodes reject transactions that they have seen recently. A change that the plan repeats therefore gets leading zeros
+/// in the power, which the applications ignore.
+pub(super) fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
     let PowerChange { validator, power } = change;
     let before = (plan.power_changes())
-        .take_while(|(step, ..)| !asks(step, id))
+        .take_while(|(step, ..)| !has_action_id(step, id))
         .filter(|(_, other, to)| (*other, *to) == (validator, *power))
         .count();
-    let mut text = begins.to_owned();
+    let mut text = prefix.to_owned();
     text.push_str(&key.public);
     text.push('!');
     text.extend(std::iter::repeat_n('0', before));
@@ -56,8 +56,9 @@ pub(super) fn kvstore_tx(begins: &str, plan: &Plan, id: &str, change: &PowerChan
     text.into_bytes()
 }
 
-/// Whether it is the step with this id that asks for other powers; the file need not have given it one.
-pub(super) fn asks(step: &Step, id: &str) -> bool {
+/// Returns whether `step` is the transaction or membership action with this ID. The step itself may have no ID in the
+/// scenario.
+pub(super) fn has_action_id(step: &Step, id: &str) -> bool {
     match &step.action {
         Action::Tx(tx) => tx.id == id,
         Action::Membership(membership) => membership.id == id,

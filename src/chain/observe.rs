@@ -1,18 +1,18 @@
-//! The observer: asks every node by itself, and writes what it hears as records. It interprets nothing and shares no state with the
-//! engine.
+//! The observer: polls each node independently and writes the responses as records. It does not interpret them and
+//! shares no state with the engine.
 //!
-//! Each node has two tasks, one for `/status` at the observing rate and one for everything else, each with at most one request in
-//! flight: a node that hangs costs its own samples only, and its headers never wait for its status. What changed is written at
-//! once; what is equal only once a second, as a heartbeat.
+//! Each node has two tasks, one for `/status` at the polling interval and one for all other queries, each with at most
+//! one request in flight. A hanging node thus loses only its own samples, and header requests never wait for status
+//! requests. Changes are recorded immediately; unchanged samples once per second, as a heartbeat.
 //!
-//! It runs in trialnet's own process, or as a process beside the nodes ([`pod`]), whose records come over a [`mod@line`] then.
+//! The observer runs in trialnet's process, or in the cluster ([`pod`]), from where [`mod@line`] streams its records.
 
 mod details;
-mod given;
-pub mod line;
+mod hash_history;
 pub mod logs;
 pub mod pod;
 mod spool;
+pub mod stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-use trialnet_model::record::{Record, Sample, Silence};
+use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, NodeName};
 
 use crate::Dialect;
@@ -31,76 +31,76 @@ use crate::clock::Clock;
 use crate::endpoint::Endpoint;
 use crate::rpc::{Client, Rpc, RpcError, Status};
 
-/// How often an equal sample is written all the same.
+/// The interval at which an unchanged sample is recorded again.
 pub const HEARTBEAT: Ms = Ms::secs(1);
 
-/// What to observe, and how.
+/// The observer's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The nodes, started or not: one that nobody has started yet is silent.
+    /// All nodes. Those not started yet are recorded as unreachable.
     pub targets: Vec<Target>,
-    /// How often each node is asked for its status.
+    /// The status polling interval.
     pub interval: Ms,
-    /// How long an answer may take before the node counts as silent.
+    /// The RPC timeout, after which a node counts as unreachable.
     pub timeout: Ms,
-    /// Whose the validators are: node names by address (upper-case hex).
+    /// The node names by validator address (upper-case hex).
     pub validators: BTreeMap<String, NodeName>,
-    /// So many blocks below a node's tip may still be replaced: nothing is read of them but that there is a tip.
+    /// The reorg depth: this many blocks at the tip may still be replaced, so their headers and states are not read.
     pub depth: u64,
     /// The height of the first block; `None`: each node is searched for the start of its recent history.
     pub initial_height: Option<u64>,
 }
 
-/// In a network of so few nodes each is asked more often until its first answer, so that *ready* is not seen late.
-const FEW: u64 = 20;
-/// So often.
-const EAGER: Ms = Ms(20);
-/// But no longer than this: a node that is started by a later step is asked at the usual interval.
+/// In networks up to this size, nodes are polled faster until their first response, to detect readiness sooner.
+const EAGER_MAX_NODES: u64 = 20;
+/// The faster polling interval.
+const EAGER_INTERVAL: Ms = Ms(20);
+/// The maximum duration of faster polling. A node started by a later step is polled at the normal interval.
 const EAGER_FOR: Duration = Duration::from_secs(5);
 
 /// A node to observe.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Its name.
+    /// The node name.
     pub node: NodeName,
-    /// Where its RPC answers; the same over restarts.
+    /// Its RPC endpoint, stable across restarts.
     pub endpoint: Endpoint,
-    /// How it is talked to.
+    /// Its RPC dialect.
     pub dialect: Dialect,
 }
 
-/// Observes until `cancel`, or until nobody listens to `out`; the task then ends by itself. A full channel slows the observer down rather
-/// than losing records. Must be called in a tokio runtime.
+/// Spawns a task that observes until `cancel` fires or `out` is closed. A full channel slows the observer down; no
+/// records are dropped. Requires a tokio runtime.
 pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: CancellationToken) -> JoinHandle<()> {
     tokio::spawn(async move {
         let output = Output { out, clock };
         match Client::new() {
-            Ok(client) => Box::pin(all(config, &client, output, cancel)).await,
+            Ok(client) => Box::pin(observe_all(config, &client, output, cancel)).await,
             Err(error) => {
-                let trouble = Record::Trouble {
+                let record = Record::Trouble {
                     code: "infra/rpc".into(),
                     node: None,
-                    expected: "a client for the nodes' RPC".into(),
+                    expected: "an RPC client for the nodes".into(),
                     seen: error.to_string(),
                 };
-                // If nobody listens any more, nobody misses it.
-                let _end = output.write(trouble).await;
+                // Ignore a closed channel.
+                let _end = output.write(record).await;
             }
         }
     })
 }
 
-/// Where records go.
+/// The destination for records.
 #[derive(Clone)]
 struct Output {
     out: mpsc::Sender<Record>,
     clock: Clock,
 }
 
-/// How long a turn is in which nodes are asked.
-const TURN: Ms = Ms(20);
+/// The granularity of the nodes' polling offsets.
+const OFFSET_STEP: Ms = Ms(20);
 
-/// Nobody listens any more.
+/// The receiver of the records was dropped.
 struct Closed;
 
 impl Output {
@@ -113,20 +113,20 @@ impl Output {
     }
 }
 
-/// What a node's status task tells its other task.
+/// The latest status of a node, passed from its status task to its details task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Seen {
-    /// The last height it gave.
+struct NodeView {
+    /// The latest reported height.
     height: u64,
-    /// The lowest height that it has.
+    /// The lowest height that the node stores.
     earliest: u64,
-    /// Whether it answered last time.
-    answers: bool,
-    /// Grows when the node may be another than before: it was silent, or went back.
+    /// Whether the latest poll succeeded.
+    reachable: bool,
+    /// Incremented when the node may have restarted: it was unreachable, or its height decreased.
     epoch: u32,
 }
 
-async fn all(config: Config, client: &Client, output: Output, cancel: CancellationToken) {
+async fn observe_all(config: Config, client: &Client, output: Output, cancel: CancellationToken) {
     let Config {
         targets,
         interval,
@@ -139,13 +139,16 @@ async fn all(config: Config, client: &Client, output: Output, cancel: Cancellati
     let late = Arc::new(AtomicU64::new(0));
     let validators = Arc::new(validators);
     let count = u64::try_from(targets.len()).unwrap_or(u64::MAX).max(1);
-    // With many nodes headers are fetched less often, in larger batches.
+    // With many nodes, fetch headers less often and in larger batches.
     let pause = Duration::from_millis((5 * count).clamp(100, 1_000));
-    tasks.spawn(until(cancel.clone(), lateness(late.clone(), interval, output.clone())));
-    for (target, place) in targets.into_iter().zip(0_u64..) {
-        let (sender, receiver) = watch::channel(Seen::default());
-        // Nodes are asked in turn rather than all at the same moment; many take a turn together, so that this process is woken less often.
-        let offset = Ms(interval.0 * place / count / TURN.0 * TURN.0).duration();
+    tasks.spawn(run_until_stopped(
+        cancel.clone(),
+        record_poll_delays(late.clone(), interval, output.clone()),
+    ));
+    for (target, index) in targets.into_iter().zip(0_u64..) {
+        let (sender, receiver) = watch::channel(NodeView::default());
+        // Stagger the polls, in groups, so that this process wakes up less often.
+        let offset = Ms(interval.0 * index / count / OFFSET_STEP.0 * OFFSET_STEP.0).duration();
         let rpc = client.node(target.endpoint, target.dialect, timeout);
         let details = details::Details::new(
             target.node.clone(),
@@ -155,52 +158,56 @@ async fn all(config: Config, client: &Client, output: Output, cancel: Cancellati
             initial_height,
             output.clone(),
         );
-        tasks.spawn(until(cancel.clone(), details.run(receiver, pause, offset)));
+        tasks.spawn(run_until_stopped(cancel.clone(), details.run(receiver, pause, offset)));
         let poller = Poller {
             node: target.node,
             rpc,
             interval,
-            eager: if count <= FEW { EAGER.min(interval) } else { interval },
+            eager: if count <= EAGER_MAX_NODES {
+                EAGER_INTERVAL.min(interval)
+            } else {
+                interval
+            },
             output: output.clone(),
             late: late.clone(),
-            seen: sender,
+            view: sender,
             written: None,
         };
-        tasks.spawn(until(cancel.clone(), poller.run(offset)));
+        tasks.spawn(run_until_stopped(cancel.clone(), poller.run(offset)));
     }
     let ended = async { while tasks.join_next().await.is_some() {} };
     tokio::select! {
         () = ended => {}
-        // Dropping the set ends what is left.
+        // Dropping the set aborts the remaining tasks.
         () = output.out.closed() => {}
     }
 }
 
-/// Runs a task until it is cancelled, or until nobody listens.
-async fn until(cancel: CancellationToken, task: impl Future<Output = Result<(), Closed>>) {
-    // Both ends are ordinary.
+/// Runs a task until it is cancelled or the output is closed.
+async fn run_until_stopped(cancel: CancellationToken, task: impl Future<Output = Result<(), Closed>>) {
+    // Neither outcome is an error.
     let _end = Box::pin(cancel.run_until_cancelled(task)).await;
 }
 
-/// Asks one node for its status.
+/// Polls the status of one node.
 struct Poller {
     node: NodeName,
     rpc: Rpc,
     interval: Ms,
-    /// How often it is asked until its first answer.
+    /// The polling interval until the first response.
     eager: Ms,
     output: Output,
     late: Arc<AtomicU64>,
-    seen: watch::Sender<Seen>,
-    /// What was written last, and when its request was sent.
-    written: Option<(Said, Ms)>,
+    view: watch::Sender<NodeView>,
+    /// The last recorded result, and when its request was sent.
+    written: Option<(PollResult, Ms)>,
 }
 
-/// What a node said, without what differs from one answer to the next.
+/// The result of a poll, without the details that differ on every request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
+enum PollResult {
     Status(Status),
-    Nothing(Silence),
+    Failure(RpcFailure),
 }
 
 impl Poller {
@@ -213,42 +220,42 @@ impl Poller {
             let late = Ms::from(Instant::now().saturating_duration_since(due));
             self.late.fetch_max(late.0, Ordering::Relaxed);
             let sent = self.output.now();
-            let answer = self.rpc.status().await;
-            answered |= answer.is_ok();
-            self.tell(&answer);
-            self.write(sent, answer).await?;
+            let response = self.rpc.status().await;
+            answered |= response.is_ok();
+            self.publish(&response);
+            self.write(sent, response).await?;
             let pause = if answered || began.elapsed() > EAGER_FOR {
                 self.interval
             } else {
                 self.eager
             };
-            // A slow answer delays the next request; it does not make several follow at once.
+            // A slow response delays the next request; missed polls are not made up.
             due = (due + pause.duration()).max(Instant::now());
         }
     }
 
-    async fn write(&mut self, sent: Ms, answer: Result<Status, RpcError>) -> Result<(), Closed> {
+    async fn write(&mut self, sent: Ms, response: Result<Status, RpcError>) -> Result<(), Closed> {
         let took = self.output.now().since(sent);
-        let (said, detail) = match answer {
-            Ok(status) => (Said::Status(status), String::new()),
+        let (outcome, detail) = match response {
+            Ok(status) => (PollResult::Status(status), String::new()),
             Err(error) => {
-                let (cause, detail) = error.silence();
-                (Said::Nothing(cause), detail)
+                let (cause, detail) = error.to_failure();
+                (PollResult::Failure(cause), detail)
             }
         };
-        // Half an interval of grace, so that heartbeats are a second apart and not one interval more.
+        // Allow half an interval, so that heartbeats do not slip to the next poll.
         let due = |at: &Ms| sent.since(*at).0 + self.interval.0 / 2 >= HEARTBEAT.0;
         if self
             .written
             .as_ref()
-            .is_some_and(|(last, at)| *last == said && !due(at))
+            .is_some_and(|(last, at)| *last == outcome && !due(at))
         {
             return Ok(());
         }
-        self.written = Some((said.clone(), sent));
+        self.written = Some((outcome.clone(), sent));
         let node = self.node.clone();
-        let record = match said {
-            Said::Status(status) => Record::Sample(Sample {
+        let record = match outcome {
+            PollResult::Status(status) => Record::Sample(Sample {
                 node,
                 sent,
                 took,
@@ -258,7 +265,7 @@ impl Poller {
                 version: status.version,
                 chain: status.chain,
             }),
-            Said::Nothing(cause) => Record::Silent {
+            PollResult::Failure(cause) => Record::Silent {
                 node,
                 sent,
                 cause,
@@ -268,29 +275,29 @@ impl Poller {
         self.output.write(record).await
     }
 
-    /// Tells the other task what it has to know.
-    fn tell(&self, answer: &Result<Status, RpcError>) {
-        self.seen.send_if_modified(|seen| {
-            let before = *seen;
-            match answer {
+    /// Publishes the result to the details task.
+    fn publish(&self, response: &Result<Status, RpcError>) {
+        self.view.send_if_modified(|view| {
+            let before = *view;
+            match response {
                 Ok(status) => {
-                    if !before.answers || status.height < before.height {
-                        seen.epoch = seen.epoch.wrapping_add(1);
+                    if !before.reachable || status.height < before.height {
+                        view.epoch = view.epoch.wrapping_add(1);
                     }
-                    seen.height = status.height;
-                    seen.earliest = status.earliest;
-                    seen.answers = true;
+                    view.height = status.height;
+                    view.earliest = status.earliest;
+                    view.reachable = true;
                 }
-                Err(_) => seen.answers = false,
+                Err(_) => view.reachable = false,
             }
-            *seen != before
+            *view != before
         });
     }
 }
 
-/// Once a second, the worst lateness of that second, if it is above a tenth of the interval. That this comes late counts as well: a machine that
-/// stands still may do so while every question is under way.
-async fn lateness(worst: Arc<AtomicU64>, interval: Ms, output: Output) -> Result<(), Closed> {
+/// Records the worst polling delay of each second, if it exceeds a tenth of the interval. This task's own delay counts
+/// too, because the host can stall while all requests are in flight.
+async fn record_poll_delays(worst: Arc<AtomicU64>, interval: Ms, output: Output) -> Result<(), Closed> {
     let mut due = Instant::now();
     loop {
         due = due.max(Instant::now()) + Duration::from_secs(1);

@@ -9,16 +9,17 @@ const MAX_SEGMENTS: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{key}` cannot be set: {reason}")]
 pub struct PathError {
-    /// The key as the scenario has it, including its prefix.
+    /// The key as written in the scenario, including its prefix.
     pub key: String,
     /// Why it cannot be set, and what would be valid.
     pub reason: String,
-    /// Whether the path only needs something that the document lacks, so that it may fit a more complete document.
+    /// Whether the path only refers to something that the document lacks, so that it may apply to a more complete
+    /// document.
     pub missing: bool,
 }
 
 impl PathError {
-    /// An error that no other document would avoid.
+    /// Creates an error that would occur with any document.
     pub(super) fn invalid(key: &str, reason: impl Into<String>) -> Self {
         Self {
             key: key.to_owned(),
@@ -28,7 +29,7 @@ impl PathError {
     }
 }
 
-/// The value at `path`, if there is one.
+/// Returns the value at `path`, if there is one.
 pub(super) fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(document, |value, segment| match value {
         Value::Array(list) => list.get(index(segment)?),
@@ -36,11 +37,11 @@ pub(super) fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
     })
 }
 
-/// The place in `document` that `key` addresses after its `prefix`. Missing tables are created, list elements are not;
-/// a new place holds `null`.
+/// Returns the value in `document` that `key` addresses after its `prefix`. Missing tables are created, but list
+/// elements are not. A new entry holds `null`.
 ///
 /// # Errors
-/// If the path is malformed, has an index that its list lacks, or continues into a string, number or boolean.
+/// If the path is malformed, has an index that is out of range, or continues into a string, number or boolean.
 pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Result<&'a mut Value, PathError> {
     let invalid = |reason: String| PathError::invalid(key, reason);
     let segments: Vec<&str> = key.strip_prefix(prefix).unwrap_or(key).split('.').collect();
@@ -55,10 +56,10 @@ pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Res
             "write names and list indices with one dot between them, as in `coins.0.amount`".into(),
         ));
     }
-    let mut place = document;
+    let mut slot = document;
     for (depth, segment) in segments.iter().enumerate() {
         let parent = format!("{prefix}{}", segments[..depth].join("."));
-        if place.is_null() {
+        if slot.is_null() {
             if index(segment).is_some() {
                 return Err(PathError {
                     missing: true,
@@ -67,9 +68,9 @@ pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Res
                     ))
                 });
             }
-            *place = Map::new().into();
+            *slot = Map::new().into();
         }
-        place = match place {
+        slot = match slot {
             Value::Object(table) => table.entry(*segment).or_insert(Value::Null),
             Value::Array(list) => {
                 let length = list.len();
@@ -83,7 +84,7 @@ pub(super) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Res
             scalar => return Err(invalid(format!("`{parent}` is {scalar}, not a table or a list"))),
         };
     }
-    Ok(place)
+    Ok(slot)
 }
 
 fn index(segment: &str) -> Option<usize> {
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_lead_through_tables_and_lists() {
+    fn paths_traverse_tables_and_lists() {
         let mut document = json!({ "coins": [{ "amount": "1" }, [0]], "ids": {} });
         for key in ["x.coins.0.amount", "x.coins.1.0", "x.ids.5", "x.new.table"] {
             *entry(&mut document, "x.", key).unwrap() = json!(7);
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_lead_nowhere_are_rejected_by_name() {
+    fn invalid_paths_are_rejected_with_their_key() {
         let deep = "a.".repeat(100_000) + "a";
         for (key, reason) in [
             ("coins.1.amount", "`coins` is a list of length 1"),

@@ -1,7 +1,8 @@
-//! A client for the RPC of a node, in the dialect of its chain: CometBFT's, which the devnode speaks too, Ethereum's, or one that the file describes.
+//! The RPC client for nodes. It supports CometBFT's dialect (also used by the devnode), Ethereum's, and dialects that a
+//! scenario defines.
 //!
-//! Whatever a node answers, the worst that comes out is an [`RpcError`]: bodies are bounded, redirects are not followed, numbers may
-//! be numbers or strings, and nothing waits longer than the client's limit.
+//! No response can cause worse than an [`RpcError`]: bodies are bounded, redirects are not followed, numbers may be
+//! JSON numbers or strings, and every request has a timeout.
 
 mod comet;
 mod custom;
@@ -16,93 +17,94 @@ use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use trialnet_model::Ms;
-use trialnet_model::record::{Header, Silence};
+use trialnet_model::record::{Header, RpcFailure};
 
 use super::Dialect;
 use crate::endpoint::{Endpoint, Tunnel};
 
-/// The longest answer that is read.
+/// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
-/// The longest answer that is read where a node only says of itself how it is. It is asked for that many times a second.
+/// The maximum size of a status response, in bytes. It is lower because status is polled many times a second.
 const MAX_STATUS: usize = 256 * 1024;
 
-/// The greatest number that a node may give: chains count in signed integers, and what is above could not even be counted on by one.
+/// The largest number accepted from a node. Chains use signed integers, and the limit leaves room to increment without
+/// overflow.
 const MAX_NUMBER: u64 = i64::MAX.unsigned_abs();
 
-/// The most headers that one request gives.
+/// The maximum number of headers per request.
 pub const MAX_HEADERS: u64 = 20;
 
-/// The connections to all nodes: made once in a run, and cheap to clone.
+/// The HTTP clients for all nodes. Created once per run and cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Keeps its connections.
-    kept: reqwest::Client,
-    /// Makes one for each question.
-    own: reqwest::Client,
+    /// Reuses connections.
+    pooled: reqwest::Client,
+    /// Opens a new connection for each request.
+    unpooled: reqwest::Client,
 }
 
-/// Asks one node.
+/// An RPC client for one node.
 #[derive(Clone, Debug)]
 pub struct Rpc {
     client: reqwest::Client,
-    /// Makes a connection for each question.
-    own: reqwest::Client,
+    /// Opens a new connection for each request.
+    unpooled: reqwest::Client,
     dialect: Arc<Dialect>,
     base: reqwest::Url,
     status: reqwest::Url,
-    limit: Duration,
-    /// The way to the node, where it is not on this machine.
+    timeout: Duration,
+    /// The port-forward to the node, if the node does not run on the host.
     tunnel: Option<Tunnel>,
-    inside: Option<Arc<dyn Inside>>,
+    in_process: Option<Arc<dyn InProcessNode>>,
 }
 
-/// A node that is no process but a part of this one: it is asked without a connection, and knows no other questions than these.
-pub trait Inside: fmt::Debug + Send + Sync {
-    /// As [`Rpc::status`]; so for all.
+/// A node that is simulated inside this process. It is called without a connection and supports only these requests.
+pub trait InProcessNode: fmt::Debug + Send + Sync {
+    /// Returns the node's status. Each method behaves like the [`Rpc`] method of the same name.
     fn status(&self) -> BoxFuture<'_, Result<Status, RpcError>>;
-    /// The headers from `from` to `to`.
+    /// Returns the headers from `from` to `to`.
     fn headers(&self, from: u64, to: u64) -> BoxFuture<'_, Result<Vec<Header>, RpcError>>;
-    /// The application's state after a height.
+    /// Returns the application hash after a height.
     fn app_state(&self, height: u64) -> BoxFuture<'_, Result<Option<String>, RpcError>>;
-    /// Its peers.
+    /// Returns the node's peers.
     fn peers(&self) -> BoxFuture<'_, Result<Peers, RpcError>>;
-    /// The latest validator set that it knows.
+    /// Returns the latest validator set that the node knows.
     fn validators(&self) -> BoxFuture<'_, Result<ValidatorSet, RpcError>>;
-    /// Who proposes.
+    /// Returns the current proposer.
     fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>>;
-    /// Is told to misbehave.
-    fn misbehave<'a>(&'a self, order: &'a str) -> BoxFuture<'a, Result<(), RpcError>>;
-    /// Is told to behave.
+    /// Enables a misbehavior.
+    fn misbehave<'a>(&'a self, spec: &'a str) -> BoxFuture<'a, Result<(), RpcError>>;
+    /// Clears all misbehaviors.
     fn behave(&self) -> BoxFuture<'_, Result<(), RpcError>>;
-    /// Takes a transaction.
+    /// Submits a transaction.
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>>;
-    /// A committed transaction.
+    /// Looks up a committed transaction.
     fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>>;
 }
 
-/// Why there is no result.
+/// The failure of an RPC request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
-    /// The node gave no answer that the dialect knows.
+    /// The node gave no valid response.
     #[error("{detail}")]
-    Silent {
-        /// In which way.
-        cause: Silence,
-        /// In words.
+    Failed {
+        /// The kind of failure.
+        cause: RpcFailure,
+        /// A description of the failure.
         detail: String,
     },
-    /// The node answered that it will not.
-    #[error("the node answered: {words} (code {code})")]
+    /// The node responded with an error.
+    #[error("the node returned an error: {message} (code {code})")]
     Refused {
-        /// Its code.
+        /// The node's error code.
         code: i64,
-        /// Its words.
-        words: String,
+        /// The node's error message.
+        message: String,
     },
 }
 
-/// What a node says of itself.
+/// The status that a node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The latest height; 0 before the first block.
@@ -111,9 +113,9 @@ pub struct Status {
     pub hash: String,
     /// The lowest height that the node still has; 0 before the first block.
     pub earliest: u64,
-    /// Whether the node says that it is catching up.
+    /// Whether the node reports that it is catching up.
     pub catching_up: bool,
-    /// What it calls itself.
+    /// The version that the node reports.
     pub version: String,
     /// The chain id.
     pub chain: String,
@@ -121,10 +123,10 @@ pub struct Status {
     pub moniker: String,
 }
 
-/// Whom a node is connected with.
+/// The peers of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peers {
-    /// How many.
+    /// The number of peers.
     pub count: u64,
     /// Their names, sorted.
     pub names: Vec<String>,
@@ -135,22 +137,22 @@ pub struct Peers {
 pub struct ValidatorSet {
     /// The height that the set belongs to.
     pub height: u64,
-    /// In the node's order.
+    /// The validators, in the order that the node returns them.
     pub validators: Vec<Validator>,
 }
 
 /// One validator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Validator {
-    /// Upper-case hex.
+    /// The address in upper-case hex.
     pub address: String,
-    /// The public key in base64; where the chain names its validators by their addresses only, the address.
+    /// The public key in base64, or the address on chains that identify validators only by address.
     pub key: String,
     /// Its voting power.
     pub power: u64,
 }
 
-/// Who proposes.
+/// The current proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// The height that is being decided.
@@ -161,45 +163,45 @@ pub struct Leader {
     pub address: String,
 }
 
-/// What the application says of itself.
+/// The application's response to `abci_info`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AbciInfo {
-    /// The last height that it has executed; 0 before the first.
+    /// The last height that it executed, or 0 before the first block.
     pub height: u64,
-    /// Its state after that, upper-case hex.
+    /// The application hash after that height, in upper-case hex.
     pub app_hash: String,
 }
 
 /// A committed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// In the block of this height.
+    /// The height of the block that contains the transaction.
     pub height: u64,
     /// The application's result code; 0 is success.
     pub code: u64,
-    /// How many blocks the node has above that one, where blocks are final by their depth; 0 elsewhere.
-    pub above: u64,
+    /// The number of blocks on top of that block, on chains where finality depends on depth. Otherwise 0.
+    pub confirmations: u64,
 }
 
 impl Client {
-    /// A client without connections.
+    /// Creates a client.
     ///
     /// # Errors
-    /// When the system refuses what a client needs.
+    /// If the HTTP client cannot be initialized.
     pub fn new() -> Result<Self, RpcError> {
         Ok(Self {
-            kept: connections(4)?,
-            own: connections(0)?,
+            pooled: http_client(4)?,
+            unpooled: http_client(0)?,
         })
     }
 
-    /// Talks to the node whose RPC is at this endpoint; no request takes longer than `limit`.
+    /// Returns a client for the node at `endpoint`, with the request timeout `limit`.
     #[must_use]
-    pub fn node(&self, endpoint: impl Into<Endpoint>, dialect: Dialect, limit: Ms) -> Rpc {
+    pub fn node(&self, endpoint: impl Into<Endpoint>, dialect: Dialect, timeout: Ms) -> Rpc {
         let Endpoint {
             address,
             tunnel,
-            inside,
+            in_process: inside,
         } = endpoint.into();
         let base: reqwest::Url = format!("http://{address}/")
             .parse()
@@ -207,258 +209,260 @@ impl Client {
         let mut status = base.clone();
         status.set_path("status");
         Rpc {
-            client: self.kept.clone(),
-            own: self.own.clone(),
+            client: self.pooled.clone(),
+            unpooled: self.unpooled.clone(),
             dialect: Arc::new(dialect),
             base,
             status,
-            limit: limit.duration(),
+            timeout: timeout.duration(),
             tunnel,
-            inside,
+            in_process: inside,
         }
     }
 }
 
-/// A client that keeps so many idle connections to each node.
-fn connections(idle: usize) -> Result<reqwest::Client, RpcError> {
+/// Builds an HTTP client that keeps up to `idle` idle connections per node.
+fn http_client(idle: usize) -> Result<reqwest::Client, RpcError> {
     reqwest::Client::builder()
-        // Nodes are on this machine, whatever proxy the environment names.
+        // Nodes are reached on local addresses, so ignore any proxy in the environment.
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .tcp_nodelay(true)
         .pool_max_idle_per_host(idle)
-        // CometBFT closes idle connections after ten seconds; closing first spares us the race.
+        // CometBFT closes idle connections after ten seconds. Closing them first avoids a race.
         .pool_idle_timeout(Duration::from_secs(8))
         .build()
-        .map_err(|error| RpcError::Silent {
-            cause: Silence::Tunnel,
-            detail: format!("make an HTTP client: {error}"),
+        .map_err(|error| RpcError::Failed {
+            cause: RpcFailure::Tunnel,
+            detail: format!("cannot create an HTTP client: {error}"),
         })
 }
 
 impl RpcError {
-    /// The same seen as silence: where a request needs an answer, an error of the node's own is none.
+    /// Returns the kind of failure and its description. An error returned by the node counts as an invalid response.
     #[must_use]
-    pub fn silence(&self) -> (Silence, String) {
+    pub fn to_failure(&self) -> (RpcFailure, String) {
         match self {
-            Self::Silent { cause, detail } => (*cause, detail.clone()),
-            Self::Refused { .. } => (Silence::Garbage, self.to_string()),
+            Self::Failed { cause, detail } => (*cause, detail.clone()),
+            Self::Refused { .. } => (RpcFailure::Garbage, self.to_string()),
         }
     }
 
-    pub(super) fn garbage(detail: impl fmt::Display) -> Self {
-        Self::Silent {
-            cause: Silence::Garbage,
+    pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {
+        Self::Failed {
+            cause: RpcFailure::Garbage,
             detail: detail.to_string(),
         }
     }
 }
 
 impl Rpc {
-    /// The same over connections of its own, one for each question, where no request takes longer than `limit`: what is seen over a connection that was open before
-    /// may be old news. (The end of a port-forward that was open is told a second after the node's.)
+    /// Returns a client that opens a new connection for each request, with the timeout `limit`. An existing connection
+    /// may be stale: a port-forward reports a close a second after the node closed it.
     #[must_use]
-    pub fn anew(&self, limit: Ms) -> Self {
+    pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
         Self {
-            client: self.own.clone(),
-            limit: limit.duration(),
+            client: self.unpooled.clone(),
+            timeout: timeout.duration(),
             ..self.clone()
         }
     }
 
-    /// The node's own account of itself.
+    /// Returns the node's status.
     ///
     /// # Errors
-    /// See [`RpcError`]; so for all methods.
+    /// See [`RpcError`]. The same applies to all other methods.
     pub async fn status(&self) -> Result<Status, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.status()).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.status()).await;
         }
         match &*self.dialect {
             Dialect::Comet => comet::status(self).await,
-            Dialect::Cosmos => comet::status_of_app(self).await,
+            Dialect::Cosmos => comet::status_with_app_version(self).await,
             Dialect::Eth => eth::status(self).await,
-            Dialect::Own(questions) => custom::status(self, questions).await,
+            Dialect::Own(queries) => custom::status(self, queries).await,
         }
     }
 
-    /// The headers from `from` to `to`, ascending: at most [`MAX_HEADERS`], the highest of them, and only those that the node has.
+    /// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`]
+    /// are returned.
     pub async fn headers(&self, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.headers(from, to)).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.headers(from, to)).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::headers(self, from, to).await,
             Dialect::Eth => eth::headers(self, from, to).await,
-            Dialect::Own(questions) => custom::headers(self, questions, from, to).await,
+            Dialect::Own(queries) => custom::headers(self, queries, from, to).await,
         }
     }
 
-    /// The application's state after the block of this height, upper-case hex; `None` from programs that do not keep it for heights
-    /// (CometBFT before 0.38): there [`Self::abci_info`] is all there is.
+    /// Returns the application hash after the block at `height`, in upper-case hex. Returns `None` for versions that do
+    /// not keep it per height (CometBFT before 0.38), where only [`Self::abci_info`] is available.
     pub async fn app_state(&self, height: u64) -> Result<Option<String>, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.app_state(height)).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.app_state(height)).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::app_state(self, height).await,
             Dialect::Eth => eth::app_state(self, height).await.map(Some),
-            Dialect::Own(questions) => custom::app_state(self, questions, height).await,
+            Dialect::Own(queries) => custom::app_state(self, queries, height).await,
         }
     }
 
-    /// What the application says of its own height and state.
+    /// Returns the application's height and hash.
     pub async fn abci_info(&self) -> Result<AbciInfo, RpcError> {
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::abci_info(self).await,
-            Dialect::Eth | Dialect::Own(_) => Err(no_such("abci_info")),
+            Dialect::Eth | Dialect::Own(_) => Err(unsupported("abci_info")),
         }
     }
 
-    /// What the application answers to a question of its own: where its answers are, and the question as the application reads it. With a height as it
-    /// was after that block.
+    /// Sends an ABCI query with the encoded request `data` to `path`. With `height`, queries the state after that
+    /// block.
     pub async fn query(&self, path: &str, data: &[u8], height: Option<u64>) -> Result<Vec<u8>, RpcError> {
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::query(self, path, data, height).await,
-            Dialect::Eth | Dialect::Own(_) => Err(no_such("abci_query")),
+            Dialect::Eth | Dialect::Own(_) => Err(unsupported("abci_query")),
         }
     }
 
-    /// The node's peers.
+    /// Returns the node's peers.
     pub async fn peers(&self) -> Result<Peers, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.peers()).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.peers()).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::peers(self).await,
             Dialect::Eth => eth::peers(self).await,
-            Dialect::Own(questions) => custom::peers(self, questions).await,
+            Dialect::Own(queries) => custom::peers(self, queries).await,
         }
     }
 
-    /// The validator set at a height; `None`: the latest that the node knows.
+    /// Returns the validator set at a height, or the latest one for `None`.
     pub async fn validators(&self, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
-        if let Some(node) = self.inside.as_ref().filter(|_| height.is_none()) {
-            return self.within(node.validators()).await;
+        if let Some(node) = self.in_process.as_ref().filter(|_| height.is_none()) {
+            return self.with_timeout(node.validators()).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::validators(self, height).await,
             Dialect::Eth => eth::validators(self, height).await,
-            Dialect::Own(_) => Err(no_such("validators")),
+            Dialect::Own(_) => Err(unsupported("validators")),
         }
     }
 
-    /// Who proposes in the round that the node is in.
+    /// Returns the proposer of the node's current round.
     pub async fn leader(&self) -> Result<Leader, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.leader()).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.leader()).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::leader(self).await,
             Dialect::Eth => eth::leader(self).await,
-            Dialect::Own(_) => Err(no_such("leader")),
+            Dialect::Own(_) => Err(unsupported("leader")),
         }
     }
 
-    /// Hands a transaction to the node; returns its hash (upper-case hex) once the node's own check has taken it.
+    /// Submits a transaction and returns its hash (upper-case hex) once the node's mempool check has accepted it.
     ///
     /// # Errors
-    /// [`RpcError::Refused`] when the check did not.
+    /// [`RpcError::Refused`] if the check rejects it.
     pub async fn send_tx(&self, bytes: &[u8]) -> Result<String, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.send_tx(bytes)).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.send_tx(bytes)).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::send_tx(self, bytes).await,
             Dialect::Eth => eth::send_tx(self, bytes).await,
-            Dialect::Own(_) => Err(no_such("send_tx")),
+            Dialect::Own(_) => Err(unsupported("send_tx")),
         }
     }
 
-    /// Looks for a committed transaction by its hash; `None`: the node knows none.
+    /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
     pub async fn tx(&self, hash: &str) -> Result<Option<Committed>, RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.tx(hash)).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.tx(hash)).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::tx(self, hash).await,
             Dialect::Eth => eth::tx(self, hash).await,
-            Dialect::Own(_) => Err(no_such("tx")),
+            Dialect::Own(_) => Err(unsupported("tx")),
         }
     }
 
-    /// How many transactions of this account (40 digits in hex) the node knows, those that wait included: the number of the next.
+    /// Returns the next nonce of an account (40 hex digits), counting pending transactions.
     pub async fn nonce(&self, account: &str) -> Result<u64, RpcError> {
         match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("nonce")),
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("nonce")),
             Dialect::Eth => eth::nonce(self, account).await,
         }
     }
 
-    /// The rules by which the node runs, as the `config` of an Ethereum genesis has them.
+    /// Returns the node's chain configuration, in the format of an Ethereum genesis `config`.
     pub async fn chain_config(&self) -> Result<serde_json::Value, RpcError> {
         match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("admin_nodeInfo")),
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("admin_nodeInfo")),
             Dialect::Eth => eth::chain_config(self).await,
         }
     }
 
-    /// What these accounts (40 digits in hex each) hold together after the block of this height.
-    pub async fn held(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
+    /// Returns the total balance of these accounts (40 hex digits each) after the block at `height`.
+    pub async fn total_balance(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
         match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("balances")),
-            Dialect::Eth => eth::held(self, accounts, height).await,
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("balances")),
+            Dialect::Eth => eth::total_balance(self, accounts, height).await,
         }
     }
 
-    /// What the fees of all blocks up to this height have burnt.
-    pub async fn burnt(&self, height: u64) -> Result<u128, RpcError> {
+    /// Returns the fees burned by all blocks up to `height`.
+    pub async fn burned_fees(&self, height: u64) -> Result<u128, RpcError> {
         match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("base fee")),
-            Dialect::Eth => eth::burnt(self, height).await,
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("base fee")),
+            Dialect::Eth => eth::burned_fees(self, height).await,
         }
     }
 
-    /// Has a sealer vote for or against this account (40 digits in hex) as a sealer, in the blocks that it seals from now on.
-    pub async fn propose(&self, account: &str, seals: bool) -> Result<(), RpcError> {
+    /// Makes a sealer vote, in the blocks that it seals from now on, to add or remove an account (40 hex digits) as a
+    /// sealer.
+    pub async fn propose(&self, account: &str, authorize: bool) -> Result<(), RpcError> {
         match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("propose")),
-            Dialect::Eth => eth::propose(self, account, seals).await,
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("propose")),
+            Dialect::Eth => eth::propose(self, account, authorize).await,
         }
     }
 
-    /// Has a sealer vote no more about this account. Where it did not, nothing happens.
+    /// Makes a sealer stop voting on an account. Does nothing if it has no such vote.
     pub async fn discard(&self, account: &str) -> Result<(), RpcError> {
         match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(no_such("discard")),
+            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("discard")),
             Dialect::Eth => eth::discard(self, account).await,
         }
     }
 
-    /// Tells a devnode to misbehave, in its own words.
+    /// Enables a misbehavior on a devnode.
     pub async fn misbehave(&self, spec: &str) -> Result<(), RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.misbehave(spec)).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.misbehave(spec)).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::misbehave(self, spec).await,
-            Dialect::Eth | Dialect::Own(_) => Err(no_such("misbehave")),
+            Dialect::Eth | Dialect::Own(_) => Err(unsupported("misbehave")),
         }
     }
 
-    /// Tells a devnode to behave from now on.
+    /// Clears all misbehaviors on a devnode.
     pub async fn behave(&self) -> Result<(), RpcError> {
-        if let Some(node) = &self.inside {
-            return self.within(node.behave()).await;
+        if let Some(node) = &self.in_process {
+            return self.with_timeout(node.behave()).await;
         }
         match &*self.dialect {
             Dialect::Comet | Dialect::Cosmos => comet::behave(self).await,
-            Dialect::Eth | Dialect::Own(_) => Err(no_such("behave")),
+            Dialect::Eth | Dialect::Own(_) => Err(unsupported("behave")),
         }
     }
 
-    /// The result of one request.
-    async fn limited<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T, RpcError> {
+    /// Sends a JSON-RPC request and returns its result.
+    async fn send_json_rpc<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T, RpcError> {
         self.exchange(request, MAX_BODY, parse).await
     }
 
@@ -467,20 +471,20 @@ impl Rpc {
     async fn exchange<T>(
         &self,
         request: reqwest::RequestBuilder,
-        most: usize,
+        max_bytes: usize,
         decode: impl FnOnce(&[u8]) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
-        if self.inside.is_some() {
-            return Err(no_such("answer to that"));
+        if self.in_process.is_some() {
+            return Err(unsupported("support for this request"));
         }
-        let fetched = self.within(fetch(request, most)).await;
-        let (response, body) = fetched.map_err(|error| self.blame(error))?;
+        let fetched = self.with_timeout(fetch(request, max_bytes)).await;
+        let (response, body) = fetched.map_err(|error| self.attribute_error(error))?;
         decode(&body).map_err(|error| match error {
-            RpcError::Silent { detail, .. } => {
+            RpcError::Failed { detail, .. } => {
                 let (status, path) = (response.status(), response.url().path());
-                RpcError::garbage(format!(
+                RpcError::invalid_response(format!(
                     "HTTP {status} for {path}: {}; received {}",
-                    short(detail),
+                    truncate(detail),
                     quote(&body)
                 ))
             }
@@ -488,44 +492,50 @@ impl Rpc {
         })
     }
 
-    /// An answer, if it comes within the limit.
-    async fn within<T>(&self, answer: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-        let answered = tokio::time::timeout(self.limit, answer).await;
-        answered.unwrap_or_else(|_| {
-            Err(RpcError::Silent {
-                cause: Silence::Timeout,
-                detail: format!("no answer within {}", Ms::from(self.limit)),
+    /// Applies the request timeout to a future.
+    async fn with_timeout<T>(&self, future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
+        let result = tokio::time::timeout(self.timeout, future).await;
+        result.unwrap_or_else(|_| {
+            Err(RpcError::Failed {
+                cause: RpcFailure::Timeout,
+                detail: format!("no response within {}", Ms::from(self.timeout)),
             })
         })
     }
 
-    /// Where a tunnel leads to the node, it knows better than a broken connection on this machine what went wrong.
-    fn blame(&self, error: RpcError) -> RpcError {
-        let RpcError::Silent {
-            cause: Silence::Refused | Silence::Broken | Silence::Timeout,
+    /// Replaces a connection error with the port-forward's last failure, if there is one, because that is the more
+    /// accurate cause.
+    fn attribute_error(&self, error: RpcError) -> RpcError {
+        let RpcError::Failed {
+            cause: RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Timeout,
             ..
         } = error
         else {
             return error;
         };
-        let known = self.tunnel.as_ref().and_then(Tunnel::last);
-        known.map_or(error, |(cause, detail)| RpcError::Silent {
+        let known = self.tunnel.as_ref().and_then(Tunnel::last_failure);
+        known.map_or(error, |(cause, detail)| RpcError::Failed {
             cause,
-            detail: short(detail),
+            detail: truncate(detail),
         })
     }
 }
 
-/// A response and its body, whatever its HTTP status: CometBFT sends its own errors with status 500.
-async fn fetch(request: reqwest::RequestBuilder, most: usize) -> Result<(reqwest::Response, Vec<u8>), RpcError> {
-    let mut response = request.send().await.map_err(|error| transport(&error))?;
+/// Returns a response and its body regardless of the HTTP status, because CometBFT sends its errors with status 500.
+async fn fetch(request: reqwest::RequestBuilder, max_bytes: usize) -> Result<(reqwest::Response, Vec<u8>), RpcError> {
+    let mut response = request.send().await.map_err(|error| transport_error(&error))?;
     if response.status().is_redirection() {
-        return Err(RpcError::garbage(format!("a redirect ({})", response.status())));
+        return Err(RpcError::invalid_response(format!(
+            "a redirect ({})",
+            response.status()
+        )));
     }
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| transport(&error))? {
-        if body.len() + chunk.len() > most {
-            return Err(RpcError::garbage(format!("an answer of more than {most} bytes")));
+    while let Some(chunk) = response.chunk().await.map_err(|error| transport_error(&error))? {
+        if body.len() + chunk.len() > max_bytes {
+            return Err(RpcError::invalid_response(format!(
+                "a response of more than {max_bytes} bytes"
+            )));
         }
         body.extend_from_slice(&chunk);
     }
@@ -533,17 +543,17 @@ async fn fetch(request: reqwest::RequestBuilder, most: usize) -> Result<(reqwest
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    from_json::<Envelope<T>>(body)?.open()
+    from_json::<Envelope<T>>(body)?.into_result()
 }
 
 fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
     serde_json::from_slice(body).map_err(|error| match error.is_data() {
-        true => RpcError::garbage(error),
-        false => RpcError::garbage("not valid JSON"),
+        true => RpcError::invalid_response(error),
+        false => RpcError::invalid_response("not valid JSON"),
     })
 }
 
-/// The start of a response body on one line, for an error message.
+/// Returns the start of a response body on one line, for an error message.
 fn quote(body: &[u8]) -> String {
     const BYTES: usize = 200;
     let text = String::from_utf8_lossy(&body[..body.len().min(BYTES)]).replace(char::is_control, " ");
@@ -555,55 +565,58 @@ fn quote(body: &[u8]) -> String {
     }
 }
 
-/// What is asked of a node whose dialect has no words for it.
-fn no_such(what: &str) -> RpcError {
+/// Returns the error for a request that the node's dialect does not support.
+fn unsupported(what: &str) -> RpcError {
     RpcError::Refused {
         code: -32601,
-        words: format!("this chain's RPC has no {what}"),
+        message: format!("this chain's RPC has no {what}"),
     }
 }
 
-fn transport(error: &reqwest::Error) -> RpcError {
+fn transport_error(error: &reqwest::Error) -> RpcError {
     let mut kind = None;
-    let mut words = error.to_string();
+    let mut message = error.to_string();
     let mut source = error.source();
     while let Some(inner) = source {
         if let Some(io) = inner.downcast_ref::<io::Error>() {
             kind = Some(io.kind());
         }
-        words = inner.to_string();
+        message = inner.to_string();
         source = inner.source();
     }
     let cause = match kind {
-        _ if error.is_timeout() => Silence::Timeout,
-        Some(io::ErrorKind::ConnectionRefused) => Silence::Refused,
-        Some(io::ErrorKind::TimedOut) => Silence::Timeout,
-        _ => Silence::Broken,
+        _ if error.is_timeout() => RpcFailure::Timeout,
+        Some(io::ErrorKind::ConnectionRefused) => RpcFailure::Refused,
+        Some(io::ErrorKind::TimedOut) => RpcFailure::Timeout,
+        _ => RpcFailure::Broken,
     };
-    RpcError::Silent {
+    RpcError::Failed {
         cause,
-        detail: short(words),
+        detail: truncate(message),
     }
 }
 
-/// A hash or address: hex, at most 64 bytes; the empty text stands for none.
-fn upper(mut text: String) -> Result<String, RpcError> {
+/// Validates a hex hash or address of at most 64 bytes and converts it to upper case. An empty string means none.
+fn normalize_hex(mut text: String) -> Result<String, RpcError> {
     if text.len() > 128 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(RpcError::garbage(format!("`{}` is no hash", short(text))));
+        return Err(RpcError::invalid_response(format!(
+            "`{}` is not a hash",
+            truncate(text)
+        )));
     }
     text.make_ascii_uppercase();
     Ok(text)
 }
 
-/// At most 400 characters: what a node says is kept in records.
-fn short(mut text: String) -> String {
+/// Truncates text from a node to 400 characters, because it is stored in records.
+fn truncate(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(400) {
         text.truncate(end);
     }
     text
 }
 
-/// What JSON-RPC wraps around a result.
+/// A JSON-RPC response envelope.
 #[derive(Deserialize)]
 struct Envelope<T> {
     result: Option<T>,
@@ -620,32 +633,32 @@ struct NodeError {
 }
 
 impl<T> Envelope<T> {
-    fn open(self) -> Result<T, RpcError> {
+    fn into_result(self) -> Result<T, RpcError> {
         match self {
             Self { error: Some(error), .. } => Err(error.into()),
             Self {
                 result: Some(result), ..
             } => Ok(result),
-            Self { .. } => Err(RpcError::garbage("an answer with neither result nor error")),
+            Self { .. } => Err(RpcError::invalid_response("a response with neither result nor error")),
         }
     }
 }
 
 impl From<NodeError> for RpcError {
     fn from(error: NodeError) -> Self {
-        let mut words = error.message;
+        let mut message = error.message;
         if let Some(data) = error.data {
-            words.push_str(": ");
-            words.push_str(&data);
+            message.push_str(": ");
+            message.push_str(&data);
         }
         Self::Refused {
             code: error.code,
-            words: short(words),
+            message: truncate(message),
         }
     }
 }
 
-/// A server that leaves every request to `handler`, for tests of those who ask.
+/// Starts a test server that passes every request to `handler`.
 #[cfg(test)]
 pub(super) async fn serve<T: 'static>(handler: impl axum::handler::Handler<T, ()>) -> std::net::SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -8,8 +8,8 @@ use trialnet_model::{Action, BackendKind, Invariants, Limits, Persistence, Start
 
 use super::*;
 
-/// A step for each of these transactions.
-pub fn sends(plan: &mut Plan, all: &[Tx]) {
+/// Replaces the plan's steps with one step per transaction.
+pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
     plan.steps = (all.iter().enumerate())
         .map(|(index, tx)| Step {
             index,
@@ -24,7 +24,7 @@ pub fn sends(plan: &mut Plan, all: &[Tx]) {
         .collect();
 }
 
-/// A plan of one group of validators and one of full nodes, without steps, with the adapter's own links.
+/// Builds a plan with a validator group and a full node group, the adapter's topology and no steps.
 #[must_use]
 pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
     let adapter = adapter(chain);
@@ -43,7 +43,7 @@ pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet_model::SyncBy::Blocks,
+        sync: trialnet_model::SyncMode::Blocks,
     };
     let nodes: Vec<Node> = groups
         .iter()
@@ -93,7 +93,7 @@ pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
     }
 }
 
-/// Addresses as the local backend reserves them, without proxies.
+/// Returns addresses like those that the local backend reserves, without proxies.
 #[must_use]
 pub fn addresses(plan: &Plan) -> Addresses {
     let ip = |index: usize| IpAddr::V4(Ipv4Addr::new(127, 99, 0, u8::try_from(index + 1).unwrap()));

@@ -1,4 +1,4 @@
-//! Properties that hold for every chain adapter.
+//! Shared helpers for the adapter tests, and tests that apply to all adapters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ fn rendering_is_deterministic_and_depends_on_the_seed() {
 }
 
 #[test]
-fn the_genesis_is_one_and_the_same() {
+fn all_nodes_have_the_same_genesis() {
     for chain in [ChainKind::Devnode, ChainKind::Cometbft] {
         let plan = plan(chain, 4, 1);
         let rendered = adapter(chain)
@@ -51,7 +51,7 @@ fn keys_are_secret_files() {
 }
 
 #[test]
-fn what_was_not_reserved_is_named() {
+fn error_names_the_missing_address() {
     for chain in [ChainKind::Devnode, ChainKind::Cometbft, ChainKind::Ethereum] {
         let plan = plan(chain, 2, 0);
         let mut short = addresses(&plan);
@@ -66,7 +66,7 @@ fn what_was_not_reserved_is_named() {
 }
 
 #[test]
-fn chain_ids_fit_and_differ() {
+fn chain_id_includes_seed_and_fits_length_limit() {
     let mut plan = plan(ChainKind::Cometbft, 1, 0);
     assert_eq!(chain_id(&plan), "a-test-c0ffee");
     plan.scenario = "ä long name/with everything: and more than enough of it".into();
@@ -81,7 +81,7 @@ fn tolerated_counts_less_than_a_third() {
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
             node.power = *power;
         }
-        tolerated(&plan.network)
+        tolerated_failures(&plan.network)
     };
     assert_eq!(of(&[10, 10, 10]), 0);
     assert_eq!(of(&[10, 10, 10, 10]), 1);

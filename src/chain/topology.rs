@@ -1,35 +1,35 @@
-//! Who dials whom, where the chain leaves it to trialnet: by rule, never by chance.
+//! Deterministic peer topologies for chains that leave the choice of peers to trialnet.
 
 use trialnet_model::{Node, Role};
 
-/// Up to this many validators all dial one another.
-const MESH: usize = 20;
+/// The largest number of validators that form a full mesh.
+const MAX_MESH_VALIDATORS: usize = 20;
 
-/// Pairs of peers, the lower index first: up to `small` nodes all are peers of one another. In larger networks the validators are (with
-/// more than 20 of them: each of those 1, 2, 4, 8… places on), and each full node has four peers, two validators and two full
-/// nodes before it, so that no validator carries them all.
-pub(crate) fn pairs(nodes: &[Node], small: usize) -> Vec<(usize, usize)> {
+/// Returns the pairs of peers, lower index first. Up to `small` nodes form a full mesh. In larger networks only the
+/// validators do; with more than 20, each connects to those 1, 2, 4, 8… positions after it. Each full node then
+/// connects to two validators and two earlier full nodes, so that no validator serves them all.
+pub(crate) fn pairs(nodes: &[Node], max_mesh: usize) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
     let all: Vec<usize> = (0..nodes.len()).collect();
-    if nodes.len() <= small {
+    if nodes.len() <= max_mesh {
         mesh(&all, &mut pairs);
     } else {
         let (validators, full): (Vec<usize>, Vec<usize>) =
             all.into_iter().partition(|index| nodes[*index].role == Role::Validator);
-        if validators.len() <= MESH {
+        if validators.len() <= MAX_MESH_VALIDATORS {
             mesh(&validators, &mut pairs);
         } else {
             chords(&validators, &mut pairs);
         }
-        for (place, index) in full.iter().enumerate() {
+        for (position, index) in full.iter().enumerate() {
             let mut peers = Vec::new();
             if !validators.is_empty() {
-                peers.push(validators[(2 * place) % validators.len()]);
-                peers.push(validators[(2 * place + 1) % validators.len()]);
+                peers.push(validators[(2 * position) % validators.len()]);
+                peers.push(validators[(2 * position + 1) % validators.len()]);
             }
-            if place > 0 {
-                peers.push(full[place - 1]);
-                peers.push(full[place / 2]);
+            if position > 0 {
+                peers.push(full[position - 1]);
+                peers.push(full[position / 2]);
             }
             let others = peers.into_iter().filter(|peer| peer != index);
             pairs.extend(others.map(|peer| (peer.min(*index), peer.max(*index))));
@@ -40,23 +40,23 @@ pub(crate) fn pairs(nodes: &[Node], small: usize) -> Vec<(usize, usize)> {
     pairs
 }
 
-/// The same [`pairs`], each of which dials from both sides.
-pub(crate) fn both_ways(nodes: &[Node], small: usize) -> Vec<(usize, usize)> {
+/// Returns the [`pairs`] in both directions, so that both peers dial.
+pub(crate) fn bidirectional(nodes: &[Node], max_mesh: usize) -> Vec<(usize, usize)> {
     let both = |(one, other)| [(one, other), (other, one)];
-    pairs(nodes, small).into_iter().flat_map(both).collect()
+    pairs(nodes, max_mesh).into_iter().flat_map(both).collect()
 }
 
 fn mesh(nodes: &[usize], pairs: &mut Vec<(usize, usize)>) {
-    for (place, one) in nodes.iter().enumerate() {
-        pairs.extend(nodes[place + 1..].iter().map(|other| (*one, *other)));
+    for (position, one) in nodes.iter().enumerate() {
+        pairs.extend(nodes[position + 1..].iter().map(|other| (*one, *other)));
     }
 }
 
 fn chords(nodes: &[usize], pairs: &mut Vec<(usize, usize)>) {
-    for (place, one) in nodes.iter().enumerate() {
+    for (position, one) in nodes.iter().enumerate() {
         let mut step = 1;
         while step <= nodes.len() / 2 {
-            let other = nodes[(place + step) % nodes.len()];
+            let other = nodes[(position + step) % nodes.len()];
             pairs.push(((*one).min(other), (*one).max(other)));
             step *= 2;
         }
@@ -97,7 +97,10 @@ mod tests {
                 let (a, b) = (group[*one], group[*other]);
                 group.iter_mut().filter(|g| **g == b).for_each(|g| *g = a);
             }
-            assert!(group.iter().all(|g| *g == group[0]), "{validators}+{full} falls apart");
+            assert!(
+                group.iter().all(|g| *g == group[0]),
+                "{validators}+{full} is disconnected"
+            );
             for node in validators..count {
                 let degree = pairs.iter().filter(|(a, b)| *a == node || *b == node).count();
                 assert!(

@@ -1,20 +1,21 @@
-//! Transactions that trialnet sends: what each chain makes of a step, and a load as the kvstore applications of CometBFT and the devnode read it.
+//! Encoding of the transactions that trialnet sends: `tx` steps, and load for CometBFT's kvstore applications and the
+//! devnode.
 
 use sha2::{Digest, Sha256};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::{Call, Plan, Tx, TxBody};
 
 use super::membership::power_tx;
-use super::{ChainAdapter, ChainError, ForeignKeys};
+use super::{ChainAdapter, ChainError, ExternalKeys};
 
-/// The bytes of a `tx` step; `version` is what the receiving node runs.
+/// Encodes a `tx` step. `version` is the version of the receiving node.
 ///
 /// # Errors
-/// A node that the plan does not have, or a contract on a chain without any.
+/// If the plan has no such node, or the step needs contracts and the chain has none.
 pub fn tx_bytes(
     chain: &dyn ChainAdapter,
     plan: &Plan,
-    keys: &ForeignKeys,
+    keys: &ExternalKeys,
     tx: &Tx,
     version: &str,
 ) -> Result<Vec<u8>, ChainError> {
@@ -22,7 +23,7 @@ pub fn tx_bytes(
         let bytes = chain.contract_tx(plan, &tx.id, of, data);
         bytes.ok_or_else(|| ChainError {
             what: format!("the transaction `{}`", tx.id),
-            why: "there are no contracts on this chain".to_owned(),
+            why: "this chain does not support contracts".to_owned(),
         })
     };
     match &tx.body {
@@ -39,13 +40,14 @@ pub fn tx_bytes(
     }
 }
 
-/// So many transactions of a load may be under way at once; each place among them keeps to one node.
+/// The maximum number of a load's transactions in flight. Each sender slot always uses the same node.
 pub const SENDERS: u64 = 64;
 
-/// The `n`th transaction of a load on a kvstore: `key=value`, unique in the run, of `size` bytes (or as few as its key needs, if that is more).
+/// Returns the `n`th transaction of a kvstore load: a `key=value` that is unique in the run, padded to at least `size`
+/// bytes.
 #[must_use]
 pub fn load_tx(seed: u64, load: &str, n: u64, size: usize) -> Vec<u8> {
-    // The load's id may hold what the application gives a meaning to, so it goes in as a hash.
+    // The load's ID may contain characters that the application interprets, so it is hashed.
     let tag = hex::encode(&Sha256::digest(load.as_bytes())[..4]);
     let mut text = format!("load-{seed:x}-{tag}-{n}=v").into_bytes();
     if text.len() < size {
@@ -54,7 +56,7 @@ pub fn load_tx(seed: u64, load: &str, n: u64, size: usize) -> Vec<u8> {
     text
 }
 
-/// The hash by which a transaction is asked for: SHA-256, upper-case hex.
+/// Returns the hash used to look up a transaction: SHA-256 in upper-case hex.
 #[must_use]
 pub fn tx_hash(bytes: &[u8]) -> String {
     hex::encode_upper(Sha256::digest(bytes))
@@ -65,7 +67,7 @@ mod tests {
     use trialnet_model::{ChainKind, TxBody};
 
     use super::*;
-    use crate::sample::{plan, sends};
+    use crate::sample::{plan, set_tx_steps};
     use crate::validator_key;
 
     fn power(id: &str, power: u64) -> Tx {
@@ -84,7 +86,7 @@ mod tests {
             tx_bytes(
                 crate::adapter(plan.network.chain),
                 plan,
-                &ForeignKeys::new(),
+                &ExternalKeys::new(),
                 tx,
                 version,
             )
@@ -94,9 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn a_power_change_in_the_form_of_the_receiving_version() {
+    fn power_change_uses_format_of_receiving_version() {
         let plan = plan(ChainKind::Cometbft, 4, 0);
-        let key = validator_key(&plan, &ForeignKeys::new(), "validator-1").unwrap().public;
+        let key = validator_key(&plan, &ExternalKeys::new(), "validator-1")
+            .unwrap()
+            .public;
         assert_eq!(text(&plan, &power("a", 5), "0.38.17"), format!("val=ed25519!{key}!5"));
         assert_eq!(text(&plan, &power("a", 5), "0.37.18"), format!("val:{key}!5"));
         let mut unknown = power("a", 5);
@@ -108,7 +112,7 @@ mod tests {
             tx_bytes(
                 crate::adapter(plan.network.chain),
                 &plan,
-                &ForeignKeys::new(),
+                &ExternalKeys::new(),
                 &unknown,
                 "0.38.17"
             )
@@ -117,10 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn the_same_change_twice_gives_other_bytes() {
+    fn repeated_power_change_has_different_bytes() {
         let mut plan = plan(ChainKind::Devnode, 4, 0);
-        sends(&mut plan, &[power("a", 0), power("b", 7), power("c", 0)]);
-        // Also where the file gives its steps no ids.
+        set_tx_steps(&mut plan, &[power("a", 0), power("b", 7), power("c", 0)]);
+        // This must also hold for steps without IDs.
         plan.steps.iter_mut().for_each(|step| step.id = None);
         assert!(text(&plan, &power("a", 0), "1").ends_with("!0"));
         assert!(text(&plan, &power("b", 7), "1").ends_with("!7"));
@@ -128,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn load_is_unique_and_of_its_size() {
+    fn load_tx_is_unique_and_has_requested_size() {
         let tx = load_tx(7, "step-3", 1, 100);
         assert_eq!(tx.len(), 100);
         assert_eq!(tx.iter().filter(|byte| **byte == b'=').count(), 1);
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_as_cometbft_gives_it() {
+    fn tx_hash_matches_cometbft() {
         assert_eq!(
             tx_hash(b"a=b"),
             "42144F3939C3FFBBF0BF8B1F12AFFB5C23A4C5BD41E0FF672D54A5754F062058"

@@ -1,27 +1,27 @@
-//! The command line: clap structs here, one function a command in the modules below.
+//! The command line: clap definitions here, one function per command in the submodules.
 //!
-//! A command takes its arguments and the printer and gives an exit code of [`crate::exit`].
+//! Each command takes its arguments and a [`Ui`], and returns an exit code from [`crate::code_and_signal`].
 
 mod binaries;
 pub mod cluster;
 pub mod completions;
-pub mod desk;
 pub mod doctor;
 pub mod faults;
 pub mod files;
+pub mod host;
 pub mod image;
 pub mod judge;
 pub mod list;
-pub mod machine;
 pub mod plan;
 pub mod ps;
 pub mod rbac;
+pub mod reference;
 pub mod render;
 pub mod report;
 pub mod run;
 mod runs;
+pub mod session;
 pub mod shrink;
-pub mod texts;
 pub mod validate;
 pub mod watch;
 
@@ -39,8 +39,8 @@ use crate::exit;
 
 /// Trialnet: a declarative test-network harness for blockchains.
 ///
-/// One scenario file brings a network up, makes it suffer, watches every node, and says with evidence whether the chain kept height,
-/// liveness and safety. Nothing is left behind.
+/// From one scenario file, trialnet starts a network, injects faults, observes every node, and reports with evidence
+/// whether the chain met its height, liveness and safety requirements. It then removes everything it created.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "trialnet", version, after_help = exit::help(), after_long_help = format!("{}\n\n{}", exit::help(), env::help()))]
 #[command(
@@ -50,16 +50,17 @@ use crate::exit;
     arg_required_else_help = true
 )]
 pub struct Cli {
-    /// When to use colour.
+    /// When to use color.
     #[arg(long, global = true, value_enum, value_name = "WHEN", default_value_t)]
     pub color: Color,
 
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Carries a command out; the exit code is one of [`crate::exit`]. `exe` answers the hidden subcommands, `cancel` ends runs early.
+/// Runs a command and returns an exit code from [`crate::code_and_signal`]. `exe` is the binary that implements the
+/// hidden subcommands; `cancel` interrupts runs.
 pub async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     match cli.command {
         Command::Run(args) => Box::pin(run::run(&args, ui, exe, cancel)).await,
@@ -68,90 +69,90 @@ pub async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Render(args) => render::run(&args, ui, exe),
         Command::List(args) => list::run(&args, ui),
         Command::Faults(args) => Box::pin(faults::run(&args, ui)).await,
-        Command::Up(args) => Box::pin(desk::up(&args, ui, exe, cancel)).await,
-        Command::Status(args) => Box::pin(desk::status(&args, ui, exe)).await,
-        Command::Logs(args) => Box::pin(desk::logs(&args, ui, cancel)).await,
-        Command::Inject(args) => Box::pin(desk::inject(&args, ui, exe, cancel)).await,
-        Command::Heal(args) => Box::pin(desk::heal(&args, ui, exe)).await,
-        Command::Down(args) => Box::pin(desk::down(&args, ui, exe)).await,
-        Command::Ps(args) => Box::pin(machine::ps(&args, ui)).await,
-        Command::Schema => texts::schema(ui),
-        Command::Explain(args) => texts::explain(&args, ui),
+        Command::Up(args) => Box::pin(session::up(&args, ui, exe, cancel)).await,
+        Command::Status(args) => Box::pin(session::status(&args, ui, exe)).await,
+        Command::Logs(args) => Box::pin(session::logs(&args, ui, cancel)).await,
+        Command::Inject(args) => Box::pin(session::inject(&args, ui, exe, cancel)).await,
+        Command::Heal(args) => Box::pin(session::heal(&args, ui, exe)).await,
+        Command::Down(args) => Box::pin(session::down(&args, ui, exe)).await,
+        Command::Ps(args) => Box::pin(host::ps(&args, ui)).await,
+        Command::Schema => reference::schema(ui),
+        Command::Explain(args) => reference::explain(&args, ui),
         Command::Judge(args) => judge::run(&args, ui),
         Command::Report(args) => report::run(&args, ui),
         Command::Watch(args) => Box::pin(watch::run(&args, ui, cancel)).await,
         Command::Shrink(args) => Box::pin(shrink::run(&args, ui, exe, cancel)).await,
-        Command::Doctor(args) => Box::pin(machine::doctor(&args, ui)).await,
+        Command::Doctor(args) => Box::pin(host::doctor(&args, ui)).await,
         Command::Rbac(args) => rbac::run(&args, ui),
         Command::Image(args) => image::run(&args, ui, exe),
-        Command::Gc(args) => Box::pin(machine::gc(&args, ui)).await,
-        Command::Init(args) => texts::init(&args, ui),
+        Command::Gc(args) => Box::pin(host::gc(&args, ui)).await,
+        Command::Init(args) => reference::init(&args, ui),
         Command::Completions(args) => completions::run(&args, ui),
     }
 }
 
-/// What to do.
+/// A subcommand.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Run scenarios, and say with evidence what became of each.
+    /// Run scenarios and report a verdict with evidence for each.
     Run(RunArgs),
     /// Check scenario files without starting anything.
     Validate(ValidateArgs),
-    /// Show what a scenario would make and do: nodes, targets, sums.
+    /// Show a scenario's plan: nodes, steps, fault targets and quorum analysis.
     Plan(PlanArgs),
-    /// Print the Kubernetes objects that a scenario's network would be, as YAML; needs no cluster.
+    /// Print a scenario's Kubernetes objects as YAML; needs no cluster.
     ///
-    /// `trialnet render FILE --namespace NAME | kubectl apply --dry-run=server -f -` has a cluster's server look at them without making
-    /// any; the namespace has to be there, for such a look makes none.
+    /// To have the API server validate them without creating anything, run `trialnet render FILE --namespace NAME |
+    /// kubectl apply --dry-run=server -f -`. The namespace must already exist, because a dry run does not create it.
     Render(RenderArgs),
-    /// List the scenarios in files and folders.
+    /// List the scenarios in files and directories.
     List(ListArgs),
-    /// List what can be done to a network, by which mechanism, and what shows it.
+    /// List the available faults, and how each is injected and verified.
     Faults(FaultsArgs),
-    /// Bring a scenario's network up, and leave it for you to work at.
-    Up(desk::UpArgs),
-    /// Show the nodes of a network that stays up, and the faults that are on.
-    Status(desk::StatusArgs),
-    /// Print what a node of it has written.
-    Logs(desk::LogsArgs),
-    /// Inject a fault into it, start a node or send a transaction, and verify the effect.
-    Inject(desk::InjectArgs),
-    /// End faults of it, and verify that they are gone.
-    Heal(desk::HealArgs),
-    /// Remove it.
-    Down(desk::DownArgs),
-    /// Show the runs that are up on this machine and in its cluster, and what is left of dead ones.
+    /// Start a scenario's network and leave it running as an interactive session.
+    Up(session::UpArgs),
+    /// Show the nodes and active faults of a running network.
+    Status(session::StatusArgs),
+    /// Print the logs of a node in a running network.
+    Logs(session::LogsArgs),
+    /// Inject a fault, start a node or send a transaction in a running network, and verify the effect.
+    Inject(session::InjectArgs),
+    /// Revert faults in a running network, and verify the revert.
+    Heal(session::HealArgs),
+    /// Stop and remove a running network.
+    Down(session::DownArgs),
+    /// List active and left-over runs on this host and in the cluster.
     Ps(PsArgs),
     /// Print the JSON schema of scenario files.
     Schema,
-    /// Explain the code of a problem or a finding; without a code, list all.
+    /// Explain an error or finding code; without a code, list all codes.
     Explain(ExplainArgs),
-    /// Judge a run again from its folder alone.
+    /// Recompute a run's verdict from its run directory.
     Judge(JudgeArgs),
-    /// Write the page of a run, or put several runs side by side, from their folders alone.
+    /// Write the HTML report of a run, or compare several runs, from their run directories.
     Report(ReportArgs),
-    /// Serve the page of a run as it goes, also of one of another process.
+    /// Serve the live report of a run in progress.
     Watch(WatchArgs),
-    /// Find the smallest rehearsal that fails as a run did, and write it as a scenario.
+    /// Reduce a failed chaos run to the smallest schedule that still fails, and write it as a scenario.
     Shrink(ShrinkArgs),
-    /// Check whether this machine, or a cluster, has what runs need.
+    /// Check that this host, or a cluster, meets the requirements for runs.
     Doctor(DoctorArgs),
-    /// Print the smallest role that runs on a Kubernetes cluster need, as YAML.
+    /// Print the minimal RBAC role for Kubernetes runs, as YAML.
     Rbac(RbacArgs),
-    /// Write the image of trialnet itself, or of a program, as a file for a registry.
+    /// Build a container image of trialnet or another binary, and write it as an archive.
     Image(ImageArgs),
-    /// Remove what dead runs have left on this machine and in its cluster.
+    /// Remove resources left over from dead runs on this host and in the cluster.
     Gc(GcArgs),
-    /// Write a commented scenario file to start from.
+    /// Write a commented starter scenario.
     Init(InitArgs),
     /// Print a completion script for a shell.
     Completions(CompletionsArgs),
 }
 
 impl Command {
-    /// What the first signal does, in words; `None`: it ends the command as it ends any program.
+    /// Returns the message to print on the first signal; `None` if the command keeps the default signal behavior.
     #[must_use]
-    pub const fn ending(&self) -> Option<&'static str> {
+    pub const fn interrupt_message(&self) -> Option<&'static str> {
         Some(match self {
             Self::Validate(_)
             | Self::Plan(_)
@@ -166,22 +167,23 @@ impl Command {
             | Self::Image(_)
             | Self::Init(_)
             | Self::Completions(_) => return None,
-            Self::Inject(_) => "reverting the fault; twice more leaves at once",
-            Self::Logs(_) | Self::Watch(_) => "ending",
+            Self::Inject(_) => "reverting the fault; interrupt twice more to exit immediately",
+            Self::Logs(_) | Self::Watch(_) => "exiting",
             Self::Status(_) | Self::Heal(_) | Self::Down(_) => {
-                "going on to the end of this command; twice more leaves at once"
+                "finishing this command; interrupt twice more to exit immediately"
             }
             Self::Run(_) | Self::Up(_) | Self::Shrink(_) | Self::Ps(_) | Self::Doctor(_) | Self::Gc(_) => {
-                "reverting faults and removing everything; once more kills"
+                "reverting faults and cleaning up; interrupt again to kill"
             }
         })
     }
 }
 
-/// Which runs of the files a command means.
+/// Selects runs from the scenario files.
 #[derive(Clone, Debug, Default, Args)]
 pub struct OnlyArgs {
-    /// Only the run with this name, or those whose names contain it. A file with a `[matrix]` has several; `trialnet list` names them.
+    /// Select the run with this name, or else the runs whose names contain it. A file with a `[matrix]` has several
+    /// runs; `trialnet list` shows their names.
     #[arg(long, value_name = "NAME")]
     pub only: Option<String>,
 }
@@ -189,23 +191,24 @@ pub struct OnlyArgs {
 /// `trialnet run`.
 #[derive(Clone, Debug, Args)]
 pub struct RunArgs {
-    /// Scenario files; of a folder, every *.toml below it.
+    /// Scenario files, or directories to search recursively for *.toml.
     #[arg(required = true, value_name = "FILES", value_hint = ValueHint::AnyPath)]
     pub files: Vec<PathBuf>,
 
-    /// Which runs.
+    /// Run selection.
     #[command(flatten)]
     pub only: OnlyArgs,
 
-    /// How many scenarios run at the same time.
+    /// Number of scenarios to run concurrently.
     #[arg(long, short, value_name = "N", default_value = "1")]
     pub jobs: NonZeroUsize,
 
-    /// Run each scenario so many times, and say at the end how many passed and how far their times differ. Where no seed is given, each time has its own.
+    /// Run each scenario N times, then report the pass rate and the spread of timings. Unless a seed is set, each
+    /// repetition gets a new one.
     #[arg(long, value_name = "N")]
     pub repeat: Option<NonZeroUsize>,
 
-    /// Run the scenarios again and again until one has not passed; with --repeat, at most so many times.
+    /// Repeat the scenarios until one does not pass; with --repeat, at most N times.
     #[arg(long)]
     pub until_fail: bool,
 
@@ -213,53 +216,54 @@ pub struct RunArgs {
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     pub backend: Backend,
 
-    /// Where every random choice comes from; the same seed gives the same targets. It takes the place of the file's, and of all seeds of a `[matrix]`
-    /// [default: the file's, else a random one].
+    /// Seed for all random choices; the same seed selects the same targets. Overrides the file's seed and all seeds of
+    /// a `[matrix]` [default: the file's seed, else random].
     #[arg(long, value_name = "N", env = env::SEED)]
     pub seed: Option<u64>,
 
-    /// The run folder, which must not exist or be empty; of several runs, the folder of their folders [default: below .trialnet/runs].
+    /// The run directory, which must be new or empty; with several runs, their parent directory [default: under
+    /// .trialnet/runs].
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub run_dir: Option<PathBuf>,
 
-    /// Whether the nodes' data stay in the run folder after the run, which they can on this machine only; `trialnet up` leaves a whole network,
-    /// also in a cluster. Logs always stay.
+    /// When to keep node data in the run directory after the run (local backend only). Logs are always kept. To keep a
+    /// whole network, on any backend, use `trialnet up`.
     #[arg(long, value_enum, value_name = "WHEN", default_value_t)]
     pub keep: Keep,
 
-    /// Start no further scenario once one has not passed.
+    /// Start no more scenarios after one does not pass.
     #[arg(long)]
     pub fail_fast: bool,
 
-    /// Serve the run's page as it goes, at an address of this machine that is printed: a port of its own, or any that is free.
+    /// Serve a live report on localhost and print its URL; without PORT, use any free port.
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     pub serve: Option<u16>,
 
-    /// Make a kind cluster for this run, and delete it at the end.
+    /// Create a kind cluster for this run, and delete it afterwards.
     #[arg(long, conflicts_with_all = ["context", "allow_remote"], help_heading = "Cluster")]
     pub create: bool,
 
-    /// Which cluster.
+    /// Cluster selection.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }
 
-/// Whether the nodes' data stay after a run.
+/// When to keep node data after a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Keep {
-    /// They go.
+    /// Always delete the data.
     #[default]
     Never,
-    /// They stay unless the run passed, or was interrupted.
+    /// Keep the data unless the run passed or was interrupted.
     OnFailure,
-    /// They stay.
+    /// Always keep the data.
     Always,
 }
 
 /// A backend that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Backend {
-    /// Plain processes on this machine.
+    /// Processes on this host.
     #[default]
     Local,
     /// Pods in a namespace of a Kubernetes cluster.
@@ -275,11 +279,11 @@ impl From<Backend> for BackendKind {
     }
 }
 
-/// Which cluster a command means. Says nothing of a backend that needs none.
+/// Selects the cluster for a command. Ignored by the local backend.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Cluster")]
 pub struct ClusterArgs {
-    /// The context of the kubeconfig [default: the file's, else the current one if it is local].
+    /// The kubeconfig context [default: the scenario's, else the current context if it is local].
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,
 
@@ -287,21 +291,21 @@ pub struct ClusterArgs {
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
 
-    /// What kind of cluster it is [default: as the context shows].
+    /// The type of cluster [default: detected from the context].
     #[arg(long, value_enum, value_name = "PROVIDER")]
     pub provider: Option<ProviderName>,
 
-    /// The kubeconfig [default: those that KUBECONFIG names, else ~/.kube/config].
+    /// The kubeconfig file [default: $KUBECONFIG, else ~/.kube/config].
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub kubeconfig: Option<PathBuf>,
 
-    /// The context that --context names may be that of a cluster elsewhere.
+    /// Allow --context to name a remote cluster.
     #[arg(long, requires = "context")]
     pub allow_remote: bool,
 }
 
 impl ClusterArgs {
-    /// The same for the backend.
+    /// Converts these arguments to the backend's [`Flags`].
     #[must_use]
     pub fn flags(&self) -> Flags {
         let Self {
@@ -322,14 +326,14 @@ impl ClusterArgs {
     }
 }
 
-/// A kind of cluster that can be chosen on the command line.
+/// A cluster type that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ProviderName {
-    /// Kubernetes in docker: images are loaded into its nodes.
+    /// Kubernetes in Docker: images are loaded into the cluster nodes.
     Kind,
-    /// Images are loaded by minikube's own program.
+    /// Images are loaded with the minikube CLI.
     Minikube,
-    /// Any other cluster: it pulls its images.
+    /// Any other cluster: images are pulled from a registry.
     Existing,
 }
 
@@ -346,15 +350,15 @@ impl From<ProviderName> for Provider {
 /// `trialnet doctor`.
 #[derive(Clone, Debug, Args)]
 pub struct DoctorArgs {
-    /// A scenario file: whether there is room for its network.
+    /// A scenario file: also check the capacity and binaries that it needs.
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 
-    /// The backend that is to be looked at.
+    /// The backend to check.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     pub backend: Backend,
 
-    /// Which cluster.
+    /// Cluster selection.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }
@@ -366,51 +370,53 @@ pub struct RbacArgs {
     #[arg(long, value_name = "NAME", default_value = "trialnet")]
     pub name: String,
 
-    /// Give the role to a user.
+    /// Bind the role to a user.
     #[arg(long, value_name = "NAME", conflicts_with = "group")]
     pub user: Option<String>,
 
-    /// Give it to a group.
+    /// Bind the role to a group.
     #[arg(long, value_name = "NAME")]
     pub group: Option<String>,
 
-    /// Give it to a service account.
-    #[arg(long, value_name = "NAMESPACE/NAME", default_value = "default/trialnet", value_parser = rbac::service_account, conflicts_with_all = ["user", "group"])]
+    /// Bind the role to a service account.
+    #[arg(long, value_name = "NAMESPACE/NAME", default_value = "default/trialnet", value_parser = rbac::parse_service_account, conflicts_with_all = ["user", "group"])]
     pub service_account: (String, String),
 
-    /// Let it also make the privileged agents that plans need in which packets are lost, volumes are read-only, or found pods are struck.
+    /// Also allow creating the privileged node agents, needed for packet-level faults, read-only volumes and faults on
+    /// attached pods.
     #[arg(long)]
     pub packets: bool,
 
-    /// Let it also look at and mark machines, which plans need that drain them or make them fail.
+    /// Also allow reading and patching cluster nodes, needed to drain them or make them fail.
     #[arg(long)]
     pub machines: bool,
 
-    /// For runs on pods of this namespace that somebody else made (`attach`), instead of runs in namespaces of their own.
+    /// Grant permissions for runs that `attach` to existing pods in this namespace, instead of runs that create their
+    /// own namespace.
     #[arg(long, value_name = "NAMESPACE")]
     pub attach: Option<String>,
 
-    /// A Secret that scenarios name as `pull_secrets`, by default of the namespace default; may be given several times.
-    #[arg(long = "pull-secret", value_name = "[NAMESPACE/]NAME", value_parser = rbac::pull_secret)]
+    /// A Secret that scenarios list in `pull_secrets`; NAMESPACE defaults to `default`. Can be repeated.
+    #[arg(long = "pull-secret", value_name = "[NAMESPACE/]NAME", value_parser = rbac::parse_pull_secret)]
     pub pull_secrets: Vec<PullSecret>,
 }
 
 /// `trialnet image`.
 #[derive(Clone, Debug, Args)]
 pub struct ImageArgs {
-    /// A program of this machine, a path or a name on PATH, with the libraries that it links [default: trialnet itself].
+    /// The binary to package with its shared libraries: a path, or a name on PATH [default: trialnet itself].
     #[arg(value_hint = ValueHint::AnyPath)]
     pub program: Option<PathBuf>,
 
-    /// What the program is called in the image [default: as its file].
+    /// The binary's name in the image [default: its file name].
     #[arg(long = "as", value_name = "NAME", requires = "program")]
     pub called: Option<String>,
 
-    /// What the image is called [default: trialnet.local/PROGRAM with the sum of its content].
-    #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = image::name)]
+    /// The image name [default: trialnet.local/PROGRAM, tagged with a content hash].
+    #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = image::parse_image_name)]
     pub name: Option<String>,
 
-    /// The archive to write, as `docker load`, `skopeo` and `kind load image-archive` take it.
+    /// The archive to write, for use with `docker load`, `skopeo` or `kind load image-archive`.
     #[arg(long, short, value_name = "FILE.tar", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
 }
@@ -418,15 +424,16 @@ pub struct ImageArgs {
 /// `trialnet faults`.
 #[derive(Clone, Debug, Args)]
 pub struct FaultsArgs {
-    /// Where the network would be. Of a cluster that answers it is said what can be done in it.
+    /// The backend to describe. If a cluster is reachable, show which faults it supports.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     pub backend: Backend,
 
-    /// Which cluster is looked at.
+    /// Cluster selection.
     #[command(flatten)]
-    pub cluster: LookArgs,
+    pub cluster: ReadClusterArgs,
 
-    /// As JSON: an array of `step` with `by` and `seen`, and `here` where a cluster tells more, or with `refused`.
+    /// Print a JSON array. Each entry has `step`, and either `by`, `seen` and optionally `here` (cluster details), or
+    /// `refused`.
     #[arg(long)]
     pub json: bool,
 }
@@ -434,11 +441,11 @@ pub struct FaultsArgs {
 /// `trialnet validate`.
 #[derive(Clone, Debug, Args)]
 pub struct ValidateArgs {
-    /// Scenario files; of a folder, every *.toml below it.
+    /// Scenario files, or directories to search recursively for *.toml.
     #[arg(required = true, value_name = "FILES", value_hint = ValueHint::AnyPath)]
     pub files: Vec<PathBuf>,
 
-    /// The backend that has to offer what the files use.
+    /// The backend to validate against.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     pub backend: Backend,
 }
@@ -450,19 +457,19 @@ pub struct PlanArgs {
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Which runs.
+    /// Run selection.
     #[command(flatten)]
     pub only: OnlyArgs,
 
-    /// Where every random choice comes from.
+    /// Seed for all random choices.
     #[arg(long, value_name = "N", env = env::SEED)]
     pub seed: Option<u64>,
 
-    /// The backend that would run it.
+    /// The backend to plan for.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     pub backend: Backend,
 
-    /// As JSON, the plan.json of a run folder; one after the other where there are several runs.
+    /// Print JSON in the format of plan.json, one document per run.
     #[arg(long)]
     pub json: bool,
 }
@@ -474,11 +481,11 @@ pub struct RenderArgs {
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Which run.
+    /// Run selection.
     #[command(flatten)]
     pub only: OnlyArgs,
 
-    /// Where every random choice comes from, keys included.
+    /// Seed for all random choices, including keys.
     #[arg(long, value_name = "N", env = env::SEED)]
     pub seed: Option<u64>,
 
@@ -486,11 +493,11 @@ pub struct RenderArgs {
     #[arg(long, value_name = "NAME")]
     pub namespace: Option<String>,
 
-    /// Print keys too, instead of the word REDACTED in their place.
+    /// Print keys instead of REDACTED.
     #[arg(long)]
     pub show_secrets: bool,
 
-    /// Print instead the agents that the scenario needs, which all runs of a cluster share; nothing where it needs none.
+    /// Print only the node agents, which all runs in a cluster share; prints nothing if the scenario needs none.
     #[arg(long, conflicts_with_all = ["namespace", "show_secrets"])]
     pub agents: bool,
 }
@@ -498,7 +505,7 @@ pub struct RenderArgs {
 /// `trialnet list`.
 #[derive(Clone, Debug, Args)]
 pub struct ListArgs {
-    /// Files and folders.
+    /// Files and directories to search.
     #[arg(value_name = "PATHS", default_value = ".", value_hint = ValueHint::AnyPath)]
     pub paths: Vec<PathBuf>,
 }
@@ -506,56 +513,57 @@ pub struct ListArgs {
 /// `trialnet ps`.
 #[derive(Clone, Debug, Args)]
 pub struct PsArgs {
-    /// For CI: exit with 96 when a run of this machine is up or left over, or one is left over in the cluster.
+    /// For CI: exit with 96 if this host has an active or left-over run, or the cluster has a left-over run.
     ///
-    /// Left over in the cluster is what has expired, since nobody renews it, and what belongs to a run of this machine whose processes are gone.
-    /// Runs there that are in use are somebody else's, or stay until their time is over (`up`), and do not count.
+    /// A run in the cluster is left over if its lease has expired, or if it was started from this host and its
+    /// processes are gone. Active runs in the cluster do not count: they belong to other users, or are sessions started
+    /// by `up`.
     #[arg(long)]
     pub check: bool,
 
-    /// Which cluster is looked at; one that nobody names and that does not answer is passed over.
+    /// Cluster selection; the default cluster is skipped if it is unreachable.
     #[command(flatten)]
-    pub cluster: LookArgs,
+    pub cluster: ReadClusterArgs,
 }
 
-/// Which cluster a command looks at that was not asked for one.
+/// Selects the cluster for a read-only command that also works without one.
 #[derive(Clone, Debug, Default, Args)]
-pub struct LookArgs {
-    /// The cluster's context [default: the current one if it is local; a cluster that does not answer is passed over].
+pub struct ReadClusterArgs {
+    /// The kubeconfig context [default: the current context if it is local and reachable].
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,
 
-    /// The kubeconfig [default: those that KUBECONFIG names, else ~/.kube/config].
+    /// The kubeconfig file [default: $KUBECONFIG, else ~/.kube/config].
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub kubeconfig: Option<PathBuf>,
 }
 
-impl From<&LookArgs> for Flags {
-    fn from(LookArgs { context, kubeconfig }: &LookArgs) -> Self {
+impl From<&ReadClusterArgs> for Flags {
+    fn from(ReadClusterArgs { context, kubeconfig }: &ReadClusterArgs) -> Self {
         Self {
             context: context.clone(),
             kubeconfig: kubeconfig.clone(),
-            // Nothing is changed there.
+            // Read-only commands may use a remote cluster.
             allow_remote: context.is_some(),
             ..Self::default()
         }
     }
 }
 
-/// The same for a command that changes something there.
+/// Selects the cluster for a command that modifies it and also works without one.
 #[derive(Clone, Debug, Default, Args)]
-pub struct ChangeArgs {
-    /// Which cluster is looked at.
+pub struct WriteClusterArgs {
+    /// Cluster selection.
     #[command(flatten)]
-    pub look: LookArgs,
+    pub look: ReadClusterArgs,
 
-    /// The context that --context names may be that of a cluster elsewhere.
+    /// Allow --context to name a remote cluster.
     #[arg(long, requires = "context")]
     pub allow_remote: bool,
 }
 
-impl From<&ChangeArgs> for Flags {
-    fn from(ChangeArgs { look, allow_remote }: &ChangeArgs) -> Self {
+impl From<&WriteClusterArgs> for Flags {
+    fn from(WriteClusterArgs { look, allow_remote }: &WriteClusterArgs) -> Self {
         Self {
             allow_remote: *allow_remote,
             ..look.into()
@@ -573,11 +581,11 @@ pub struct ExplainArgs {
 /// `trialnet judge`.
 #[derive(Clone, Debug, Args)]
 pub struct JudgeArgs {
-    /// The folder of a run.
+    /// The run directory.
     #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
 
-    /// As JSON, the verdict.json of a run folder.
+    /// Print JSON in the format of verdict.json.
     #[arg(long)]
     pub json: bool,
 }
@@ -585,11 +593,13 @@ pub struct JudgeArgs {
 /// `trialnet report`.
 #[derive(Clone, Debug, Args)]
 pub struct ReportArgs {
-    /// The folder of a run, also of one that was cut off: its page is written. Of several a table is printed as Markdown, with changes against the first.
+    /// Run directories. With one, write its HTML report, even if the run is incomplete. With several, print a Markdown
+    /// table that compares each run to the first.
     #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath, required = true)]
     pub folders: Vec<PathBuf>,
 
-    /// The file to write [default of one run: RUN_FOLDER/report.html]; of several runs a page if it ends in .html.
+    /// The file to write [default for one run: RUN_FOLDER/report.html]. A comparison is written as HTML if FILE ends in
+    /// .html.
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub out: Option<PathBuf>,
 }
@@ -597,11 +607,11 @@ pub struct ReportArgs {
 /// `trialnet watch`.
 #[derive(Clone, Debug, Args)]
 pub struct WatchArgs {
-    /// The folder of a run that goes on.
+    /// The directory of a run in progress.
     #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
 
-    /// The port of this machine at which the page is [default: any that is free].
+    /// The localhost port to serve on [default: any free port].
     #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
     pub port: u16,
 }
@@ -609,51 +619,52 @@ pub struct WatchArgs {
 /// `trialnet gc`.
 #[derive(Clone, Debug, Args)]
 pub struct GcArgs {
-    /// Only say what would be removed.
+    /// Only print what would be removed.
     #[arg(long)]
     pub dry_run: bool,
 
-    /// In clusters, remove only what expired at least so long ago, also of runs of this machine.
+    /// In clusters, remove only resources that expired at least this long ago, even those of runs started from this
+    /// host.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = trialnet_model::duration::parse)]
     pub older_than: Duration,
 
-    /// Only forget this left over run, whose cluster is gone for good.
+    /// Only remove this left-over run from the registry; use it when the run's cluster no longer exists.
     #[arg(long, value_name = "RUN", conflicts_with_all = ["dry_run", "older_than"])]
     pub forget: Option<String>,
 
-    /// Which cluster is looked at; one that nobody names and that does not answer is passed over.
+    /// Cluster selection; the default cluster is skipped if it is unreachable.
     #[command(flatten)]
-    pub cluster: ChangeArgs,
+    pub cluster: WriteClusterArgs,
 }
 
 /// `trialnet shrink`.
 #[derive(Clone, Debug, Args)]
 pub struct ShrinkArgs {
-    /// The run folder of a rehearsal (a scenario with `[chaos]`) that failed.
+    /// The directory of a failed chaos run (a scenario with `[chaos]`).
     #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
 
-    /// The file to write; one that exists is left alone [default: SCENARIO-smallest.toml].
+    /// The file to write; must not exist [default: SCENARIO-smallest.toml].
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: Option<PathBuf>,
 
-    /// The code of the finding that has to come again [default: that of the worst one].
+    /// The finding code to reproduce [default: that of the most severe finding].
     #[arg(long, value_name = "CODE")]
     pub code: Option<String>,
 
-    /// The most runs.
+    /// Maximum number of runs.
     #[arg(long, value_name = "N", default_value = "200")]
     pub tries: NonZeroUsize,
 
-    /// How often a candidate is run before it counts as one that does not fail.
+    /// Number of times to run a candidate before concluding that it does not fail.
     #[arg(long, value_name = "N", default_value = "2")]
     pub repeat: NonZeroUsize,
 
-    /// How many run at the same time.
+    /// Number of concurrent runs.
     #[arg(long, short, value_name = "N", default_value = "2")]
     pub jobs: NonZeroUsize,
 
-    /// Which cluster.
+    /// Cluster selection.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }
@@ -661,7 +672,7 @@ pub struct ShrinkArgs {
 /// `trialnet init`.
 #[derive(Clone, Debug, Args)]
 pub struct InitArgs {
-    /// The file to write; one that exists is left alone.
+    /// The file to write; must not exist.
     #[arg(default_value = "scenario.toml", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
@@ -673,7 +684,7 @@ pub struct InitArgs {
 /// A chain that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Chain {
-    /// Trialnet's own small BFT chain: needs nothing installed.
+    /// Trialnet's built-in BFT chain; needs no installation.
     #[default]
     Devnode,
     /// CometBFT.
@@ -682,7 +693,7 @@ pub enum Chain {
     Ethereum,
     /// The Cosmos SDK.
     CosmosSdk,
-    /// A chain of your own, as the file describes it.
+    /// Your own chain, defined in the scenario file.
     Custom,
 }
 
@@ -712,12 +723,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_is_consistent() {
+    fn clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn arguments_as_documented() {
+    fn parses_run_arguments() {
         let cli = Cli::try_parse_from([
             "trialnet",
             "run",
@@ -744,7 +755,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gc_takes() {
+    fn parses_gc_arguments() {
         let cli = Cli::try_parse_from(["trialnet", "gc", "--older-than", "1h", "--context", "kind-x"]).unwrap();
         let Command::Gc(args) = cli.command else {
             panic!("not gc")
@@ -752,15 +763,15 @@ mod tests {
         assert_eq!((args.older_than, args.dry_run), (Duration::from_secs(3600), false));
         let flags = Flags::from(&args.cluster);
         assert_eq!((flags.context.as_deref(), flags.allow_remote), (Some("kind-x"), false));
-        assert!(!Flags::from(&LookArgs::default()).allow_remote);
+        assert!(!Flags::from(&ReadClusterArgs::default()).allow_remote);
     }
 
     #[test]
-    fn what_changes_something_elsewhere_has_to_be_told_so() {
+    fn allow_remote_requires_context() {
         for command in [&["gc"][..], &["down"], &["heal"], &["inject", "kill = {}"]] {
-            let words = [&["trialnet"], command, &["--context", "far"]].concat();
-            assert!(Cli::try_parse_from(&words).is_ok(), "{words:?}");
-            let allowed = [&words[..], &["--allow-remote"]].concat();
+            let args = [&["trialnet"], command, &["--context", "far"]].concat();
+            assert!(Cli::try_parse_from(&args).is_ok(), "{args:?}");
+            let allowed = [&args[..], &["--allow-remote"]].concat();
             assert!(Cli::try_parse_from(&allowed).is_ok(), "{allowed:?}");
             let unnamed = [&["trialnet"], command, &["--allow-remote"]].concat();
             assert!(Cli::try_parse_from(&unnamed).is_err(), "{unnamed:?}");
@@ -768,7 +779,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_command_line_gives_the_documented_code() {
+    fn invalid_arguments_exit_with_usage_code() {
         for line in [
             &["trialnet", "run"][..],
             &["trialnet", "run", "a", "--jobs", "0"],
@@ -781,7 +792,7 @@ mod tests {
     }
 
     #[test]
-    fn help_names_exit_codes_and_variables() {
+    fn help_lists_exit_codes_and_variables() {
         insta::assert_snapshot!(Cli::command().render_long_help());
     }
 }

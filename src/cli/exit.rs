@@ -1,31 +1,31 @@
-//! Exit codes: a promise to whoever calls trialnet from a script.
+//! Exit codes, which are a stable interface for scripts.
 //!
-//! 4, 96 and 100 mean the same as in nextest.
+//! 4, 96 and 100 have the same meaning as in nextest.
 
 use trialnet_model::verdict::{Report, Verdict};
 
-/// Every scenario passed, or the command did what it was asked.
+/// Every scenario passed, or the command succeeded.
 pub const PASSED: u8 = 0;
 /// A bug in trialnet.
 pub const INTERNAL_ERROR: u8 = 1;
-/// The command line is wrong, or names something that does not exist.
+/// The command line is invalid, or names something that does not exist.
 pub const USAGE: u8 = 2;
-/// Ended by a signal, after a clean teardown.
+/// Interrupted by a signal, after a clean teardown.
 pub const INTERRUPTED: u8 = 3;
 /// No scenario was selected.
 pub const NOTHING_SELECTED: u8 = 4;
 /// A scenario file is invalid; nothing was started.
 pub const SCENARIO_INVALID: u8 = 94;
-/// Something outside the chain failed, so that the chain could not be judged.
+/// An infrastructure error prevented judging the chain.
 pub const INFRASTRUCTURE: u8 = 96;
-/// The chain broke a promise, or an expectation was not met.
+/// The chain violated safety or liveness, or an expectation was not met.
 pub const SCENARIO_FAILED: u8 = 100;
 /// Evidence is missing.
 pub const INCONCLUSIVE: u8 = 102;
 
-/// Every exit code with what it means, from the one that wins when several files give different ones to the one that any other
-/// replaces. It follows the order of [`Verdict`]: what was proved of the chain is never masked by later trouble; a bug in trialnet
-/// comes next, because it casts doubt on the rest.
+/// All exit codes with their meanings, in order of precedence when several files give different codes. The order
+/// follows [`Verdict`]: a proven chain failure is never masked by a later error. A bug in trialnet comes next, because
+/// it makes the other results unreliable.
 pub const TABLE: [(u8, &str); 9] = [
     (SCENARIO_FAILED, "a scenario failed: safety, liveness or an expectation"),
     (INTERNAL_ERROR, "internal error"),
@@ -38,12 +38,12 @@ pub const TABLE: [(u8, &str); 9] = [
     (PASSED, "passed"),
 ];
 
-/// The finding that says that trialnet itself failed.
+/// The finding code for a bug in trialnet.
 const INTERNAL: &str = "infra/internal";
 
-/// The exit code of a run: that of its verdict, but for a run that could not be judged because of a bug in trialnet.
+/// Returns a run's exit code: that of its verdict, unless a bug in trialnet prevented judging it.
 #[must_use]
-pub fn of(report: &Report) -> u8 {
+pub fn for_report(report: &Report) -> u8 {
     let bug = report.findings.iter().any(|finding| finding.code == INTERNAL);
     match report.verdict {
         Verdict::Infrastructure if bug => INTERNAL_ERROR,
@@ -51,8 +51,8 @@ pub fn of(report: &Report) -> u8 {
     }
 }
 
-/// The exit code of one verdict. A violation outranks an interruption already in the verdict, so that an interrupted run with a
-/// violation gives 100.
+/// Returns the exit code of a verdict. The verdict already ranks a violation above an interruption, so an interrupted
+/// run with a violation gives 100.
 #[must_use]
 pub const fn code(verdict: Verdict) -> u8 {
     match verdict {
@@ -64,8 +64,8 @@ pub const fn code(verdict: Verdict) -> u8 {
     }
 }
 
-/// The exit code of several files: the first in [`TABLE`] that occurs; [`NOTHING_SELECTED`] for no file at all. A code that is
-/// not in the table counts as an internal error.
+/// Returns the exit code for several files: the first in [`TABLE`] that occurs, or [`NOTHING_SELECTED`] if there are
+/// none. An unknown code counts as an internal error.
 #[must_use]
 pub fn worst(codes: impl IntoIterator<Item = u8>) -> u8 {
     codes
@@ -75,13 +75,16 @@ pub fn worst(codes: impl IntoIterator<Item = u8>) -> u8 {
         .map_or(NOTHING_SELECTED, |rank| TABLE[rank].0)
 }
 
-/// The section of `--help` on exit codes, ascending.
+/// Returns the `--help` section on exit codes, in ascending order.
 #[must_use]
 pub fn help() -> String {
     let mut table = TABLE;
     table.sort_unstable();
     let lines = table.map(|(code, meaning)| format!("  {code:>3}  {meaning}"));
-    format!("Exit codes (of several files, the worst):\n{}", lines.join("\n"))
+    format!(
+        "Exit codes (with several files, the most severe applies):\n{}",
+        lines.join("\n")
+    )
 }
 
 #[cfg(test)]
@@ -104,26 +107,26 @@ mod tests {
     }
 
     #[test]
-    fn a_bug_is_told_from_a_cluster_that_failed() {
+    fn internal_error_is_distinguished_from_infrastructure_error() {
         let mut report = trialnet_report::sample::violated();
         report.verdict = Verdict::Infrastructure;
         report.findings.truncate(1);
         report.findings[0].code = "infra/guard-died".into();
-        assert_eq!(of(&report), INFRASTRUCTURE);
+        assert_eq!(for_report(&report), INFRASTRUCTURE);
         report.findings[0].code = INTERNAL.into();
-        assert_eq!(of(&report), INTERNAL_ERROR);
+        assert_eq!(for_report(&report), INTERNAL_ERROR);
         report.verdict = Verdict::SafetyViolated;
-        assert_eq!(
-            of(&report),
-            SCENARIO_FAILED,
-            "what was proved of the chain stays proved"
-        );
+        assert_eq!(for_report(&report), SCENARIO_FAILED, "a proven violation is not masked");
     }
 
     #[test]
     fn the_worst_of_several_files_wins() {
         assert_eq!(worst([0, 0]), 0);
-        assert_eq!(worst([3, 100]), 100, "a violation comes before an interruption");
+        assert_eq!(
+            worst([3, 100]),
+            100,
+            "a violation takes precedence over an interruption"
+        );
         assert_eq!(worst([0, 102, 96]), 96);
         assert_eq!(worst([102, 3]), 3);
         assert_eq!(worst([0, 94]), 94);
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_stands_once_in_the_table() {
+    fn every_code_is_in_the_table_once() {
         let mut codes: Vec<u8> = TABLE.iter().map(|&(code, _)| code).collect();
         codes.sort_unstable();
         assert_eq!(codes, [0, 1, 2, 3, 4, 94, 96, 100, 102]);

@@ -10,15 +10,16 @@ use trialnet_kubernetes::provider::Flags;
 use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
 use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, env};
 use trialnet_report::summary::Context;
-use trialnet_report::{folder, summary};
-use trialnet_scenario::Loaded;
+use trialnet_report::{run_dir, summary};
+use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
-use crate::hidden;
+use crate::process;
 use crate::run::{self, RunOptions};
 
-/// The `main` of a test target that runs every scenario below these files and folders (relative to the working directory, which is the package's under
-/// cargo), one test each; of a file with a `[matrix]`, one for each of its runs, called `FILE::RUN`.
+/// The `main` of a test target that runs each scenario under these files and directories as a test. Paths are relative
+/// to the working directory, which under cargo is the package root. A file with a `[matrix]` gives one test per run,
+/// named `SEGMENT_SIZE::RUN`.
 ///
 /// ```no_run
 /// // tests/scenarios.rs, with `harness = false` for this target in Cargo.toml
@@ -27,17 +28,17 @@ use crate::run::{self, RunOptions};
 /// }
 /// ```
 ///
-/// With `TRIALNET_BACKEND=kubernetes` they run on the cluster of the current context, and the tests are called `kubernetes::FILE`. Without a
-/// local cluster in the kubeconfig they are ignored, unless `TRIALNET_REQUIRE` names `cluster`; so are those that
-/// strike the cluster's machines, for which it needs several, unless it names `machines`.
+/// With `TRIALNET_BACKEND=kubernetes`, the tests run on the cluster of the current context and are named
+/// `kubernetes::SEGMENT_SIZE`. They are ignored if the kubeconfig has no local cluster, unless `TRIALNET_REQUIRE` lists
+/// `cluster`. Tests that target cluster nodes need a multi-node cluster, and are ignored unless it lists `machines`.
 ///
-/// A test passes when the verdict is `passed`, or what the file's `outcome` says. A scenario whose chain's program is not on this machine
-/// is ignored, unless `TRIALNET_REQUIRE` names `chains`. Run folders go where `--run-dir` would put them, below `target/trialnet`.
+/// A test passes if the verdict is `passed`, or matches the file's `outcome`. A scenario whose chain binary is not
+/// installed is ignored, unless `TRIALNET_REQUIRE` lists `chains`. Run directories are created under `target/trialnet`.
 ///
-/// This program is also what the networks' guards, shims and devnodes are started from, so nothing may happen before this call.
+/// The test binary also runs the supervisors, reapers, shims and devnodes, so this must be the first call in `main`.
 #[must_use]
 pub fn libtest_main(paths: &[&str]) -> ExitCode {
-    if let Some(code) = hidden::answer() {
+    if let Some(code) = process::run_subcommand() {
         return code;
     }
     let mut arguments = Arguments::from_args();
@@ -51,13 +52,13 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
         let files = files::expand(&paths).map_err(|error| error.to_string())?;
         Ok(files.iter().flat_map(|file| trials(file, backend, seed)).collect())
     };
-    // Zero tests would be green, so what cannot be listed is a test that fails.
+    // A run with zero tests would pass, so report a listing error as a failing test.
     let trials =
-        listed().unwrap_or_else(|words| vec![Trial::test("scenarios are found", move || Err(Failed::from(words)))]);
+        listed().unwrap_or_else(|message| vec![Trial::test("scenarios are found", move || Err(Failed::from(message)))]);
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// The tests of one file: one, or one for each run that its `[matrix]` gives.
+/// Returns the tests of one file: one, or one per run of its `[matrix]`.
 fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let path = file.with_extension("").display().to_string().replace('\\', "/");
     let path = match backend {
@@ -66,12 +67,12 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     };
     let diagnostics = match run::load_all(file, backend, seed) {
         Ok(runs) => {
-            let trial = |run: Loaded| {
+            let trial = |run: LoadedScenario| {
                 let name = match run.plan.matrix.is_empty() {
                     true => path.clone(),
                     false => format!("{path}::{}", run.plan.scenario),
                 };
-                let (ignored, needs) = needs(&run.plan, backend);
+                let (ignored, needs) = prerequisite(&run.plan, backend);
                 let file = file.to_owned();
                 Trial::test(name, move || check(&file, run))
                     .with_kind(needs)
@@ -79,7 +80,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
             };
             return runs.into_iter().map(trial).collect();
         }
-        Err(diagnostics) => diagnostics.render(trialnet_scenario::Look::PLAIN),
+        Err(diagnostics) => diagnostics.render(trialnet_scenario::RenderStyle::PLAIN),
     };
     let (other, needs) = match backend {
         BackendKind::Kubernetes => (BackendKind::Local, "needs local"),
@@ -91,30 +92,31 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     vec![wrong.with_kind(kind).with_ignored_flag(elsewhere)]
 }
 
-/// What a run needs that not every machine has, as `needs …` or nothing, and whether it is ignored for want of it.
-fn needs(plan: &Plan, backend: BackendKind) -> (bool, String) {
-    if let Some(program) = missing_program(plan) {
+/// Returns whether a test is ignored for lack of a prerequisite, and that prerequisite as `needs …` (empty if there is
+/// none).
+fn prerequisite(plan: &Plan, backend: BackendKind) -> (bool, String) {
+    if let Some(program) = missing_binary(plan) {
         return (!env::requires("chains"), format!("needs {program}"));
     }
     if backend == BackendKind::Kubernetes && !has_cluster() {
         return (!env::requires("cluster"), "needs a cluster".to_owned());
     }
-    // Where the cluster's machines are struck it needs several.
-    if !plan.alone().is_empty() {
-        return (!env::requires("machines"), "needs several machines".to_owned());
+    // Targeting cluster nodes requires a multi-node cluster.
+    if !plan.dedicated_nodes().is_empty() {
+        return (!env::requires("machines"), "needs a multi-node cluster".to_owned());
     }
     (false, String::new())
 }
 
-/// Whether the kubeconfig leads to a cluster of this machine; nothing is asked of it.
+/// Returns whether the kubeconfig points to a local cluster, without contacting it.
 fn has_cluster() -> bool {
     static FOUND: std::sync::LazyLock<bool> =
         std::sync::LazyLock::new(|| provider::choose(&Kubernetes::default(), &Flags::default()).is_ok());
     *FOUND
 }
 
-/// A program of the versions that are used which is not on this machine.
-fn missing_program(plan: &Plan) -> Option<String> {
+/// Returns a binary that the plan uses and that is not installed on this host.
+fn missing_binary(plan: &Plan) -> Option<String> {
     let used = |name: &String| {
         let at_first = plan.network.version == *name || plan.network.nodes.iter().any(|node| node.version == *name);
         at_first || plan.upgrades().any(|(_, upgrade)| upgrade.to == *name)
@@ -133,22 +135,22 @@ fn on_path(binary: &str) -> bool {
         return Path::new(binary).is_file();
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(binary).is_file())
+    std::env::split_paths(&path).any(|dir| dir.join(binary).is_file())
 }
 
-/// Runs a scenario and compares with what its file says of it.
-fn check(file: &Path, loaded: Loaded) -> Result<(), Failed> {
+/// Runs a scenario and checks the result against its `outcome`.
+fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     let plan = loaded.plan.clone();
-    let (report, folder) = execute(loaded)?;
+    let (report, run_dir) = execute(loaded)?;
     let Err(mismatch) = check_outcome(&plan, &report) else {
         return Ok(());
     };
-    let logs = summary::logs(&report, &folder);
-    let again = Some(summary::again(file, &report, Some(&plan)));
+    let logs = summary::logs(&report, &run_dir);
+    let again = Some(summary::reproduce_command(file, &report, Some(&plan)));
     let context = Context {
         plan: Some(&plan),
-        folder: Some(&folder),
-        again,
+        run_dir: Some(&run_dir),
+        reproduce: again,
         logs: &logs,
     };
     let summary = summary::summary(&report, &context);
@@ -156,15 +158,15 @@ fn check(file: &Path, loaded: Loaded) -> Result<(), Failed> {
     Err(Failed::from(anstream::adapter::strip_str(&text).to_string()))
 }
 
-fn execute(loaded: Loaded) -> Result<(Report, PathBuf), Failed> {
-    let exe = std::env::current_exe().map_err(|error| format!("find this program: {error}"))?;
-    let runtime = hidden::runtime().map_err(|error| format!("start a runtime: {error}"))?;
+fn execute(loaded: LoadedScenario) -> Result<(Report, PathBuf), Failed> {
+    let exe = std::env::current_exe().map_err(|error| format!("could not find the current executable: {error}"))?;
+    let runtime = process::runtime().map_err(|error| format!("could not start the runtime: {error}"))?;
     let runs = env::target_dir().join("trialnet");
-    // In a workspace this is below the package, where nobody expects what is built.
-    folder::ignored(&runs).map_err(|error| format!("make {}: {error}", runs.display()))?;
-    let folder = runs.join(format!("{}-{:08x}", loaded.plan.scenario, rand::random::<u32>()));
+    // In a workspace this is inside the package, where build output is not usually git-ignored.
+    run_dir::create_git_ignored(&runs).map_err(|error| format!("could not create {}: {error}", runs.display()))?;
+    let run_dir = runs.join(format!("{}-{:08x}", loaded.plan.scenario, rand::random::<u32>()));
     let options = RunOptions {
-        folder: Some(folder),
+        run_dir: Some(run_dir),
         keep: Keep::Never,
         exe,
         cluster: Flags::default(),
@@ -176,7 +178,7 @@ fn execute(loaded: Loaded) -> Result<(Report, PathBuf), Failed> {
     if !done.leftovers.is_empty() {
         return Err(format!("left behind: {}", done.leftovers.join("; ")).into());
     }
-    Ok((done.report, done.folder))
+    Ok((done.report, done.run_dir))
 }
 
 /// Checks a report against the scenario's `outcome`. A scenario without an `outcome` has to pass.
@@ -189,11 +191,13 @@ pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), String> {
     if actual != expected {
         return Err(format!("unexpected verdict: {actual} (expected {expected})"));
     }
-    outcome.and_then(|outcome| differs(outcome, report)).map_or(Ok(()), Err)
+    outcome
+        .and_then(|outcome| find_mismatch(outcome, report))
+        .map_or(Ok(()), Err)
 }
 
-/// The first difference between the findings and steps of a report and the scenario's `outcome`.
-fn differs(outcome: &Outcome, report: &Report) -> Option<String> {
+/// Returns the first difference between a report's findings and steps and the scenario's `outcome`.
+fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<String> {
     let Outcome {
         verdict: _,
         code,
@@ -203,9 +207,9 @@ fn differs(outcome: &Outcome, report: &Report) -> Option<String> {
     } = outcome;
     let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
     let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == *code);
-    let said = |finding: &Finding| fits(finding) && says.as_ref().is_none_or(|says| finding.seen.contains(says));
-    if (code.is_some() || node.is_some() || says.is_some()) && !report.findings.iter().any(said) {
-        let says = says.as_ref().map(|says| format!(" that says \"{says}\""));
+    let has_message = |finding: &Finding| fits(finding) && says.as_ref().is_none_or(|says| finding.seen.contains(says));
+    if (code.is_some() || node.is_some() || says.is_some()) && !report.findings.iter().any(has_message) {
+        let says = says.as_ref().map(|says| format!(" whose message contains \"{says}\""));
         return Some(format!(
             "outcome: no finding with {} on {}{}",
             code.as_deref().unwrap_or("any code"),
@@ -217,7 +221,10 @@ fn differs(outcome: &Outcome, report: &Report) -> Option<String> {
     let allowed = |finding: &Finding| fits(finding) || (on_node(finding) && also.contains(&finding.code));
     if let Some(other) = report.findings.iter().find(|finding| !allowed(finding)) {
         let node = other.node.as_deref().unwrap_or("the network");
-        return Some(format!("outcome: {} on {node} was found as well", other.code));
+        return Some(format!(
+            "outcome: unexpected additional finding {} on {node}",
+            other.code
+        ));
     }
     let found = |step| report.findings.iter().any(|finding| finding.step == Some(step));
     let mut steps = report.steps.iter();
@@ -236,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outcome_may_ask_for_words_and_for_nothing_else() {
+    fn outcome_checks_message_and_allowed_codes() {
         let finding = |code, seen| {
             json!({
                 "code": code, "class": "expectation-failed", "node": "a", "expected": "", "seen": seen, "since_ms": 0, "faults": [], "step": 0,
@@ -253,11 +260,11 @@ mod tests {
         let wrong = |report: &Report, says: &str, also: Option<&[&str]>| {
             let outcome =
                 json!({ "verdict": "expectation-failed", "code": "first", "node": "a", "says": says, "also": also });
-            differs(&from_value(outcome).unwrap(), report).unwrap_or_default()
+            find_mismatch(&from_value(outcome).unwrap(), report).unwrap_or_default()
         };
         assert_eq!(wrong(&report, "panic", None), "");
         assert_eq!(wrong(&report, "panic", Some(&["second"])), "");
-        assert!(wrong(&report, "silence", None).contains("that says"));
+        assert!(wrong(&report, "silence", None).contains("whose message contains"));
         assert!(wrong(&report, "panic", Some(&[])).contains("second on a"));
         report.steps[1].state = StepEnd::NotReached;
         assert!(wrong(&report, "panic", Some(&["second"])).contains("step 2"));

@@ -1,4 +1,4 @@
-//! A scenario from its file to its verdict: what `trialnet run`, the test runner and other people's programs call.
+//! Runs a scenario from file to verdict. The entry point for `trialnet run`, the test runner and library users.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,75 +9,76 @@ use trialnet_agent::host;
 use trialnet_chain::adapter;
 use trialnet_engine::backend::Deployer;
 use trialnet_engine::{Cancel, Keep, Setup};
-use trialnet_kubernetes::attach::Found;
+use trialnet_kubernetes::attach::Attached;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::effects::nets_of;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::exhaustion::is_exhaustion;
-use trialnet_model::quorum::Engine;
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::spec::Capabilities;
 use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, env, quorum};
-use trialnet_report::folder::{Folder, FolderError, default_path};
-use trialnet_scenario::{Diagnostics, Loaded};
+use trialnet_report::run_dir::{RunDir, RunDirError, default_path};
+use trialnet_scenario::{Diagnostics, LoadedScenario};
 
-/// How a scenario is run.
+/// Options for running a scenario.
 #[derive(Clone, Debug)]
 pub struct RunOptions {
-    /// The run folder; must be empty or not exist. `None`: a new one below `.trialnet/runs` of the current directory.
-    pub folder: Option<PathBuf>,
-    /// Whether node homes stay.
+    /// The run directory, which must be new or empty. `None`: a new one under `.trialnet/runs` in the current
+    /// directory.
+    pub run_dir: Option<PathBuf>,
+    /// When to keep the nodes' home directories.
     pub keep: Keep,
-    /// The program that answers the hidden subcommands `guard`, `shim` and `devnode`; usually the current executable.
+    /// The binary that implements the hidden subcommands `guard`, `shim` and `devnode`; usually the current executable.
     pub exe: PathBuf,
-    /// What the command line says of the cluster; counts on the Kubernetes backend only.
+    /// Cluster selection; used only by the Kubernetes backend.
     pub cluster: Flags,
-    /// Ends the run early.
+    /// Interrupts the run.
     pub cancel: Cancel,
 }
 
-/// How long faults stay when trialnet has gone silent.
+/// The default lease: how long faults stay active after trialnet stops renewing them.
 const LEASE: Ms = Ms::secs(10);
 
 fn lease() -> Ms {
-    let told = env::lease().unwrap_or_else(|error| {
-        tracing::warn!("{error}; it stays at {LEASE}");
+    let configured = env::lease().unwrap_or_else(|error| {
+        tracing::warn!("{error}; using the default of {LEASE}");
         None
     });
-    told.unwrap_or(LEASE)
+    configured.unwrap_or(LEASE)
 }
 
-/// A run that has come to its end.
+/// The result of a finished run.
 #[derive(Clone, Debug)]
-pub struct Done {
-    /// The verdict and all that led to it.
+pub struct RunOutcome {
+    /// The verdict and its evidence.
     pub report: Report,
-    /// What teardown could not remove, in words.
+    /// Descriptions of the resources that teardown could not remove.
     pub leftovers: Vec<String>,
-    /// The run folder.
-    pub folder: PathBuf,
+    /// The run directory.
+    pub run_dir: PathBuf,
 }
 
-/// Reads and checks a scenario file of one run; without a seed, there or here, one is drawn.
+/// Loads and validates a scenario file with a single run. Picks a random seed if neither the file nor `seed` sets one.
 ///
 /// # Errors
-/// Everything that is wrong with the file, at once; also that it has several runs, for which there is [`load_all`].
-pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Loaded, Diagnostics> {
+/// All problems in the file. Having several runs is one; use [`load_all`] for such files.
+pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Diagnostics> {
     trialnet_scenario::load(file, &options(backend, seed))
 }
 
-/// Reads and checks a scenario file: its run, or each run that its `[matrix]` gives.
+/// Loads and validates a scenario file, and returns its run or each run of its `[matrix]`.
 ///
 /// # Errors
-/// Everything that is wrong with any of them, at once.
-pub fn load_all(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Vec<Loaded>, Diagnostics> {
+/// All problems in any of the runs.
+pub fn load_all(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Vec<LoadedScenario>, Diagnostics> {
     trialnet_scenario::load_all(file, &options(backend, seed))
 }
 
-/// What scenarios are checked against where they are to run.
+/// Returns the options for validating scenarios against a backend.
 pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scenario::Options<'static> {
     trialnet_scenario::Options {
         seed,
@@ -87,7 +88,7 @@ pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scena
     }
 }
 
-/// What a backend offers.
+/// Returns a backend's capabilities.
 pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
     match backend {
         BackendKind::Kubernetes => trialnet_kubernetes::capabilities(),
@@ -95,13 +96,15 @@ pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
     }
 }
 
-/// What a disruption budget counts, and how many of those have to stay so that a quorum is left whichever of the others are gone, the
-/// most powerful included, and whatever the steps make of the validators. Validators that are started only by a step count as gone. `None`: nobody votes.
+/// Returns the validators that the disruption budget covers, and how many of them must stay available. The number
+/// preserves a quorum even if the most powerful validators are evicted, for every validator set that the steps produce.
+/// Validators that start only in a step count as unavailable. `None` if there are no validators or the consensus model
+/// is unknown.
 #[must_use]
 pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     let nodes = &plan.network.nodes;
-    // Nobody knows how many have to stay.
-    if plan.network.engine == Engine::Unknown {
+    // The quorum size is unknown.
+    if plan.network.engine == ConsensusModel::Unknown {
         return None;
     }
     let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
@@ -110,37 +113,41 @@ pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
         return None;
     }
     let nets = nets_of(plan, plan.network.engine);
-    let spare = nets.iter().map(|net| quorum::spare(net, &voting).unwrap_or(0)).min();
-    let stay = voting.len() - spare.unwrap_or(0);
+    let spare = nets
+        .iter()
+        .map(|net| quorum::fault_tolerance(net, &voting).unwrap_or(0))
+        .min();
+    let required = voting.len() - spare.unwrap_or(0);
     let names = voting.iter().map(|index| nodes[*index].name.clone()).collect();
-    Some((names, u32::try_from(stay).unwrap_or(u32::MAX)))
+    Some((names, u32::try_from(required).unwrap_or(u32::MAX)))
 }
 
-/// Runs a scenario on the backend that its plan names. `watch` sees every event after the run folder has it; the folder's path is its first argument.
+/// Runs a scenario on its plan's backend. `watch` is called with the run directory and each event, after the event is
+/// stored.
 ///
 /// # Errors
-/// When the run folder cannot be made. Whatever else happens is in the report, also that the folder could not be written later.
+/// If the run directory cannot be created. All other failures, including later write errors, are in the report.
 pub async fn run(
-    loaded: Loaded,
+    loaded: LoadedScenario,
     options: RunOptions,
     mut watch: impl FnMut(&Path, &Event) + Send,
-) -> Result<Done, FolderError> {
+) -> Result<RunOutcome, RunDirError> {
     let RunOptions {
-        folder,
+        run_dir: folder,
         keep,
         exe,
         cluster,
         cancel,
     } = options;
-    let Loaded { plan, text } = loaded;
+    let LoadedScenario { plan, text } = loaded;
     let run = run_id();
     let path = match folder {
         Some(path) => path,
         None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run)?,
     };
     let (records, events) = mpsc::unbounded_channel();
-    let mut evidence = Evidence::new(Folder::create(&path, &plan, &text)?, records.clone());
-    // Nodes start in their homes, so every path that reaches them has to be absolute.
+    let mut evidence = EventStore::new(RunDir::create(&path, &plan, &text)?, records.clone());
+    // Nodes start in their home directories, so paths passed to them must be absolute.
     let path = std::path::absolute(&path).unwrap_or(path);
     let deployer: Arc<dyn Deployer> = match plan.backend {
         BackendKind::Kubernetes => {
@@ -157,12 +164,12 @@ pub async fn run(
                 start: plan.limits.start,
                 voting: voting.unwrap_or_default(),
                 min_available,
-                duties: plan.duties(),
-                alone: plan.alone(),
-                outages: plan.fails_machines(),
+                agent_requirements: plan.agent_requirements(),
+                dedicated: plan.dedicated_nodes(),
+                outages: plan.has_cluster_outage(),
             };
             match plan.network.attach.clone() {
-                Some(attach) => Arc::new(Found::new(options, attach, records.clone())),
+                Some(attach) => Arc::new(Attached::new(options, attach, records.clone())),
                 None => Arc::new(Kubernetes::new(options, records.clone())),
             }
         }
@@ -175,10 +182,10 @@ pub async fn run(
         }
     };
     let adapter = adapter(plan.network.chain);
-    let mut sink = |event: Event| watch(&path, &evidence.keep(event));
+    let mut sink = |event: Event| watch(&path, &evidence.store(event));
     let plan = Arc::new(plan);
-    let (healer, asked) = trialnet_engine::by_hand();
-    let _listening = trialnet_report::orders::listen(&run, move |fault| {
+    let (healer, heal_requests) = trialnet_engine::heal_channel();
+    let _listening = trialnet_report::heal_socket::listen(&run, move |fault| {
         let healer = healer.clone();
         async move { healer.heal(&fault).await }
     });
@@ -190,74 +197,75 @@ pub async fn run(
         events,
         adapter,
         cancel,
-        asked,
+        heal_requests,
         sink: &mut sink,
         keep,
     };
     let finished = Box::pin(trialnet_engine::run(setup)).await;
-    Ok(Done {
-        report: evidence.judged(finished.report),
+    Ok(RunOutcome {
+        report: evidence.with_write_error(finished.report),
         leftovers: finished.leftovers,
-        folder: path,
+        run_dir: path,
     })
 }
 
-/// The run folder, and whether everything that happened is in it.
-struct Evidence {
-    folder: Folder,
-    /// Why something is not.
-    unwritten: Option<FolderError>,
+/// Stores events in the run directory and tracks write errors.
+struct EventStore {
+    run_dir: RunDir,
+    /// The first write error.
+    write_error: Option<RunDirError>,
     /// The full file system that caused the error, if that is the cause.
-    disk_full: Option<Trouble>,
+    disk_full: Option<InfraError>,
     /// The engine's input.
     records: mpsc::UnboundedSender<Record>,
 }
 
-impl Evidence {
-    const fn new(folder: Folder, records: mpsc::UnboundedSender<Record>) -> Self {
+impl EventStore {
+    const fn new(folder: RunDir, records: mpsc::UnboundedSender<Record>) -> Self {
         Self {
-            folder,
-            unwritten: None,
+            run_dir: folder,
+            write_error: None,
             disk_full: None,
             records,
         }
     }
 
-    /// Keeps an event; what everybody else is told of it.
-    fn keep(&mut self, event: Event) -> Event {
-        // The report that is written says it too, if it still can be.
+    /// Stores an event and returns it for the other reporters. A final report gains a finding if a write failed.
+    fn store(&mut self, event: Event) -> Event {
+        // Include an earlier write error in the stored report, in case that can still be written.
         let event = match event {
-            Event::Done(report) => Event::Done(self.judged(report)),
+            Event::Done(report) => Event::Done(self.with_write_error(report)),
             event => event,
         };
-        let Err(error) = self.folder.event(&event) else {
+        let Err(error) = self.run_dir.event(&event) else {
             return event;
         };
-        let first = self.unwritten.is_none();
-        if let (true, FolderError::Io(error)) = (first, &error) {
+        let first = self.write_error.is_none();
+        if let (true, RunDirError::Io(error)) = (first, &error) {
             // The disk may have space again by the time the backend measures it.
-            self.disk_full = host::check_write_error(self.folder.path(), error);
-            if let Some(trouble) = self.disk_full.clone() {
-                drop(self.records.send(trouble.into()));
+            self.disk_full = host::check_write_error(self.run_dir.path(), error);
+            if let Some(infra) = self.disk_full.clone() {
+                drop(self.records.send(infra.into()));
             }
         }
-        self.unwritten.get_or_insert(error);
+        self.write_error.get_or_insert(error);
         match event {
-            Event::Done(report) if first => Event::Done(self.judged(report)),
+            Event::Done(report) if first => Event::Done(self.with_write_error(report)),
             event => event,
         }
     }
 
-    /// A verdict that nobody can check is none, unless it is worse: what was proved of the chain is not masked by that.
-    fn judged(&self, mut report: Report) -> Report {
-        let Some(error) = &self.unwritten else { return report };
+    /// Adds an infrastructure finding if a write failed, because the verdict can no longer be checked. A more severe
+    /// verdict is kept.
+    fn with_write_error(&self, mut report: Report) -> Report {
+        let Some(error) = &self.write_error else { return report };
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
         let mut finding = Finding {
             code: "infra/run-folder".to_owned(),
             class: Class::Infrastructure,
             node: None,
             height: None,
-            expected: "the run folder written to the end".to_owned(),
+            expected: "a completely written run directory".to_owned(),
             seen: format!("{error}{}", cause.unwrap_or_default()),
             since_ms: 0,
             faults: Vec::new(),
@@ -265,8 +273,8 @@ impl Evidence {
         };
         // The judge has not heard of a disk that filled up only during teardown.
         let known = report.findings.iter().any(|finding| is_exhaustion(&finding.code));
-        if let Some(trouble) = self.disk_full.clone().filter(|_| !known) {
-            (finding.code, finding.seen) = (trouble.code, trouble.seen);
+        if let Some(infra) = self.disk_full.clone().filter(|_| !known) {
+            (finding.code, finding.seen) = (infra.code, infra.seen);
         }
         let worse = report
             .findings
@@ -279,7 +287,7 @@ impl Evidence {
     }
 }
 
-/// Unique among all runs of all machines, short enough to read.
+/// Returns a random run ID, long enough to avoid collisions and short enough to read.
 pub(crate) fn run_id() -> String {
     format!("{:08x}", rand::random::<u32>())
 }
@@ -294,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_cannot_be_written_masks_no_violation() {
+    fn write_error_does_not_mask_a_violation() {
         for (writable, verdict, expected) in [
             (true, Verdict::Passed, Verdict::Passed),
             (false, Verdict::Passed, Verdict::Infrastructure),
@@ -302,15 +310,15 @@ mod tests {
         ] {
             let temp = tempfile::tempdir().unwrap();
             let path = temp.path().join("run");
-            let mut evidence = Evidence::new(
-                Folder::create(&path, &sample::plan(), "").unwrap(),
+            let mut evidence = EventStore::new(
+                RunDir::create(&path, &sample::plan(), "").unwrap(),
                 mpsc::unbounded_channel().0,
             );
             for record in sample::records() {
-                evidence.keep(Event::Record(record));
+                evidence.store(Event::Record(record));
             }
             if !writable {
-                // In the place of the file that is about to be written.
+                // Block the temporary file with a directory.
                 std::fs::create_dir(path.join("verdict.json.new")).unwrap();
             }
             let mut report = sample::violated();
@@ -318,10 +326,12 @@ mod tests {
             if verdict == Verdict::Passed {
                 report.findings.clear();
             }
-            let said = evidence.keep(Event::Done(report.clone()));
-            let judged = evidence.judged(report);
-            let Event::Done(said) = said else { panic!("{said:?}") };
-            assert_eq!((said.verdict, judged.verdict), (expected, expected));
+            let emitted = evidence.store(Event::Done(report.clone()));
+            let judged = evidence.with_write_error(report);
+            let Event::Done(emitted) = emitted else {
+                panic!("{emitted:?}")
+            };
+            assert_eq!((emitted.verdict, judged.verdict), (expected, expected));
             let unwritten = |report: &Report| {
                 report
                     .findings
@@ -329,12 +339,16 @@ mod tests {
                     .filter(|one| one.code == "infra/run-folder")
                     .count()
             };
-            let wanted = usize::from(!writable);
-            assert_eq!((unwritten(&said), unwritten(&judged)), (wanted, wanted), "{said:#?}");
+            let expected_count = usize::from(!writable);
+            assert_eq!(
+                (unwritten(&emitted), unwritten(&judged)),
+                (expected_count, expected_count),
+                "{emitted:#?}"
+            );
         }
     }
 
-    fn stay(powers: &[u64], manual: &[usize]) -> (usize, u32) {
+    fn budget(powers: &[u64], manual: &[usize]) -> (usize, u32) {
         let mut plan = plan(ChainKind::Devnode, powers.len(), 2);
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
             node.power = *power;
@@ -347,22 +361,30 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_leaves_a_quorum_whoever_goes() {
-        assert_eq!(stay(&[10; 1], &[]), (1, 1));
-        assert_eq!(stay(&[10; 3], &[]), (3, 3), "20 of 30 is not more than two thirds");
-        assert_eq!(stay(&[10; 4], &[]), (4, 3), "never two of four");
-        assert_eq!(stay(&[10; 7], &[]), (7, 5));
-        assert_eq!(stay(&[10, 10, 10, 30], &[]), (4, 4), "without the heavy one, 30 of 60");
+    fn disruption_budget_always_preserves_quorum() {
+        assert_eq!(budget(&[10; 1], &[]), (1, 1));
+        assert_eq!(budget(&[10; 3], &[]), (3, 3), "20 of 30 is not more than two thirds");
+        assert_eq!(budget(&[10; 4], &[]), (4, 3), "never two of four");
+        assert_eq!(budget(&[10; 7], &[]), (7, 5));
         assert_eq!(
-            stay(&[1, 1, 1, 1, 10, 10, 10, 10], &[]),
-            (8, 7),
-            "two of the light ones might go, but not two of the others"
+            budget(&[10, 10, 10, 30], &[]),
+            (4, 4),
+            "without the heavy one, 30 of 60"
         );
-        assert_eq!(stay(&[10; 4], &[3]), (3, 3), "the one that comes later is gone already");
         assert_eq!(
-            stay(&[10; 4], &[2, 3]),
+            budget(&[1, 1, 1, 1, 10, 10, 10, 10], &[]),
+            (8, 7),
+            "two low-power validators could be evicted, but not two high-power ones"
+        );
+        assert_eq!(
+            budget(&[10; 4], &[3]),
+            (3, 3),
+            "a validator that starts later counts as unavailable"
+        );
+        assert_eq!(
+            budget(&[10; 4], &[2, 3]),
             (2, 2),
-            "no quorum to begin with: nothing may go"
+            "without an initial quorum, no eviction is allowed"
         );
     }
 
@@ -372,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn each_backend_says_what_it_offers() {
+    fn capabilities_match_backend() {
         assert_eq!(capabilities(BackendKind::Kubernetes).backend, "kubernetes");
         assert_eq!(capabilities(BackendKind::Local).backend, "local");
     }

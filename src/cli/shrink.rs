@@ -1,11 +1,11 @@
-//! Shrinking a rehearsal that failed: the same failure with fewer and shorter faults, as an ordinary scenario.
+//! Shrinks a failed chaos run to an ordinary scenario that reproduces the failure with fewer and shorter faults.
 //!
-//! `smaller` makes the candidates; here each is run, up to a few times since a failure may be flaky, and is kept only if it ends in a
-//! finding with the same code. A run ends as soon as it has that. What is left at last is written as steps, and the file itself is run:
-//! only a file that was seen to fail is given out as one that does.
+//! `smaller` generates the candidates. Each is run up to a few times, since a failure may be flaky, and is kept only if
+//! it produces a finding with the same code. A run stops as soon as it has that finding. The final schedule is written
+//! as steps and run again, so that a file is reported as failing only if it was observed to fail.
 
-mod smaller;
-mod text;
+mod minimize;
+mod render;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -15,128 +15,128 @@ use trialnet_engine::{Cancel, Keep};
 use trialnet_kubernetes::provider::Flags;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::{Class, Finding, Report, Verdict};
-use trialnet_model::{Action, Lasts, Ms, Plan, Step, Timed};
-use trialnet_report::folder;
-use trialnet_report::folder::FolderError;
-use trialnet_scenario::Loaded;
+use trialnet_model::{Action, FaultDuration, Ms, Plan, ScheduledFault, Step};
+use trialnet_report::run_dir;
+use trialnet_report::run_dir::RunDirError;
+use trialnet_scenario::LoadedScenario;
 
-use self::smaller::Case;
-use self::text::Head;
+use self::minimize::Case;
+use self::render::ScenarioHeader;
 use crate::run::{self, RunOptions};
 
-/// The longest name of a scenario.
-const NAME: usize = 40;
-/// What the smallest scenario is called after its origin.
+/// The maximum length of a scenario name.
+const MAX_NAME_LEN: usize = 40;
+/// The suffix that is appended to the original scenario's name.
 const SUFFIX: &str = "-smallest";
 
-/// A rehearsal that failed.
+/// A failed chaos run.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Its plan.
+    /// The run's plan.
     pub plan: Plan,
-    /// The text of its scenario.
+    /// The text of the run's scenario.
     pub text: String,
-    /// The finding that has to come again.
+    /// The code of the finding to reproduce.
     pub code: String,
     class: Class,
-    /// The faults that struck, at the times at which they did.
-    pub schedule: Vec<Timed>,
+    /// The faults that were injected, with their actual times.
+    pub schedule: Vec<ScheduledFault>,
 }
 
-/// Why a run cannot be shrunk.
+/// The reason why a run cannot be shrunk.
 #[derive(Debug, thiserror::Error)]
 pub enum ShrinkError {
-    /// It is not there, or is no run.
-    #[error("the run cannot be read")]
-    Folder(#[from] FolderError),
-    /// No `[chaos]`.
+    /// The run directory is missing or invalid.
+    #[error("could not read the run")]
+    RunDir(#[from] RunDirError),
+    /// The scenario has no `[chaos]` section.
     #[error("the scenario of this run has no [chaos]")]
-    NoRehearsal,
-    /// Nothing of the chain's was found.
-    #[error("this run ended as {0}, with no such finding of the chain")]
+    NoChaos,
+    /// The run has no matching finding about the chain.
+    #[error("this run's verdict is {0}, and it has no matching finding about the chain")]
     NotFailed(Verdict),
-    /// No fault struck.
-    #[error("no fault of the rehearsal struck in this run")]
+    /// No fault was injected.
+    #[error("no fault of the chaos schedule was injected in this run")]
     NoFaults,
-    /// The whole schedule does not fail any more.
-    #[error("{runs} runs of the whole schedule did not end in {code} again")]
-    NotAgain {
-        /// How often it was tried.
+    /// The full schedule no longer fails.
+    #[error("{runs} runs of the full schedule did not reproduce {code}")]
+    NotReproduced {
+        /// The number of attempts.
         runs: usize,
-        /// What should have come.
+        /// The expected finding code.
         code: String,
     },
     /// The result cannot be written as a scenario.
     #[error("the smallest schedule cannot be written as a scenario: {0}")]
     Unwritable(String),
-    /// A signal.
+    /// A signal interrupted the shrinking.
     #[error("interrupted")]
     Interrupted,
 }
 
 impl ShrinkError {
-    /// The way out.
+    /// Returns the suggested remedy.
     #[must_use]
     pub fn help(&self) -> &'static str {
         match self {
-            Self::Folder(error) => error.help(),
-            Self::NoRehearsal => "only rehearsals are shrunk; add [chaos] and run it until it fails",
+            Self::RunDir(error) => error.help(),
+            Self::NoChaos => "only chaos runs can be shrunk; add [chaos] and run the scenario until it fails",
             Self::NotFailed(_) => {
-                "shrink a run with a finding of safety, liveness or an expectation; --code names another one"
+                "shrink a run with a safety, liveness or expectation finding; --code selects a different finding"
             }
-            Self::NoFaults => "the failure is not the faults' doing: look at the run itself with `trialnet judge`",
-            Self::NotAgain { .. } => "the failure is flaky: raise --repeat, or lower --jobs on a busy machine",
-            Self::Unwritable(_) => "the run folder holds the whole schedule in plan.json",
-            Self::Interrupted => "start again; nothing was written",
+            Self::NoFaults => "the failure was not caused by faults; inspect the run with `trialnet judge`",
+            Self::NotReproduced { .. } => "the failure is flaky: raise --repeat, or lower --jobs on a busy host",
+            Self::Unwritable(_) => "the full schedule is in plan.json in the run directory",
+            Self::Interrupted => "run the command again; nothing was written",
         }
     }
 }
 
-/// How to shrink.
+/// Options for shrinking.
 #[derive(Clone, Debug)]
 pub struct ShrinkOptions {
-    /// At most so many runs.
+    /// The maximum number of runs.
     pub tries: usize,
-    /// A candidate that does not fail is run so often.
+    /// How often a candidate is run before it counts as passing.
     pub repeat: usize,
-    /// So many runs at the same time.
+    /// The maximum number of concurrent runs.
     pub jobs: usize,
-    /// Answers the hidden subcommands.
+    /// The binary that runs the hidden subcommands.
     pub exe: PathBuf,
-    /// What the command line says of the cluster.
+    /// The cluster flags from the command line.
     pub cluster: Flags,
-    /// Where the run folders go while they are needed.
-    pub folder: PathBuf,
-    /// Ends it early.
+    /// The directory for temporary run directories.
+    pub dir: PathBuf,
+    /// Cancels the shrinking.
     pub cancel: Cancel,
 }
 
-/// What came out.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
-pub struct Smallest {
-    /// The faults that are left.
-    pub schedule: Vec<Timed>,
-    /// The scenario.
+pub struct ShrinkResult {
+    /// The remaining faults.
+    pub schedule: Vec<ScheduledFault>,
+    /// The text of the scenario.
     pub text: String,
-    /// It consists of steps alone; otherwise it needs `[[chaos.schedule]]`.
-    pub ordinary: bool,
-    /// The scenario was run and ended in the same finding.
+    /// Whether the scenario uses only steps; otherwise it needs `[[chaos.schedule]]`.
+    pub steps_only: bool,
+    /// Whether the scenario was run and reproduced the finding.
     pub confirmed: bool,
-    /// So many runs it took.
+    /// The number of runs that were needed.
     pub runs: usize,
 }
 
-/// Reads what failed from a run folder. `code` chooses among several findings; the worst one if left out.
+/// Reads the failure from a run directory. `code` selects one of several findings; the default is the most severe.
 ///
 /// # Errors
-/// Why this run cannot be shrunk.
-pub fn failure(path: &Path, code: Option<&str>) -> Result<Failure, ShrinkError> {
-    let (plan, _) = folder::read(path)?;
-    let report = folder::judge_again(path)?;
-    let text = fs_err::read_to_string(path.join(folder::SCENARIO)).map_err(FolderError::from)?;
+/// If the run cannot be shrunk.
+pub fn read_failure(path: &Path, code: Option<&str>) -> Result<Failure, ShrinkError> {
+    let (plan, _) = run_dir::read(path)?;
+    let report = run_dir::judge_again(path)?;
+    let text = fs_err::read_to_string(path.join(run_dir::SCENARIO)).map_err(RunDirError::from)?;
     let text = trialnet_scenario::text_of_run(&text, &plan).unwrap_or(text);
     let Some(chaos) = &plan.chaos else {
-        return Err(ShrinkError::NoRehearsal);
+        return Err(ShrinkError::NoChaos);
     };
     let of_chain = |finding: &&Finding| {
         let class = matches!(
@@ -148,16 +148,16 @@ pub fn failure(path: &Path, code: Option<&str>) -> Result<Failure, ShrinkError> 
     let Some(finding) = report.findings.iter().find(of_chain) else {
         return Err(ShrinkError::NotFailed(report.verdict));
     };
-    // What was left out, or never had its time, has not made it fail.
-    let struck = chaos.schedule.iter().filter_map(|timed| {
-        let life = report.faults.iter().find(|life| life.id == timed.fault.id)?;
-        let at = life.planned_ms.filter(|_| life.skipped.is_none())?;
-        Some(Timed {
+    // Faults that were skipped or never started cannot have caused the failure.
+    let injected = chaos.schedule.iter().filter_map(|timed| {
+        let entry = report.faults.iter().find(|entry| entry.id == timed.fault.id)?;
+        let at = entry.planned_ms.filter(|_| entry.skipped.is_none())?;
+        Some(ScheduledFault {
             at: Ms(u64::try_from(at).unwrap_or(0)),
             fault: timed.fault.clone(),
         })
     });
-    let schedule: Vec<Timed> = struck.collect();
+    let schedule: Vec<ScheduledFault> = injected.collect();
     if schedule.is_empty() {
         return Err(ShrinkError::NoFaults);
     }
@@ -170,88 +170,92 @@ pub fn failure(path: &Path, code: Option<&str>) -> Result<Failure, ShrinkError> 
     })
 }
 
-/// Runs ever smaller schedules until none fails any more, and writes the last one as a scenario. `say` is told of each step.
+/// Runs progressively smaller schedules until none fails, and returns the last failing one as a scenario. Progress
+/// messages go to `say`.
 ///
 /// # Errors
-/// When the failure does not come again, or cannot be written.
+/// If the failure cannot be reproduced, or the result cannot be written as a scenario.
 pub async fn shrink(
     failure: &Failure,
     options: &ShrinkOptions,
-    say: &mut (dyn FnMut(String) + Send),
-) -> Result<Smallest, ShrinkError> {
+    progress: &mut (dyn FnMut(String) + Send),
+) -> Result<ShrinkResult, ShrinkError> {
     let mut trials = Trials {
         failure,
         options,
-        say,
+        progress,
         runs: 0,
         failed: None,
-        known: BTreeSet::new(),
+        passed: BTreeSet::new(),
     };
     let whole = Case {
         schedule: failure.schedule.clone(),
-        steps: true,
+        with_steps: true,
     };
-    if trials.first(vec![whole.clone()]).await.is_none() {
-        trials.interrupted()?;
-        return Err(ShrinkError::NotAgain {
+    if trials.find_failing_case(vec![whole.clone()]).await.is_none() {
+        trials.check_interrupted()?;
+        return Err(ShrinkError::NotReproduced {
             runs: trials.runs,
             code: failure.code.clone(),
         });
     }
-    let mut ask = async |cases: Vec<Case>| trials.first(cases).await;
-    let case = smaller::smallest(&failure.plan, whole, &mut ask).await;
-    trials.interrupted()?;
-    let smallest = trials.written(&case).await?;
-    trials.interrupted()?;
+    let mut find_failing = async |cases: Vec<Case>| trials.find_failing_case(cases).await;
+    let case = minimize::minimize(&failure.plan, whole, &mut find_failing).await;
+    trials.check_interrupted()?;
+    let smallest = trials.render_and_confirm(&case).await?;
+    trials.check_interrupted()?;
     Ok(smallest)
 }
 
-/// Runs candidates.
+/// The state for running candidates.
 struct Trials<'a> {
     failure: &'a Failure,
     options: &'a ShrinkOptions,
-    say: &'a mut (dyn FnMut(String) + Send),
+    progress: &'a mut (dyn FnMut(String) + Send),
     runs: usize,
-    /// The report of the last run that failed as wanted.
+    /// The report of the last run that reproduced the failure.
     failed: Option<Report>,
-    /// Candidates that did not fail.
-    known: BTreeSet<String>,
+    /// The keys of candidates that did not fail.
+    passed: BTreeSet<String>,
 }
 
 impl Trials<'_> {
-    fn interrupted(&self) -> Result<(), ShrinkError> {
+    fn check_interrupted(&self) -> Result<(), ShrinkError> {
         if self.options.cancel.stop.is_cancelled() {
             return Err(ShrinkError::Interrupted);
         }
         Ok(())
     }
 
-    /// Which of some candidates fails, if one does: each is run once, then each again, until one fails.
-    async fn first(&mut self, cases: Vec<Case>) -> Option<usize> {
+    /// Returns the index of a failing candidate, if any. Runs the candidates in rounds until one fails.
+    async fn find_failing_case(&mut self, cases: Vec<Case>) -> Option<usize> {
         let plans: Vec<(usize, Plan)> = (cases.iter().enumerate())
-            .filter(|(_, case)| !self.known.contains(&key(case)))
+            .filter(|(_, case)| !self.passed.contains(&key(case)))
             .map(|(at, case)| (at, self.failure.plan_of(case)))
             .collect();
-        let found = self.any(plans, &self.failure.text.clone()).await;
+        let found = self.find_failing_plan(plans, &self.failure.text.clone()).await;
         let shown = |case: &Case| {
-            let steps = if case.steps { ", with the steps" } else { "" };
-            format!("{}{steps}", trialnet_report::words::count(case.schedule.len(), "fault"))
+            let steps = if case.with_steps { ", with the steps" } else { "" };
+            format!(
+                "{}{steps}",
+                trialnet_report::describe::count(case.schedule.len(), "fault")
+            )
         };
         match found {
-            Some(at) => (self.say)(format!("run {}: {} still fail", self.runs, shown(&cases[at]))),
+            Some(at) => (self.progress)(format!("run {}: still fails with {}", self.runs, shown(&cases[at]))),
             None => {
-                self.known.extend(cases.iter().map(key));
+                self.passed.extend(cases.iter().map(key));
                 let least = cases.iter().min_by_key(|case| case.schedule.len());
                 let what = least.map(shown).unwrap_or_default();
-                let many = trialnet_report::words::count(cases.len(), "candidate");
-                (self.say)(format!("run {}: {many} from {what} on: no failure", self.runs));
+                let many = trialnet_report::describe::count(cases.len(), "candidate");
+                (self.progress)(format!("run {}: no failure in {many} (smallest: {what})", self.runs));
             }
         }
         found
     }
 
-    /// Which of some plans fails, if one does.
-    async fn any(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
+    /// Returns the index of a failing plan, if any.
+    async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
         let cancel = self.options.cancel.child();
         let mut waiting: VecDeque<&(usize, Plan)> = (0..self.options.repeat).flat_map(|_| &plans).collect();
         let mut running = JoinSet::new();
@@ -265,18 +269,18 @@ impl Trials<'_> {
                 let Some((at, plan)) = waiting.pop_front() else { break };
                 self.runs += 1;
                 let options = RunOptions {
-                    folder: Some(self.options.folder.join(format!("run-{}", self.runs))),
+                    run_dir: Some(self.options.dir.join(format!("run-{}", self.runs))),
                     keep: Keep::Never,
                     exe: self.options.exe.clone(),
                     cluster: self.options.cluster.clone(),
                     cancel: cancel.child(),
                 };
-                let loaded = Loaded {
+                let loaded = LoadedScenario {
                     plan: plan.clone(),
                     text: text.to_owned(),
                 };
                 let (at, found) = (*at, (self.failure.code.clone(), self.failure.class));
-                running.spawn(async move { (at, Box::pin(fails(loaded, options, found)).await) });
+                running.spawn(async move { (at, Box::pin(try_reproduce(loaded, options, found)).await) });
             }
             let Some(ended) = running.join_next().await else { break };
             if let Ok((at, Some(report))) = ended
@@ -290,61 +294,62 @@ impl Trials<'_> {
         found
     }
 
-    /// The case as a file, seen to fail: as steps alone if that fails, else as a schedule.
-    async fn written(&mut self, case: &Case) -> Result<Smallest, ShrinkError> {
+    /// Renders the case as a scenario and confirms that it fails. Prefers plain steps, and falls back to a chaos
+    /// schedule.
+    async fn render_and_confirm(&mut self, case: &Case) -> Result<ShrinkResult, ShrinkError> {
         let Failure { plan, text, .. } = self.failure;
-        let head = self.failure.head(case);
-        let verified = self.failed.as_ref().map(verified).unwrap_or_default();
-        let steps = text::as_steps(&head, text, plan, &case.schedule, &verified).map_err(ShrinkError::Unwritable);
-        let schedule = text::as_schedule(&head, text, plan, &case.schedule, case.steps);
-        let made = |text: String, ordinary, confirmed, runs| Smallest {
+        let head = self.failure.header(case);
+        let verified = self.failed.as_ref().map(verification_times).unwrap_or_default();
+        let steps = render::as_steps(&head, text, plan, &case.schedule, &verified).map_err(ShrinkError::Unwritable);
+        let schedule = render::as_schedule(&head, text, plan, &case.schedule, case.with_steps);
+        let made = |text: String, ordinary, confirmed, runs| ShrinkResult {
             schedule: case.schedule.clone(),
             text,
-            ordinary,
+            steps_only: ordinary,
             confirmed,
             runs,
         };
-        // With the steps of the original beside it, the order of everything in one line of steps is not known beforehand.
-        if let (false, Ok(steps)) = (case.steps, &steps)
-            && self.confirmed(steps, "as steps").await
+        // The faults cannot be merged into the original steps, because their relative order is not known in advance.
+        if let (false, Ok(steps)) = (case.with_steps, &steps)
+            && self.confirm(steps, "as steps").await
         {
             return Ok(made(steps.clone(), true, true, self.runs));
         }
         let schedule = schedule.map_err(ShrinkError::Unwritable)?;
-        let confirmed = self.confirmed(&schedule, "as a schedule").await;
+        let confirmed = self.confirm(&schedule, "as a schedule").await;
         Ok(made(schedule, false, confirmed, self.runs))
     }
 
-    /// Whether a scenario is sound and fails.
-    async fn confirmed(&mut self, text: &str, how: &str) -> bool {
+    /// Returns whether a scenario is valid and reproduces the failure.
+    async fn confirm(&mut self, text: &str, how: &str) -> bool {
         let plan = &self.failure.plan;
         let options = run::options(plan.backend, None);
         let loaded = match trialnet_scenario::load_text("the smallest scenario", text, &options) {
             Ok(loaded) => loaded,
             Err(problems) => {
                 tracing::debug!("{problems}");
-                (self.say)(format!("written {how}, it is no scenario that trialnet would run"));
+                (self.progress)(format!("written {how}, the scenario is invalid"));
                 return false;
             }
         };
-        let fails = self.any(vec![(0, loaded)], text).await.is_some();
-        let fails_or_not = if fails { "it fails too" } else { "it does not fail" };
-        (self.say)(format!("run {}: written {how}, {fails_or_not}", self.runs));
+        let fails = self.find_failing_plan(vec![(0, loaded)], text).await.is_some();
+        let fails_or_not = if fails { "it still fails" } else { "it does not fail" };
+        (self.progress)(format!("run {}: written {how}, {fails_or_not}", self.runs));
         fails
     }
 }
 
 impl Failure {
-    /// The plan of a candidate.
+    /// Returns the plan for a candidate.
     fn plan_of(&self, case: &Case) -> Plan {
         let mut plan = self.plan.clone();
         if let Some(chaos) = &mut plan.chaos {
             chaos.schedule.clone_from(&case.schedule);
         }
-        if !case.steps {
+        if !case.with_steps {
             plan.sums = Vec::new();
             plan.repeats = Vec::new();
-            let load = plan.whole_load().cloned();
+            let load = plan.whole_run_load().cloned();
             plan.steps = vec![Step {
                 index: 0,
                 id: None,
@@ -360,16 +365,16 @@ impl Failure {
         plan
     }
 
-    fn head(&self, case: &Case) -> Head<'_> {
+    fn header(&self, case: &Case) -> ScenarioHeader<'_> {
         let Plan { scenario, seed, .. } = &self.plan;
-        let stem: String = scenario.chars().take(NAME - SUFFIX.len()).collect();
+        let stem: String = scenario.chars().take(MAX_NAME_LEN - SUFFIX.len()).collect();
         let all = self.schedule.len();
-        let left = trialnet_report::words::count(case.schedule.len(), "fault");
-        Head {
+        let left = trialnet_report::describe::count(case.schedule.len(), "fault");
+        ScenarioHeader {
             name: format!("{}{SUFFIX}", stem.trim_end_matches('-')),
             about: format!(
-                "The smallest rehearsal with which `{scenario}` ends in {}: {left} of the {all} that struck with seed {seed}, \
-                 found by `trialnet shrink`.",
+                "The smallest chaos schedule with which `{scenario}` produces {}: {left} of the {all} injected with \
+                 seed {seed}, found by `trialnet shrink`.",
                 self.code
             ),
             seed: *seed,
@@ -379,15 +384,15 @@ impl Failure {
     }
 }
 
-/// Runs a plan; its report if it ended in a finding with this code and class. Its folder is removed.
-async fn fails(loaded: Loaded, options: RunOptions, (code, class): (String, Class)) -> Option<Report> {
-    let (cancel, folder) = (options.cancel.clone(), options.folder.clone());
+/// Runs a plan and returns its report if it has a finding with this code and class. Removes the run directory.
+async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, (code, class): (String, Class)) -> Option<Report> {
+    let (cancel, run_dir) = (options.cancel.clone(), options.run_dir.clone());
     let watch = |_: &Path, event: &Event| {
-        // There is nothing more to be learnt from this run.
+        // The rest of the run is not needed.
         if let Event::Finding(finding) = event
             && (&finding.code, finding.class) == (&code, class)
         {
-            cancel.stop("it has failed as wanted");
+            cancel.stop("the failure was reproduced");
         }
     };
     let done = match Box::pin(run::run(loaded, options, watch)).await {
@@ -397,36 +402,36 @@ async fn fails(loaded: Loaded, options: RunOptions, (code, class): (String, Clas
             return None;
         }
     };
-    if let Some(folder) = folder
-        && let Err(error) = fs_err::remove_dir_all(&folder)
+    if let Some(run_dir) = run_dir
+        && let Err(error) = fs_err::remove_dir_all(&run_dir)
     {
         tracing::debug!("{error}");
     }
     let mut findings = done.report.findings.iter();
-    // What was found is no longer the chain's doing where a fault turned out to have had no effect.
+    // Check the final report: a finding is not attributed to the chain if a fault turned out to have no effect.
     let found = findings.any(|finding| (&finding.code, finding.class) == (&code, class));
     found.then_some(done.report)
 }
 
-/// How long each fault took to be verified.
-fn verified(report: &Report) -> BTreeMap<String, Ms> {
-    let took = |life: &trialnet_model::verdict::FaultReport| {
-        let time = life.verified_ms? - life.planned_ms?;
-        Some((life.id.clone(), Ms(u64::try_from(time).ok()?)))
+/// Returns how long each fault took to be verified.
+fn verification_times(report: &Report) -> BTreeMap<String, Ms> {
+    let took = |entry: &trialnet_model::verdict::FaultReport| {
+        let time = entry.verified_ms? - entry.planned_ms?;
+        Some((entry.id.clone(), Ms(u64::try_from(time).ok()?)))
     };
     report.faults.iter().filter_map(took).collect()
 }
 
-/// What tells one candidate from another.
+/// Returns a key that identifies a candidate.
 fn key(case: &Case) -> String {
-    let fault = |timed: &Timed| {
+    let fault = |timed: &ScheduledFault| {
         let lasts = match timed.fault.lasts {
-            Lasts::For(lasts) => lasts.0,
+            FaultDuration::For(lasts) => lasts.0,
             _ => 0,
         };
         let targets = timed.fault.targets.nodes().join("+");
         format!("{} {} {targets} {lasts}", timed.at.0, timed.fault.id)
     };
     let faults: Vec<String> = case.schedule.iter().map(fault).collect();
-    format!("{} {}", case.steps, faults.join(","))
+    format!("{} {}", case.with_steps, faults.join(","))
 }

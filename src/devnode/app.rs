@@ -1,10 +1,9 @@
-//! The application: a key-value store in the manner of CometBFT's, kept as a hash chain, and the
-//! validator changes that transactions make.
+//! The application: a key-value store modeled on CometBFT's kvstore, with validator changes.
 //!
-//! A transaction is `KEY=VALUE`, or `val=ed25519!BASE64KEY!POWER` to add, change or (power 0)
-//! remove a validator, in force two heights later. The state's hash is a chain over the
-//! transactions that had effect; blocks without any leave it as it is. Values are not kept: the
-//! chain of hashes already tells two histories apart, and a long load costs no memory.
+//! A transaction is `KEY=VALUE`, or `val=ed25519!BASE64KEY!POWER` to add, change or (with power 0) remove a validator,
+//! effective two heights later. The application hash is a hash chain over the successful transactions, so blocks
+//! without any leave it unchanged. Values are not stored: the hash chain is enough to distinguish two histories, and a
+//! long load uses no memory.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -14,28 +13,28 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::types::{Block, Hash, Height, MAX_POWER, Validator, ValidatorSet, address_of, hash_parts, sha256};
 
-/// The longest transaction, in bytes.
+/// The maximum size of a transaction, in bytes.
 pub const MAX_TX: usize = 64 * 1024;
-/// The most transaction bytes in one block.
+/// The maximum total size of a block's transactions, in bytes.
 pub const MAX_BLOCK_BYTES: usize = 512 * 1024;
-/// The most transactions in one block.
+/// The maximum number of transactions in a block.
 pub const MAX_BLOCK_TXS: usize = 2_000;
-/// The most transactions that wait for a block.
-pub const MAX_WAITING: usize = 5_000;
+/// The maximum number of transactions in the mempool.
+pub const MAX_MEMPOOL_TXS: usize = 5_000;
 
-/// Why a transaction is refused, with the code that the RPC gives.
+/// The reason that a transaction is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxError {
-    /// Neither of the two forms.
+    /// The transaction has neither of the two formats.
     #[error("expected key=value or val=ed25519!BASE64KEY!POWER")]
-    Form,
+    Malformed,
     /// Longer than [`MAX_TX`].
     #[error("longer than {MAX_TX} bytes")]
-    Long,
-    /// A validator change that cannot be read.
+    TooLong,
+    /// A malformed validator change.
     #[error("validator change: {0}")]
-    Change(&'static str),
-    /// Power 0 for a key that is no validator.
+    InvalidChange(&'static str),
+    /// Power 0 for a key that is not a validator.
     #[error("validator change: no validator has this key")]
     UnknownValidator,
     /// The change would leave no validator.
@@ -44,12 +43,12 @@ pub enum TxError {
 }
 
 impl TxError {
-    /// The ABCI code; 0 would mean accepted.
+    /// Returns the ABCI result code, which is never 0 (success).
     pub fn code(&self) -> u32 {
         match self {
-            Self::Form => 2,
-            Self::Long => 3,
-            Self::Change(_) => 4,
+            Self::Malformed => 2,
+            Self::TooLong => 3,
+            Self::InvalidChange(_) => 4,
             Self::UnknownValidator => 5,
             Self::LastValidator => 6,
         }
@@ -61,12 +60,12 @@ impl TxError {
 pub struct App {
     height: Height,
     hash: Hash,
-    /// From which height on which validators; sorted, never empty.
+    /// The validator sets with the height at which each takes effect. Sorted and never empty.
     sets: Vec<(Height, ValidatorSet)>,
 }
 
 impl App {
-    /// The state before the first block.
+    /// Creates the state before the first block.
     pub fn new(genesis_hash: Hash, validators: ValidatorSet) -> Self {
         Self {
             height: Height(0),
@@ -75,36 +74,36 @@ impl App {
         }
     }
 
-    /// The height of the last block that was applied.
+    /// Returns the height of the last applied block.
     pub fn height(&self) -> Height {
         self.height
     }
 
-    /// Notes that all blocks up to here are applied, those passed over being empty.
+    /// Advances to `height`. The skipped blocks must be empty.
     pub fn skip_to(&mut self, height: Height) {
         self.height = height;
     }
 
-    /// The hash of the state.
+    /// Returns the application hash.
     pub fn hash(&self) -> Hash {
         self.hash
     }
 
-    /// The validators of a height; settled up to the next but one.
+    /// Returns the validators at a height. They are final up to two heights after the last applied block.
     pub fn validators(&self, height: Height) -> &ValidatorSet {
         let index = self.sets.partition_point(|(from, _)| *from <= height);
         &self.sets[index.saturating_sub(1)].1
     }
 
-    /// Whether a transaction would be accepted now.
+    /// Checks whether a transaction would be accepted now.
     pub fn check(&self, tx: &[u8]) -> Result<(), TxError> {
         match parse(tx)? {
             None => Ok(()),
-            Some(change) => self.changed(&change).map(|_| ()),
+            Some(change) => self.set_with_change(&change).map(|_| ()),
         }
     }
 
-    /// Applies a block; the outcome of each transaction, in order.
+    /// Applies a block and returns the result of each transaction, in order.
     pub fn apply(&mut self, block: &Block) -> Vec<Result<(), TxError>> {
         self.height = block.header().height;
         block.txs().iter().map(|tx| self.apply_tx(tx)).collect()
@@ -112,7 +111,7 @@ impl App {
 
     fn apply_tx(&mut self, tx: &[u8]) -> Result<(), TxError> {
         if let Some(change) = parse(tx)? {
-            let set = self.changed(&change)?;
+            let set = self.set_with_change(&change)?;
             let from = Height(self.height.0 + 2);
             match self.sets.last_mut() {
                 Some((last, same)) if *last == from => *same = set,
@@ -123,8 +122,8 @@ impl App {
         Ok(())
     }
 
-    /// The newest validators with a change made.
-    fn changed(&self, change: &Change) -> Result<ValidatorSet, TxError> {
+    /// Returns the newest validator set with a change applied.
+    fn set_with_change(&self, change: &Change) -> Result<ValidatorSet, TxError> {
         let newest = &self.sets.last().expect("there is always a set").1;
         let address = address_of(&change.key);
         let mut validators = newest.as_slice().to_vec();
@@ -152,20 +151,20 @@ struct Change {
     power: u64,
 }
 
-/// Reads a transaction; an ordinary one is `None`.
+/// Parses a transaction. Returns `None` for a plain `KEY=VALUE`.
 fn parse(tx: &[u8]) -> Result<Option<Change>, TxError> {
     if tx.len() > MAX_TX {
-        return Err(TxError::Long);
+        return Err(TxError::TooLong);
     }
     if let Some(change) = tx.strip_prefix(b"val=") {
-        let text = std::str::from_utf8(change).map_err(|_| TxError::Change("no text"))?;
+        let text = std::str::from_utf8(change).map_err(|_| TxError::InvalidChange("not valid UTF-8"))?;
         return parse_change(text).map(Some);
     }
     let equals = tx.iter().filter(|byte| **byte == b'=').count();
     if equals == 1 && tx.first() != Some(&b'=') {
         Ok(None)
     } else {
-        Err(TxError::Form)
+        Err(TxError::Malformed)
     }
 }
 
@@ -173,23 +172,23 @@ fn parse_change(text: &str) -> Result<Change, TxError> {
     let mut parts = text.split('!');
     let (Some("ed25519"), Some(key), Some(power), None) = (parts.next(), parts.next(), parts.next(), parts.next())
     else {
-        return Err(TxError::Change("expected ed25519!BASE64KEY!POWER"));
+        return Err(TxError::InvalidChange("expected ed25519!BASE64KEY!POWER"));
     };
     let bytes: [u8; 32] = BASE64
         .decode(key)
         .ok()
         .and_then(|bytes| bytes.try_into().ok())
-        .ok_or(TxError::Change("the key is not base64 of 32 bytes"))?;
-    let key = PublicKey::from_bytes(bytes).map_err(|_| TxError::Change("no ed25519 key"))?;
+        .ok_or(TxError::InvalidChange("the key is not base64 of 32 bytes"))?;
+    let key = PublicKey::from_bytes(bytes).map_err(|_| TxError::InvalidChange("not an ed25519 key"))?;
     let power = power
         .parse::<u64>()
         .ok()
         .filter(|power| *power <= MAX_POWER)
-        .ok_or(TxError::Change("the power is no number up to 2^40"))?;
+        .ok_or(TxError::InvalidChange("the power is not a number up to 2^40"))?;
     Ok(Change { key, power })
 }
 
-/// The transactions that wait for a block, oldest first.
+/// The pending transactions, oldest first.
 #[derive(Debug, Default)]
 pub struct Mempool {
     order: VecDeque<Hash>,
@@ -197,25 +196,25 @@ pub struct Mempool {
 }
 
 impl Mempool {
-    /// How many wait.
+    /// Returns the number of pending transactions.
     pub fn len(&self) -> usize {
         self.txs.len()
     }
 
-    /// Whether none waits.
+    /// Returns whether there are no pending transactions.
     pub fn is_empty(&self) -> bool {
         self.txs.is_empty()
     }
 
-    /// Whether one waits.
+    /// Returns whether a transaction is pending.
     pub fn contains(&self, hash: &Hash) -> bool {
         self.txs.contains_key(hash)
     }
 
-    /// Adds one, unless it waits already or there are [`MAX_WAITING`].
+    /// Adds a transaction. Returns `false` if it is already pending or the mempool holds [`MAX_MEMPOOL_TXS`].
     pub fn add(&mut self, tx: Vec<u8>) -> bool {
         let hash = sha256(&tx);
-        if self.txs.len() >= MAX_WAITING || self.txs.contains_key(&hash) {
+        if self.txs.len() >= MAX_MEMPOOL_TXS || self.txs.contains_key(&hash) {
             return false;
         }
         self.order.push_back(hash);
@@ -223,7 +222,7 @@ impl Mempool {
         true
     }
 
-    /// Takes out what a block holds.
+    /// Removes the transactions of a block.
     pub fn remove(&mut self, txs: &[Vec<u8>]) {
         if txs.is_empty() {
             return;
@@ -235,21 +234,21 @@ impl Mempool {
         self.order.retain(|hash| left.contains_key(hash));
     }
 
-    /// The oldest, as many as fit in a block.
+    /// Returns as many of the oldest transactions as fit in a block.
     pub fn for_block(&self) -> Vec<Vec<u8>> {
-        let mut room = MAX_BLOCK_BYTES;
+        let mut remaining = MAX_BLOCK_BYTES;
         let mut txs = Vec::new();
         for tx in self.iter().take(MAX_BLOCK_TXS) {
-            if tx.len() > room {
+            if tx.len() > remaining {
                 break;
             }
-            room -= tx.len();
+            remaining -= tx.len();
             txs.push(tx.clone());
         }
         txs
     }
 
-    /// All, oldest first.
+    /// Iterates over the transactions, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.order.iter().filter_map(|hash| self.txs.get(hash))
     }
@@ -291,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_in_force_two_heights_later() {
+    fn validator_change_takes_effect_two_heights_later() {
         let mut app = app();
         app.apply(&block(1, &["a=b"]));
         assert_eq!(app.apply(&block(2, &[&change(2, 5)])), [Ok(())]);
@@ -312,24 +311,27 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_transactions_are_rejected() {
         let app = app();
         assert_eq!(app.check(change(9, 0).as_bytes()), Err(TxError::UnknownValidator));
         assert_eq!(app.check(change(1, 0).as_bytes()), Err(TxError::LastValidator));
-        assert_eq!(app.check(b"novalue"), Err(TxError::Form));
-        assert_eq!(app.check(b"a=b=c"), Err(TxError::Form));
-        assert_eq!(app.check(b"=b"), Err(TxError::Form));
-        assert!(matches!(app.check(b"val=ed25519!AA==!1"), Err(TxError::Change(_))));
+        assert_eq!(app.check(b"novalue"), Err(TxError::Malformed));
+        assert_eq!(app.check(b"a=b=c"), Err(TxError::Malformed));
+        assert_eq!(app.check(b"=b"), Err(TxError::Malformed));
+        assert!(matches!(
+            app.check(b"val=ed25519!AA==!1"),
+            Err(TxError::InvalidChange(_))
+        ));
         assert!(matches!(
             app.check(change(2, MAX_POWER + 1).as_bytes()),
-            Err(TxError::Change(_))
+            Err(TxError::InvalidChange(_))
         ));
-        assert_eq!(app.check(&vec![b'='; MAX_TX + 1]), Err(TxError::Long));
+        assert_eq!(app.check(&vec![b'='; MAX_TX + 1]), Err(TxError::TooLong));
         assert_eq!(app.check(b"a=b"), Ok(()));
     }
 
     #[test]
-    fn the_hash_follows_effects_in_order() {
+    fn hash_depends_only_on_successful_transactions() {
         let (mut one, mut two) = (app(), app());
         let start = one.hash();
         one.apply(&block(1, &[]));
@@ -342,19 +344,19 @@ mod tests {
     }
 
     #[test]
-    fn the_mempool_is_bounded_and_without_doubles() {
+    fn mempool_is_bounded_and_rejects_duplicates() {
         let mut pool = Mempool::default();
         assert!(pool.add(b"a=1".to_vec()));
         assert!(!pool.add(b"a=1".to_vec()));
-        for number in 0..MAX_WAITING + 10 {
+        for number in 0..MAX_MEMPOOL_TXS + 10 {
             pool.add(format!("k={number}").into_bytes());
         }
-        assert_eq!(pool.len(), MAX_WAITING);
+        assert_eq!(pool.len(), MAX_MEMPOOL_TXS);
         let txs = pool.for_block();
         assert_eq!(txs.len(), MAX_BLOCK_TXS);
         assert_eq!(txs[0], b"a=1");
         pool.remove(&txs);
-        assert_eq!(pool.len(), MAX_WAITING - MAX_BLOCK_TXS);
+        assert_eq!(pool.len(), MAX_MEMPOOL_TXS - MAX_BLOCK_TXS);
         assert!(!pool.contains(&sha256(b"a=1")));
     }
 }

@@ -1,8 +1,7 @@
-//! How things are written down: on the wire, in the write-ahead log and in the block file.
+//! Serialization for the wire, the write-ahead log and the block file.
 //!
-//! Everything is JSON made from the records below, which mirror the consensus core's types (those
-//! have no serde of their own). Keys, signatures and transactions are base64, hashes and addresses
-//! upper-case hexadecimal.
+//! All formats are JSON built from the records below, which mirror the consensus core's types because those do not
+//! implement serde. Keys, signatures and transactions are base64; hashes and addresses are upper-case hex.
 
 use core::{NilOrVal, Round, SignedProposal, SignedVote, TimeoutKind, VoteType};
 
@@ -49,41 +48,40 @@ impl<'de> Deserialize<'de> for Sig {
         let bytes: [u8; 64] = bytes
             .0
             .try_into()
-            .map_err(|_| serde::de::Error::custom("a signature has 64 bytes"))?;
+            .map_err(|_| serde::de::Error::custom("a signature must have 64 bytes"))?;
         Ok(Self(Signature::from_bytes(bytes)))
     }
 }
 
-/// What a node sends to another, after the handshake.
+/// A message between nodes, after the handshake.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// The sender has committed this height. Sent every second, and on each new block; being
-    /// regular, it also shows that the link is alive.
+    /// The sender's committed height. Sent on each new block and every second, so it also serves as a keepalive.
     Tip(Height),
-    /// Please send what you hold of the consensus at this height.
+    /// Requests the consensus messages that the receiver has from this height on.
     WantRecent(Height),
-    /// One such thing.
+    /// One recent consensus message.
     Recent(Gossip),
-    /// Please send the blocks from the first to the last of these heights.
+    /// Requests the blocks in this inclusive range of heights.
     WantBlocks(Height, Height),
-    /// Blocks in order; the empty list means that the sender has none of those asked for.
+    /// Blocks in order. An empty list means that the sender has none of the requested blocks.
     Blocks(Vec<StoredBlock>),
-    /// Something for all nodes, passed on by each that had not seen it.
+    /// A broadcast, which each node forwards the first time it receives it.
     Flood(Flood),
-    /// The same for the receiver alone, who does not pass it on: only nodes that misbehave send it.
+    /// A consensus message that the receiver must not forward. Only misbehaving nodes send it.
     Aside(Gossip),
 }
 
-/// Something for all nodes.
+/// A broadcast to all nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Flood {
-    /// Of consensus. A repetition has a number of its own, so that it is passed on once more.
+    /// A consensus message. Each rebroadcast has a new number, so that nodes forward it again.
     Consensus(u32, Gossip),
     /// A transaction.
     Tx(Base64),
 }
 
-/// A message of consensus.
+/// A consensus message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Gossip {
     /// A vote.
@@ -92,12 +90,12 @@ pub enum Gossip {
     Proposal(Box<ProposalRecord>),
     /// A quorum of prevotes.
     Polka(PolkaRecord),
-    /// The reason to enter a round.
+    /// The votes that justify entering a round.
     Round(RoundRecord),
 }
 
 impl Gossip {
-    /// The height it belongs to.
+    /// Returns the height of the message.
     pub fn height(&self) -> Height {
         match self {
             Self::Vote(vote) => vote.height,
@@ -108,7 +106,7 @@ impl Gossip {
     }
 }
 
-/// A round; nil is -1, as in the core.
+/// Decodes a round. Nil is -1, as in the core.
 fn round_from(round: i64) -> Round {
     u32::try_from(round).map_or(Round::Nil, Round::new)
 }
@@ -128,9 +126,9 @@ fn value_to(value: &NilOrVal<Hash>) -> Option<Hash> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VoteKind {
-    /// The first of two votes.
+    /// The first vote of a round.
     Prevote,
-    /// The second.
+    /// The second vote of a round.
     Precommit,
 }
 
@@ -158,15 +156,15 @@ impl From<VoteKind> for VoteType {
 pub struct VoteRecord {
     /// Prevote or precommit.
     pub kind: VoteKind,
-    /// For which height.
+    /// The height of the vote.
     pub height: Height,
-    /// For which round.
+    /// The round of the vote.
     pub round: i64,
-    /// For which block; none is nil.
+    /// The block hash, or `None` for nil.
     pub value: Option<Hash>,
-    /// Who votes.
+    /// The voter's address.
     pub voter: Address,
-    /// Over [`vote_sign_bytes`](super::types::vote_sign_bytes).
+    /// The signature over [`vote_sign_bytes`](super::types::vote_sign_bytes).
     pub signature: Sig,
 }
 
@@ -196,13 +194,13 @@ impl From<VoteRecord> for SignedVote<Ctx> {
     }
 }
 
-/// A block as it is written.
+/// A serialized block.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BlockRecord {
-    /// The transactions. First, so that a reader sees at a glance that there are none.
+    /// The transactions. This field comes first, so that empty blocks can be recognized without parsing.
     pub txs: Vec<Base64>,
-    /// The header, which gives the hash.
+    /// The header, from which the block hash is computed.
     pub header: Header,
 }
 
@@ -225,15 +223,15 @@ impl From<BlockRecord> for Block {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProposalRecord {
-    /// For which height.
+    /// The height of the proposal.
     pub height: Height,
-    /// For which round.
+    /// The round of the proposal.
     pub round: i64,
     /// The round of an earlier quorum of prevotes, or -1.
     pub pol_round: i64,
-    /// Who proposes.
+    /// The proposer's address.
     pub proposer: Address,
-    /// Over [`proposal_sign_bytes`](super::types::proposal_sign_bytes).
+    /// The signature over [`proposal_sign_bytes`](super::types::proposal_sign_bytes).
     pub signature: Sig,
     /// The block.
     pub block: BlockRecord,
@@ -269,7 +267,7 @@ impl From<ProposalRecord> for SignedProposal<Ctx> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Signer {
-    /// Who signed.
+    /// The signer's address.
     pub address: Address,
     /// The signature of the vote.
     pub signature: Sig,
@@ -279,13 +277,13 @@ pub struct Signer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolkaRecord {
-    /// At which height.
+    /// The height of the prevotes.
     pub height: Height,
-    /// In which round.
+    /// The round of the prevotes.
     pub round: i64,
-    /// For which block.
+    /// The block hash.
     pub value: Hash,
-    /// Whose votes.
+    /// The signatures of the prevotes.
     pub signers: Vec<Signer>,
 }
 
@@ -322,9 +320,9 @@ impl From<PolkaRecord> for core::PolkaCertificate<Ctx> {
 pub struct RoundSigner {
     /// Prevote or precommit.
     pub kind: VoteKind,
-    /// For which block; none is nil.
+    /// The block hash, or `None` for nil.
     pub value: Option<Hash>,
-    /// Who signed.
+    /// The signer's address.
     pub address: Address,
     /// The signature of the vote.
     pub signature: Sig,
@@ -334,11 +332,12 @@ pub struct RoundSigner {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RoundRecord {
-    /// At which height.
+    /// The height of the votes.
     pub height: Height,
     /// The round of the votes.
     pub round: i64,
-    /// Made of precommits of the round before (else of more than a third of any votes).
+    /// Whether the votes are precommits of the previous round. Otherwise they are any votes with more than a third of
+    /// the power.
     pub precommits: bool,
     /// The votes.
     pub signers: Vec<RoundSigner>,
@@ -380,7 +379,7 @@ impl From<RoundRecord> for core::RoundCertificate<Ctx> {
     }
 }
 
-/// A committed block: one line of the block file, and what sync sends.
+/// A committed block, as stored on one line of the block file and as sent by sync.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredBlock {
@@ -388,12 +387,12 @@ pub struct StoredBlock {
     pub block: BlockRecord,
     /// The round in which it was decided.
     pub round: i64,
-    /// Whose precommits prove it: more than two thirds of the power.
+    /// The precommits that prove the commit, with more than two thirds of the power.
     pub signers: Vec<Signer>,
 }
 
 impl StoredBlock {
-    /// The line for a block and its certificate.
+    /// Creates the record for a block and its certificate.
     pub fn new(block: &Block, certificate: &core::CommitCertificate<Ctx>) -> Self {
         let signer = |s: &core::CommitSignature<Ctx>| Signer {
             address: s.address,
@@ -406,7 +405,7 @@ impl StoredBlock {
         }
     }
 
-    /// The certificate in the form that the core takes from sync.
+    /// Returns the certificate in the form that the core expects from sync.
     pub fn certificate(&self, hash: Hash) -> core::ExtendedCommitCertificate<Ctx> {
         let signature = |s: &Signer| core::ExtendedCommitSignature::new(s.address, s.signature.0, None);
         core::ExtendedCommitCertificate {
@@ -418,51 +417,50 @@ impl StoredBlock {
     }
 }
 
-/// One line of the write-ahead log: an input of the consensus core that it must see again after a
-/// crash, in the same order.
+/// One line of the write-ahead log: an input that is replayed to the consensus core, in order, after a crash.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WalRecord {
-    /// The height that was being decided. First, so that other heights are skipped unparsed.
+    /// The height that was being decided. This field comes first, so that other heights can be skipped without parsing.
     pub height: Height,
     /// The input.
     pub entry: WalEntry,
 }
 
-/// What a line of the write-ahead log holds.
+/// The input in a write-ahead log record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum WalEntry {
-    /// A vote, of this node or another.
+    /// A vote from this node or another.
     Vote(VoteRecord),
     /// A proposal.
     Proposal(ProposalRecord),
-    /// A block that was checked or made.
+    /// A block that was validated or built.
     Value {
         /// The round it belongs to.
         round: i64,
         /// The round of an earlier quorum of prevotes, or -1.
         valid_round: i64,
-        /// Who proposed it.
+        /// The proposer's address.
         proposer: Address,
-        /// The outcome of the check.
+        /// Whether the block is valid.
         valid: bool,
-        /// It came by sync.
+        /// Whether the block arrived by sync.
         synced: bool,
         /// The block.
         block: BlockRecord,
     },
-    /// A time-out ran off.
+    /// An elapsed timeout.
     Timeout {
-        /// Of which step.
+        /// The step that timed out.
         step: Step,
-        /// Of which round.
+        /// The round that timed out.
         round: i64,
     },
     /// A quorum of prevotes.
     Polka(PolkaRecord),
 }
 
-/// The steps whose time-outs are logged.
+/// The consensus steps whose timeouts are logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Step {
@@ -475,7 +473,7 @@ pub enum Step {
 }
 
 impl WalRecord {
-    /// The line for an input, if inputs of its kind are logged.
+    /// Creates the record for an input, or `None` if inputs of its kind are not logged.
     pub fn from_input(height: Height, input: &Input<Ctx>) -> Option<Self> {
         let entry = match input {
             Input::Vote(vote) => WalEntry::Vote(vote.into()),
@@ -505,7 +503,7 @@ impl WalRecord {
         Some(Self { height, entry })
     }
 
-    /// The input to feed again.
+    /// Returns the input to replay.
     pub fn into_input(self) -> Input<Ctx> {
         match self.entry {
             WalEntry::Vote(vote) => Input::Vote(vote.into()),
@@ -612,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn logged_inputs_come_back_the_same() {
+    fn wal_inputs_round_trip() {
         for input in inputs() {
             let record = WalRecord::from_input(Height(7), &input).expect("is logged");
             let line = serde_json::to_string(&record).unwrap();
@@ -623,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_keeps_its_hash_and_a_changed_one_does_not() {
+    fn block_hash_survives_round_trip_and_detects_changes() {
         let block = block();
         let record = BlockRecord::from(&block);
         let text = serde_json::to_string(&record).unwrap();
@@ -634,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn round_certificates_come_back_the_same() {
+    fn round_certificates_round_trip() {
         let votes = vec![
             vote(VoteType::Prevote, NilOrVal::Nil),
             vote(VoteType::Precommit, NilOrVal::Val(block().hash())),
@@ -645,13 +643,13 @@ mod tests {
         let text = serde_json::to_vec(&message).unwrap();
         let back: Message = serde_json::from_slice(&text).unwrap();
         let Message::Flood(Flood::Consensus(3, Gossip::Round(record))) = back else {
-            panic!("another message came back");
+            panic!("decoded a different message");
         };
         assert_eq!(core::RoundCertificate::from(record), certificate);
     }
 
     #[test]
-    fn garbage_is_an_error() {
+    fn malformed_messages_are_errors() {
         for text in ["", "{}", "[1]", "{\"Tip\":-1}", "{\"Flood\":{\"Tx\":\"***\"}}"] {
             assert!(serde_json::from_str::<Message>(text).is_err(), "{text}");
         }

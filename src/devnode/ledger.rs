@@ -1,13 +1,13 @@
-//! What a node keeps on its disk, below `DIR/data/`:
+//! A node's storage in `DIR/data/`:
 //!
-//! - `blocks.jsonl`: the committed blocks, line N being the block of height N with the certificate
-//!   that proves it ([`StoredBlock`]). The state is computed from it at the start.
-//! - `wal.jsonl`: the inputs of consensus ([`WalRecord`]), written before anything that follows
-//!   from them is sent, so that a killed node takes up its height where it was and never votes
-//!   twice. It begins anew after a megabyte, between two heights.
+//! - `blocks.jsonl`: the committed blocks. Line N is the block at height N with its certificate ([`StoredBlock`]). The
+//!   state is rebuilt from it at startup.
+//! - `wal.jsonl`: the consensus inputs ([`WalRecord`]). Each is written before any resulting message is sent, so a
+//!   killed node resumes its height and never votes twice. The file is truncated between heights once it exceeds a
+//!   megabyte.
 //!
-//! Both are plain appends that reach the operating system before the call returns: they survive
-//! the death of the process, not that of the machine. A last line that was cut short is dropped.
+//! Both files are appended to without `fsync`, so they survive a process crash but not a machine crash. An incomplete
+//! last line is dropped.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -20,13 +20,13 @@ use super::app::{App, TxError};
 use super::codec::{StoredBlock, WalRecord};
 use super::types::{Block, Ctx, Hash, Height, Hex, ValidatorSet, sha256};
 
-/// How a line of an empty block begins; such lines need no parsing at the start.
+/// The prefix of an empty block's line. Such lines need no parsing at startup.
 const EMPTY_BLOCK: &[u8] = br#"{"block":{"txs":[],"#;
 
-/// The committed blocks and the state that they lead to.
+/// The committed blocks and the resulting application state.
 pub struct Ledger {
     file: File,
-    /// Where each line begins, and where the next will.
+    /// The start offset of each line, followed by the end of the file.
     offsets: Vec<u64>,
     app: App,
     last: Option<Block>,
@@ -35,10 +35,10 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Opens or creates the block file and computes the state.
+    /// Opens or creates the block file and rebuilds the state.
     ///
     /// # Errors
-    /// When the file cannot be read or written, or holds something else than blocks in order.
+    /// If the file cannot be read or written, or does not hold consecutive blocks.
     pub fn open(data: &Path, genesis: Hash, validators: ValidatorSet) -> io::Result<Self> {
         let path = data.join("blocks.jsonl");
         let file = open_append(&path)?;
@@ -60,13 +60,13 @@ impl Ledger {
                 break;
             }
             if !line.starts_with(EMPTY_BLOCK) {
-                ledger.take_in(parse_block(&line, ledger.offsets.len())?);
+                ledger.apply_block(parse_block(&line, ledger.offsets.len())?);
             }
             let end = ledger.end() + line.len() as u64;
             ledger.offsets.push(end);
             std::mem::swap(&mut line, &mut last_line);
         }
-        // What follows the last complete line is a write that the process did not finish.
+        // Anything after the last complete line is an interrupted write.
         ledger.file.set_len(ledger.end())?;
         if !last_line.is_empty() {
             let block = parse_block(&last_line, ledger.offsets.len() - 1)?;
@@ -76,32 +76,32 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// The height of the last committed block, 0 when there is none.
+    /// Returns the height of the last committed block, or 0 if there is none.
     pub fn height(&self) -> Height {
         Height(self.offsets.len() as u64 - 1)
     }
 
-    /// The last committed block.
+    /// Returns the last committed block.
     pub fn last(&self) -> Option<&Block> {
         self.last.as_ref()
     }
 
-    /// The hash of the last committed block; zero when there is none.
+    /// Returns the hash of the last committed block, or zero if there is none.
     pub fn last_hash(&self) -> Hash {
         self.last.as_ref().map_or(Hex::ZERO, Block::hash)
     }
 
-    /// The state after it.
+    /// Returns the application state after the last committed block.
     pub fn app(&self) -> &App {
         &self.app
     }
 
-    /// Where a transaction was committed: height and place in the block.
+    /// Returns the height of a committed transaction and its index in the block.
     pub fn find_tx(&self, hash: &Hash) -> Option<(Height, u32)> {
         self.txs.get(hash).copied()
     }
 
-    /// Why a committed transaction had no effect, if so.
+    /// Returns the error of a committed transaction that failed.
     pub fn failure(&self, height: Height, index: u32) -> Option<&TxError> {
         self.failed.get(&(height, index))
     }
@@ -115,15 +115,15 @@ impl Ledger {
         line.push(b'\n');
         self.file.write_all(&line)?;
         self.offsets.push(self.end() + line.len() as u64);
-        self.take_in(block.clone());
+        self.apply_block(block.clone());
         Ok(())
     }
 
-    /// Blocks as they stand in the file, from the first to the last of these heights but no more
-    /// than about so many bytes; at least one, if there is one.
+    /// Returns the serialized blocks from `from` to `to`, limited to `bytes` in total. The first block is returned
+    /// regardless of its size.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// If the file cannot be read.
     pub fn lines(&self, from: Height, to: Height, bytes: u64) -> io::Result<Vec<Vec<u8>>> {
         let mut lines = Vec::new();
         let mut size = 0;
@@ -138,10 +138,10 @@ impl Ledger {
         Ok(lines)
     }
 
-    /// The block of a height with its certificate; `None` where there is none.
+    /// Returns the block at a height with its certificate, or `None` if there is none.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// If the file cannot be read.
     pub fn block(&self, height: Height) -> io::Result<Option<StoredBlock>> {
         if height.0 == 0 || height > self.height() {
             return Ok(None);
@@ -163,7 +163,7 @@ impl Ledger {
         self.offsets.last().copied().unwrap_or(0)
     }
 
-    fn take_in(&mut self, block: Block) {
+    fn apply_block(&mut self, block: Block) {
         let height = block.header().height;
         let outcomes = self.app.apply(&block);
         for ((index, tx), outcome) in (0_u32..).zip(block.txs()).zip(outcomes) {
@@ -192,22 +192,22 @@ fn open_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).read(true).append(true).open(path)
 }
 
-/// Above this size the log begins anew at the next height.
-const WAL_BYTES: u64 = 1024 * 1024;
+/// The size above which the log is truncated at the next height.
+const MAX_WAL_BYTES: u64 = 1024 * 1024;
 
 /// The write-ahead log.
 pub struct Wal {
     file: File,
     size: u64,
-    /// While the log is replayed: the lines it holds, not to be written a second time.
+    /// The lines that are being replayed, which must not be written again.
     replaying: HashSet<Vec<u8>>,
 }
 
 impl Wal {
-    /// Opens or creates the log; also gives the inputs of this height, in order, for replay.
+    /// Opens or creates the log, and returns the inputs of `height` in order for replay.
     ///
     /// # Errors
-    /// When the file cannot be read or written, or a line of this height cannot be read.
+    /// If the file cannot be read or written, or a line of this height cannot be parsed.
     pub fn open(data: &Path, height: Height) -> io::Result<(Self, Vec<Input<Ctx>>)> {
         let path = data.join("wal.jsonl");
         let mut file = open_append(&path)?;
@@ -234,10 +234,10 @@ impl Wal {
         Ok((wal, inputs))
     }
 
-    /// Writes an input, unless inputs of its kind are not kept or the replay brought it.
+    /// Appends an input, unless inputs of its kind are not logged or it is being replayed.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// If the file cannot be written.
     pub fn append(&mut self, height: Height, input: &Input<Ctx>) -> io::Result<()> {
         let Some(record) = WalRecord::from_input(height, input) else {
             return Ok(());
@@ -251,17 +251,17 @@ impl Wal {
         Ok(())
     }
 
-    /// Everything was replayed.
-    pub fn replayed(&mut self) {
+    /// Marks the replay as complete.
+    pub fn finish_replay(&mut self) {
         self.replaying = HashSet::new();
     }
 
-    /// A height is done: its inputs are not needed any more.
+    /// Marks a height as committed, so that its inputs can be discarded.
     ///
     /// # Errors
-    /// When the file cannot be shortened.
-    pub fn height_done(&mut self) -> io::Result<()> {
-        if self.size > WAL_BYTES {
+    /// If the file cannot be truncated.
+    pub fn finish_height(&mut self) -> io::Result<()> {
+        if self.size > MAX_WAL_BYTES {
             self.file.set_len(0)?;
             self.size = 0;
         }
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_comes_back_after_a_restart_and_drops_a_torn_line() {
+    fn ledger_survives_restart_and_drops_a_torn_line() {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = open(dir.path());
         assert_eq!(ledger.height(), Height(0));
@@ -327,7 +327,7 @@ mod tests {
         assert_eq!(again.last_hash(), hash);
         assert_eq!(again.app().hash(), app_hash);
         assert_eq!(again.find_tx(&sha256(b"b=1")), Some((Height(4), 0)));
-        assert_eq!(again.failure(Height(2), 1), Some(&TxError::Form));
+        assert_eq!(again.failure(Height(2), 1), Some(&TxError::Malformed));
         let third = again.block(Height(3)).unwrap().unwrap();
         assert_eq!(third.block.header.height, Height(3));
         assert_eq!(again.block(Height(6)).unwrap(), None);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_gives_back_one_height_and_writes_nothing_twice() {
+    fn wal_replays_one_height_without_duplicates() {
         let dir = tempfile::tempdir().unwrap();
         let timeout = |round| Input::TimeoutElapsed(Timeout::propose(Round::new(round)));
         let (mut wal, inputs) = Wal::open(dir.path(), Height(1)).unwrap();
@@ -369,10 +369,13 @@ mod tests {
         assert_eq!(inputs, [timeout(0), timeout(1)]);
         wal.append(Height(2), &timeout(1)).unwrap();
         wal.append(Height(2), &timeout(2)).unwrap();
-        wal.replayed();
+        wal.finish_replay();
         let (_, inputs) = Wal::open(dir.path(), Height(2)).unwrap();
         assert_eq!(inputs, [timeout(0), timeout(1), timeout(2)]);
-        wal.height_done().unwrap();
-        assert!(fs_err::metadata(&path).unwrap().len() > 0, "small logs stay");
+        wal.finish_height().unwrap();
+        assert!(
+            fs_err::metadata(&path).unwrap().len() > 0,
+            "a small log is not truncated"
+        );
     }
 }

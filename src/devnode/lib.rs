@@ -1,19 +1,19 @@
-//! The devnode: trialnet's own little BFT chain, one process a node (`trialnet devnode`).
+//! The devnode: trialnet's built-in BFT chain, with one process per node (`trialnet devnode`).
 //!
-//! A real quorum on real sockets that needs nothing installed, with misbehaviour on demand, so that
-//! every verdict of trialnet can be proven both ways in seconds. Consensus is malachite's core
-//! (Tendermint); network, timers, sync, disk and RPC are here:
+//! It runs real consensus over real sockets, needs nothing installed and misbehaves on demand, so that every verdict
+//! can be tested both passing and failing in seconds. Consensus is Malachite's Tendermint core. Networking, timers,
+//! sync, storage and RPC are implemented here:
 //!
-//! - `types`, `codec`: what the chain is made of, and how it is written down
-//! - `app`: transactions, validator changes, the state's hash, the mempool
-//! - `ledger`: blocks and write-ahead log on disk
+//! - `types`, `codec`: the chain's data types and their serialization
+//! - `app`: transactions, validator changes, the application hash, the mempool
+//! - `ledger`: the block file and the write-ahead log
 //! - `net`: links between nodes
-//! - `node`: the one task that owns everything and drives consensus
-//! - `rpc`: CometBFT's RPC
-//! - `misbehave`: what can be made to go wrong
+//! - `node`: the task that owns all state and drives consensus
+//! - `rpc`: the CometBFT-compatible RPC
+//! - `misbehave`: the misbehaviors that can be enabled
 //!
-//! A node's folder holds `config.json` ([`Config`]), `key.json` ([`KeyFile`]), `genesis.json`
-//! ([`Genesis`], the same bytes on all nodes) and, made by the node, `data/`.
+//! A node's home directory holds `config.json` ([`Config`]), `key.json` ([`KeyFile`]), `genesis.json` ([`Genesis`],
+//! identical on all nodes) and `data/`, which the node creates.
 
 pub mod app;
 pub mod codec;
@@ -38,29 +38,29 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::misbehave::Spec;
 use types::{Address, Hash, Validator, ValidatorSet, address_of, sha256};
 
-/// The exit code of a node that was told to [crash](trialnet_model::misbehave::Misbehaviour::Crash).
+/// The exit code of a node with the [crash](trialnet_model::misbehave::Misbehaviour::Crash) misbehavior.
 pub const CRASH_EXIT_CODE: u8 = 13;
 
-/// A node waits so long for the end of another one that uses its data.
-const IN_USE: Duration = Duration::from_secs(120);
+/// How long a node waits for another process to release its data directory.
+const DATA_LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The command line of `trialnet devnode`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DevnodeArgs {
-    /// The node's folder, with config.json, key.json and genesis.json
+    /// The node's home directory, with config.json, key.json and genesis.json
     #[arg(long, value_name = "DIR")]
     pub home: PathBuf,
-    /// Misbehave, for example silent, go-back=3@20 or crash@15; `trialnet explain` lists all
+    /// Enable a misbehavior, for example silent, go-back=3@20 or crash@15; `trialnet explain` lists all
     #[arg(long, value_name = "SPEC")]
     pub misbehave: Vec<Spec>,
 }
 
-/// What a devnode is started with.
+/// The startup options of a devnode.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The node's folder.
+    /// The node's home directory.
     pub home: PathBuf,
-    /// Misbehaviours beside those in its configuration.
+    /// Misbehaviors in addition to those in the configuration.
     pub misbehave: Vec<Spec>,
 }
 
@@ -77,46 +77,46 @@ impl From<DevnodeArgs> for Options {
 pub struct Config {
     /// The node's name, reported as its moniker.
     pub name: String,
-    /// The chain's id; must be that of the genesis.
+    /// The chain ID, which must match the genesis.
     pub chain_id: String,
-    /// Where other nodes may call: an address and a port.
+    /// The P2P listen address and port.
     pub p2p_listen: String,
-    /// Where the RPC listens: an address and a port.
+    /// The RPC listen address and port.
     pub rpc_listen: String,
-    /// The nodes to dial. Of a pair, one that dials the other is enough; if both do, one link
-    /// is kept.
+    /// The peers to dial. Only one side of a pair needs to dial; if both do, one link is kept.
     #[serde(default)]
     pub peers: Vec<PeerConfig>,
-    /// From one block to the next, when all is well.
+    /// The target interval between blocks.
     #[serde(default = "default_block_time", with = "duration")]
     pub block_time: Duration,
-    /// How long to wait for a proposal, in round 0; half as much more in each further round.
-    /// Default: twice the block time and 200 ms, at least 400 ms.
+    /// How long to wait for a proposal in round 0. Each further round adds half of this. Default: twice the block time
+    /// plus 200 ms, at least 400 ms.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "duration_option")]
     pub timeout_propose: Option<Duration>,
-    /// How long to wait for more prevotes once two thirds are there but disagree.
-    /// Default: the block time, at least 200 ms.
+    /// How long to wait for more prevotes once two thirds have arrived but disagree. Default: the block time, at least
+    /// 200 ms.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "duration_option")]
     pub timeout_prevote: Option<Duration>,
-    /// The same for precommits.
+    /// Like `timeout_prevote`, for precommits.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "duration_option")]
     pub timeout_precommit: Option<Duration>,
     /// The version that the node reports.
     #[serde(default = "default_version")]
     pub version: String,
-    /// Misbehaviours from the start.
+    /// The misbehaviors to enable at startup.
     #[serde(default)]
     pub misbehave: Vec<Spec>,
-    /// The node does nothing at all for so long after its start.
+    /// How long the node idles after starting.
     #[serde(default, with = "duration")]
     pub start_delay: Duration,
-    /// The node's last height: once it has that block it takes part no more, serves what others still miss, and ends.
+    /// The height at which the node stops participating in consensus. It briefly serves blocks to its peers and then
+    /// exits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt_height: Option<u64>,
 }
 
 impl Config {
-    /// A configuration with the defaults, that dials nobody yet.
+    /// Creates a configuration with default values and no peers.
     pub fn new(name: &str, chain_id: &str, p2p_listen: &str, rpc_listen: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -140,11 +140,11 @@ impl Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerConfig {
-    /// Its name, for messages only.
+    /// The peer's name, used only in messages.
     pub name: String,
-    /// Who must answer.
+    /// The key that the peer must present.
     pub public_key: PublicKeyText,
-    /// Where to dial: the node itself, or a proxy in between.
+    /// The address of the peer, or of a proxy in front of it.
     pub address: String,
 }
 
@@ -153,12 +153,12 @@ pub struct PeerConfig {
 pub struct PublicKeyText(pub PublicKey);
 
 impl PublicKeyText {
-    /// The address, and node id, that belongs to the key.
+    /// Returns the key's address, which is also the node ID.
     pub fn address(&self) -> Address {
         address_of(&self.0)
     }
 
-    /// The key as base64.
+    /// Returns the key in base64.
     pub fn base64(&self) -> String {
         BASE64.encode(self.0.as_bytes())
     }
@@ -177,7 +177,7 @@ impl<'de> Deserialize<'de> for PublicKeyText {
         bytes
             .and_then(|bytes| PublicKey::from_bytes(bytes).ok())
             .map(Self)
-            .ok_or_else(|| serde::de::Error::custom("no ed25519 public key"))
+            .ok_or_else(|| serde::de::Error::custom("not an ed25519 public key"))
     }
 }
 
@@ -190,17 +190,17 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
-    /// The key made from these 32 random bytes.
+    /// Creates a key from 32 random bytes.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self {
             private_key: codec::Base64(seed.to_vec()),
         }
     }
 
-    /// The public key.
+    /// Returns the public key.
     ///
     /// # Errors
-    /// When the file does not hold 32 bytes.
+    /// If the private key does not have 32 bytes.
     pub fn public_key(&self) -> Result<PublicKeyText, Error> {
         Ok(PublicKeyText(self.secret()?.public_key()))
     }
@@ -213,13 +213,13 @@ impl KeyFile {
     }
 }
 
-/// `genesis.json`: how the chain begins.
+/// `genesis.json`: the chain's initial state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Genesis {
     /// The chain's id.
     pub chain_id: String,
-    /// When it begins, RFC 3339; no block is earlier.
+    /// The chain's start time in RFC 3339. No block has an earlier time.
     #[serde(with = "time")]
     pub genesis_time: SystemTime,
     /// The validators of the first blocks; at least one.
@@ -267,49 +267,49 @@ impl Genesis {
     }
 }
 
-/// Why a devnode ended, other than by a signal.
+/// The reason that a devnode exited, other than a signal.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file cannot be read or written.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// A file holds something else than it should.
+    /// A file is not valid JSON of the expected shape.
     #[error("{path}: {source}")]
     Json {
         /// The file.
         path: PathBuf,
-        /// What is wrong, and where.
+        /// The parse error and its position.
         source: serde_json::Error,
     },
-    /// A value that cannot be.
+    /// An invalid value.
     #[error("{0}")]
     Invalid(String),
-    /// Another node uses the same data, and goes on.
-    #[error("{} is still used by another node after {} s", data.display(), IN_USE.as_secs())]
+    /// Another node did not release the data directory in time.
+    #[error("{} is still used by another node after {} s", data.display(), DATA_LOCK_TIMEOUT.as_secs())]
     InUse {
-        /// The folder.
+        /// The data directory.
         data: PathBuf,
     },
     /// A port cannot be opened.
     #[error("cannot listen on {address} ({what}): {source}")]
     Listen {
-        /// What for.
+        /// The name of the port.
         what: &'static str,
-        /// Where.
+        /// The listen address.
         address: String,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// Consensus cannot go on.
+    /// Consensus cannot continue.
     #[error("consensus stopped at height {height}: {problem}")]
     Consensus {
         /// The height that was being decided.
         height: u64,
-        /// Why.
+        /// The cause.
         problem: String,
     },
-    /// The node was told to crash.
-    #[error("crashed at height {height}, as told")]
+    /// A misbehavior made the node crash.
+    #[error("crashed at height {height} (misbehavior)")]
     Crash {
         /// The height that was committed last.
         height: u64,
@@ -317,7 +317,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The exit code for the process.
+    /// Returns the exit code for the process.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Crash { .. } => CRASH_EXIT_CODE,
@@ -326,7 +326,7 @@ impl Error {
     }
 }
 
-/// A node's folder, read and checked.
+/// The validated contents of a node's home directory.
 struct Home {
     data: PathBuf,
     config: Config,
@@ -374,59 +374,60 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<(T, Vec<u8>), Error> {
     Ok((value, bytes))
 }
 
-/// Runs a node until SIGTERM or SIGINT, or to the last height that its configuration gives it.
+/// Runs a node until SIGTERM or SIGINT, or until it reaches its `halt_height`.
 ///
-/// Wants a single-threaded runtime ([`main`] makes one). Dropping the future ends the node; what
-/// it wrote stays valid.
+/// Requires a single-threaded runtime, which [`main`] creates. Dropping the future stops the node and leaves its data
+/// valid.
 ///
 /// # Errors
-/// When the folder or a port cannot be used, when consensus or the disk fails, or when the node
-/// was told to crash.
+/// If the home directory or a port cannot be used, if consensus or the disk fails, or if a misbehavior makes the node
+/// crash.
 pub async fn run(options: Options) -> Result<(), Error> {
-    let mut stop = node::Stop::new()?;
+    let mut stop = node::StopSignals::new()?;
     let home = Home::read(&options)?;
     let ready = async {
         tokio::time::sleep(home.config.start_delay).await;
-        sole_user(&home.data).await
+        lock_data_dir(&home.data).await
     };
-    // Held until the node has ended.
-    let _sole = tokio::select! {
+    // The lock is held until the node exits.
+    let _lock = tokio::select! {
         () = stop.wait() => return Ok(()),
-        sole = ready => sole?,
+        lock = ready => lock?,
     };
     Box::pin(node::run(home, stop)).await
 }
 
-/// Waits until no other process uses the data, and locks them until the file is dropped.
+/// Waits for an exclusive lock on the data directory, which is held until the returned file is dropped.
 ///
-/// Two nodes on the same data would sign with the same key, which is how a pod deleted by force forks a chain: its
-/// successor may start before it has ended.
-async fn sole_user(data: &Path) -> Result<File, Error> {
-    let folder = fs_err::File::open(data)?.into_file();
+/// Two nodes on the same data would sign with the same key. A force-deleted pod can fork a chain this way, because its
+/// replacement may start before it has exited.
+async fn lock_data_dir(data: &Path) -> Result<File, Error> {
+    let directory = fs_err::File::open(data)?.into_file();
     let mut tries = tokio::time::interval(Duration::from_millis(20));
-    let limit = Instant::now() + IN_USE;
-    let mut told = false;
+    let deadline = Instant::now() + DATA_LOCK_TIMEOUT;
+    let mut warned = false;
     loop {
         tries.tick().await;
-        match folder.try_lock() {
-            Ok(()) => return Ok(folder),
+        match directory.try_lock() {
+            Ok(()) => return Ok(directory),
             Err(TryLockError::Error(error)) => return Err(error.into()),
-            Err(TryLockError::WouldBlock) if Instant::now() > limit => {
+            Err(TryLockError::WouldBlock) if Instant::now() > deadline => {
                 return Err(Error::InUse { data: data.to_owned() });
             }
-            Err(TryLockError::WouldBlock) if !told => {
-                tracing::warn!(data = %data.display(), "another node uses these data: waiting for its end");
-                told = true;
+            Err(TryLockError::WouldBlock) if !warned => {
+                tracing::warn!(data = %data.display(), "the data directory is locked by another node; waiting for it \
+                                                        to exit");
+                warned = true;
             }
             Err(TryLockError::WouldBlock) => {}
         }
     }
 }
 
-/// The whole process: log lines to stderr, a runtime of one thread, [`run`].
+/// Runs `trialnet devnode`: logs to stderr and calls [`run`] on a single-threaded runtime.
 ///
 /// # Errors
-/// Those of [`run`]; [`Error::exit_code`] tells the exit code.
+/// See [`run`]. [`Error::exit_code`] gives the exit code.
 pub fn main(args: DevnodeArgs) -> Result<(), Error> {
     log::init();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -469,7 +470,7 @@ mod log {
         }
     }
 
-    /// Our own messages from *info* up, and the consensus core's errors.
+    /// Logs trialnet's messages at *info* and above, and the consensus core's errors.
     pub(crate) fn init() {
         let filter = Targets::new()
             .with_default(LevelFilter::ERROR)
@@ -478,7 +479,7 @@ mod log {
             .event_format(Line)
             .fmt_fields(DefaultFields::new())
             .with_writer(std::io::stderr);
-        // Fails only where a subscriber is set already, which then gets the messages.
+        // Fails only if a subscriber is already set, which then receives the messages.
         let _already_set = tracing_subscriber::registry()
             .with(lines.with_filter(filter))
             .try_init();
@@ -493,7 +494,7 @@ fn default_version() -> String {
     env!("CARGO_PKG_VERSION").to_owned()
 }
 
-/// Durations as text with a unit.
+/// Serializes durations as text with a unit.
 mod duration {
     use std::time::Duration;
 
@@ -509,7 +510,7 @@ mod duration {
     }
 }
 
-/// The same, where it may be left out.
+/// Serializes optional durations as text with a unit.
 mod duration_option {
     use std::time::Duration;
 
@@ -527,7 +528,7 @@ mod duration_option {
     }
 }
 
-/// Times as RFC 3339.
+/// Serializes times as RFC 3339.
 mod time {
     use std::time::SystemTime;
 
@@ -575,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_files_say_what_is_wrong() {
+    fn invalid_files_give_specific_errors() {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
             home: dir.path().to_owned(),

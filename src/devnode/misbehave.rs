@@ -4,44 +4,44 @@ use std::time::Duration;
 
 use trialnet_model::misbehave::{Misbehaviour, Spec, Value};
 
-/// The misbehaviours of one node, asked by the parts that would otherwise behave.
+/// The misbehaviors enabled on one node.
 #[derive(Clone, Debug, Default)]
 pub struct Misbehaviours {
     specs: Vec<Spec>,
 }
 
 impl Misbehaviours {
-    /// Adds one; of its kind it is then the only one. `committed` is the node's height now.
+    /// Enables a misbehavior, replacing any of the same kind. `committed` is the node's current height.
     pub fn set(&mut self, mut spec: Spec, committed: u64) {
-        if matches!(spec.what, Misbehaviour::WrongHash | Misbehaviour::WrongParent) {
+        if matches!(spec.kind, Misbehaviour::WrongHash | Misbehaviour::WrongParent) {
             spec.at.get_or_insert(committed + 1);
         }
-        self.specs.retain(|s| s.what != spec.what);
+        self.specs.retain(|s| s.kind != spec.kind);
         self.specs.push(spec);
     }
 
-    /// Behave from now on.
+    /// Clears all misbehaviors.
     pub fn clear(&mut self) {
         self.specs.clear();
     }
 
-    /// What is set, in effect or not yet.
+    /// Returns all enabled misbehaviors, including those that have not started yet.
     pub fn list(&self) -> &[Spec] {
         &self.specs
     }
 
-    /// The one of this kind, when it has begun for a node that has committed this height.
+    /// Returns the spec of this kind if it is active at the `committed` height.
     pub fn active(&self, kind: Misbehaviour, committed: u64) -> Option<&Spec> {
-        let begun = |spec: &&Spec| spec.what == kind && spec.at.is_none_or(|at| at <= committed);
+        let begun = |spec: &&Spec| spec.kind == kind && spec.at.is_none_or(|at| at <= committed);
         self.specs.iter().find(begun)
     }
 
-    /// Whether one of this kind has begun, for a node that has committed this height.
-    pub fn is(&self, kind: Misbehaviour, committed: u64) -> bool {
+    /// Returns whether this kind is active at the `committed` height.
+    pub fn is_active(&self, kind: Misbehaviour, committed: u64) -> bool {
         self.active(kind, committed).is_some()
     }
 
-    /// The number that this kind has, once it has begun.
+    /// Returns the count parameter of this kind if it is active.
     pub fn count(&self, kind: Misbehaviour, committed: u64) -> Option<u64> {
         match self.active(kind, committed)?.value {
             Value::Count(count) => Some(count),
@@ -49,7 +49,7 @@ impl Misbehaviours {
         }
     }
 
-    /// The duration that this kind has, once it has begun.
+    /// Returns the duration parameter of this kind if it is active.
     pub fn time(&self, kind: Misbehaviour, committed: u64) -> Option<Duration> {
         match self.active(kind, committed)?.value {
             Value::Time(time) => Some(time),
@@ -57,7 +57,7 @@ impl Misbehaviours {
         }
     }
 
-    /// The word that this kind has, once it has begun.
+    /// Returns the text parameter of this kind if it is active.
     pub fn word(&self, kind: Misbehaviour, committed: u64) -> Option<&str> {
         match &self.active(kind, committed)?.value {
             Value::Word(word) => Some(word),
@@ -65,18 +65,18 @@ impl Misbehaviours {
         }
     }
 
-    /// Whether to lie about this one height, in its hash or its parent.
+    /// Returns whether the node reports a wrong hash or parent for this height.
     pub fn lies_about(&self, kind: Misbehaviour, height: u64) -> bool {
-        self.specs.iter().any(|s| s.what == kind && s.at == Some(height))
+        self.specs.iter().any(|s| s.kind == kind && s.at == Some(height))
     }
 
-    /// The height to report instead of the true one.
+    /// Returns the height to report instead of the real one.
     pub fn reported_height(&self, committed: u64) -> u64 {
         let blocks = self.count(Misbehaviour::GoBack, committed);
         committed.saturating_sub(blocks.unwrap_or(0))
     }
 
-    /// The two validators whose crashes within a second stop this node.
+    /// Returns the two validators whose crashes within a second deadlock this node.
     pub fn deadlock_pair(&self, committed: u64) -> Option<(usize, usize)> {
         match self.active(Misbehaviour::Deadlock, committed)?.value {
             Value::Pair(one, other) => Some((one, other)),
@@ -84,7 +84,7 @@ impl Misbehaviours {
         }
     }
 
-    /// The time in milliseconds since 1970 for a node whose clock is off.
+    /// Applies the clock offset, if any, to a Unix time in milliseconds.
     pub fn clock(&self, now: u64, committed: u64) -> u64 {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         match self.active(Misbehaviour::Clock, committed).map(|spec| &spec.value) {
@@ -94,16 +94,16 @@ impl Misbehaviours {
         }
     }
 
-    /// What comes in place of an answer of the RPC.
-    pub fn nonsense(&self, committed: u64) -> Option<Misbehaviour> {
-        let ways = [
+    /// Returns the active misbehavior, if any, that replaces RPC responses with invalid ones.
+    pub fn response_fault(&self, committed: u64) -> Option<Misbehaviour> {
+        let kinds = [
             Misbehaviour::Garbage,
             Misbehaviour::EndlessBody,
             Misbehaviour::HalfBody,
             Misbehaviour::WrongTypes,
             Misbehaviour::Redirect,
         ];
-        ways.into_iter().find(|way| self.is(*way, committed))
+        kinds.into_iter().find(|kind| self.is_active(*kind, committed))
     }
 }
 
@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_begin_at_their_height() {
+    fn misbehaviors_start_at_their_height() {
         let mut set = Misbehaviours::default();
         set.set("go-back=3@20".parse().unwrap(), 0);
         set.set("hang@5".parse().unwrap(), 0);
         assert_eq!(set.reported_height(19), 19);
         assert_eq!(set.reported_height(20), 17);
-        assert!(!set.is(Misbehaviour::Hang, 4));
-        assert!(set.is(Misbehaviour::Hang, 5));
+        assert!(!set.is_active(Misbehaviour::Hang, 4));
+        assert!(set.is_active(Misbehaviour::Hang, 5));
         set.set("go-back=1".parse().unwrap(), 20);
         assert_eq!(set.list().len(), 2);
         assert_eq!(set.reported_height(2), 1);

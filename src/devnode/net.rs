@@ -1,10 +1,9 @@
-//! Links between nodes: frames, the handshake, dialling, and one reader and one writer a link.
+//! Links between nodes: framing, the handshake, dialing, and a reader and a writer task per link.
 //!
-//! A frame is a length (4 bytes, big-endian, at most [`MAX_FRAME`]) and that many bytes of JSON: a
-//! [`Message`](super::codec::Message), or during the handshake a `Hello` and then a `Proof`.
-//! Who the other one is comes from the handshake alone, never from its address, so a proxy in
-//! between changes nothing. Nothing here waits for the node, and the node never waits for a link:
-//! what a slow link cannot take costs the link, which is then dialled anew.
+//! A frame is a length (4 bytes, big-endian, at most [`MAX_FRAME`]) followed by that many bytes of JSON: a
+//! [`Message`](super::codec::Message), or during the handshake a `Hello` and then a `Proof`. A peer is identified only
+//! by the handshake, never by its address, so proxies are transparent. The node never blocks on a link: a link that
+//! cannot keep up is closed and dialed again.
 
 use std::io;
 use std::sync::Arc;
@@ -26,25 +25,25 @@ use super::codec::{Base64, Sig};
 use super::node::Event;
 use super::types::{Address, Hash, Hex, address_of, hash_parts};
 
-/// The longest frame, in bytes.
+/// The maximum size of a frame, in bytes.
 pub const MAX_FRAME: usize = 4 * 1024 * 1024;
-/// The longest frame of a handshake.
+/// The maximum size of a handshake frame, in bytes.
 const MAX_HELLO: usize = 4 * 1024;
-/// A link on which nothing came for so long is dead: the other side sends at least every second.
-const SILENCE: Duration = Duration::from_secs(5);
-/// How long a handshake may take; bytes may be held up on the way.
-const HANDSHAKE: Duration = Duration::from_secs(3);
-/// The pause before a link is dialled again grows from the first to the second.
-const REDIAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// The most frames and bytes that wait for a slow link.
-const QUEUE: (usize, usize) = (2_048, 8 * 1024 * 1024);
-/// The most handshakes of unknown callers at a time.
-const CALLERS: usize = 64;
+/// The time without data after which a link is considered dead. Peers send at least once a second.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The handshake timeout, which allows for network delay.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The initial and maximum backoff before redialing.
+const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// The maximum number of frames and of bytes queued for a slow link.
+const QUEUE_LIMITS: (usize, usize) = (2_048, 8 * 1024 * 1024);
+/// The maximum number of concurrent inbound handshakes.
+const MAX_INBOUND_HANDSHAKES: usize = 64;
 
-/// What a node says of itself in the handshake.
+/// The identity that a node presents in the handshake.
 #[derive(Debug)]
 pub struct Identity {
-    /// Signs the handshake.
+    /// The key that signs the handshake.
     pub key: PrivateKey,
     /// Derived from the key.
     pub address: Address,
@@ -52,13 +51,13 @@ pub struct Identity {
     pub name: String,
     /// The version it reports.
     pub version: String,
-    /// The chain it is on.
+    /// The chain ID.
     pub chain_id: String,
     /// The hash of its genesis file.
     pub genesis: Hash,
 }
 
-/// What a node knows of another.
+/// The identity of a peer.
 #[derive(Clone, Debug)]
 pub struct PeerInfo {
     /// Its id.
@@ -67,7 +66,7 @@ pub struct PeerInfo {
     pub name: String,
     /// Its version.
     pub version: String,
-    /// Where the link leads: the other end's address, or a proxy's.
+    /// The remote address of the link, which is the peer's or a proxy's.
     pub remote: String,
 }
 
@@ -90,35 +89,35 @@ struct Proof {
     signature: Sig,
 }
 
-/// Why there is no link.
+/// The reason that a link could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// The connection failed.
     #[error("connection: {0}")]
     Io(#[from] io::Error),
-    /// It took too long.
-    #[error("no handshake within {}", humantime::format_duration(HANDSHAKE))]
-    Slow,
-    /// Not a handshake.
+    /// The handshake timed out.
+    #[error("no handshake within {}", humantime::format_duration(HANDSHAKE_TIMEOUT))]
+    Timeout,
+    /// The peer sent an invalid handshake.
     #[error("unreadable handshake: {0}")]
-    Garbage(String),
-    /// Another chain.
+    InvalidHandshake(String),
+    /// The peer is on a different chain.
     #[error("the other node is on chain '{0}'")]
     Chain(String),
-    /// Another genesis.
-    #[error("the other node has another genesis ({0})")]
+    /// The peer has a different genesis.
+    #[error("the other node has a different genesis ({0})")]
     Genesis(Hash),
-    /// Not who was expected, or unable to prove it.
-    #[error("the other node is not who it should be")]
+    /// The peer has an unexpected key, or failed to prove that it owns its key.
+    #[error("the other node failed to prove the expected identity")]
     Identity,
 }
 
-/// A finished frame, length included; cheap to clone.
+/// An encoded frame, including its length prefix. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Frame(Arc<[u8]>);
 
 impl Frame {
-    /// The frame around some bytes. Longer ones than [`MAX_FRAME`] would be refused by the others.
+    /// Builds a frame. Peers reject payloads longer than [`MAX_FRAME`].
     pub fn new(payload: &[u8]) -> Self {
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let mut bytes = Vec::with_capacity(payload.len() + 4);
@@ -127,13 +126,13 @@ impl Frame {
         Self(bytes.into())
     }
 
-    /// What it carries.
+    /// Returns the payload.
     pub fn payload(&self) -> &[u8] {
         &self.0[4..]
     }
 }
 
-/// Reads one frame. Cancelling loses what was read.
+/// Reads one frame. Not cancel-safe: a partly read frame is lost.
 async fn read_frame(reader: &mut (impl AsyncRead + Unpin), max: usize) -> io::Result<Vec<u8>> {
     let mut length = [0; 4];
     read_full(reader, &mut length).await?;
@@ -147,11 +146,11 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin), max: usize) -> io::Re
     Ok(payload)
 }
 
-/// Fills the buffer; each byte that comes is a sign of life.
+/// Fills the buffer. Every read that returns data restarts the idle timeout.
 async fn read_full(reader: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> io::Result<()> {
     let mut filled = 0;
     while filled < buffer.len() {
-        let read = timeout(SILENCE, reader.read(&mut buffer[filled..])).await;
+        let read = timeout(IDLE_TIMEOUT, reader.read(&mut buffer[filled..])).await;
         match read.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => filled += count,
@@ -161,23 +160,23 @@ async fn read_full(reader: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> 
 }
 
 async fn send<T: Serialize>(stream: &mut (impl AsyncWrite + Unpin), value: &T) -> Result<(), LinkError> {
-    let payload = serde_json::to_vec(value).map_err(|e| LinkError::Garbage(e.to_string()))?;
+    let payload = serde_json::to_vec(value).map_err(|e| LinkError::InvalidHandshake(e.to_string()))?;
     stream.write_all(&Frame::new(&payload).0).await?;
     Ok(())
 }
 
 async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> Result<T, LinkError> {
     let payload = read_frame(stream, MAX_HELLO).await?;
-    serde_json::from_slice(&payload).map_err(|e| LinkError::Garbage(e.to_string()))
+    serde_json::from_slice(&payload).map_err(|e| LinkError::InvalidHandshake(e.to_string()))
 }
 
-/// What is signed: the signer's role and key, and both nonces, so that nothing can be replayed.
+/// Returns the bytes to sign: the signer's role and key, and both nonces, which prevents replay.
 fn proof_bytes(dialer: bool, genesis: &Hash, key: &PublicKey, own: &Hash, other: &Hash) -> Hash {
     let role: &[u8] = if dialer { b"dialer" } else { b"listener" };
     hash_parts("handshake", &[role, &genesis.0, key.as_bytes(), &own.0, &other.0])
 }
 
-/// Runs the handshake; `expected` is who is dialled.
+/// Runs the handshake. `expected` is the address of the dialed peer.
 async fn handshake(
     stream: &mut TcpStream,
     identity: &Identity,
@@ -225,29 +224,29 @@ async fn handshake(
     })
 }
 
-/// A connection whose other end is known.
+/// A connection that has completed the handshake.
 #[derive(Debug)]
 pub struct Connected {
-    /// Who it is.
+    /// The peer's identity.
     pub peer: PeerInfo,
-    /// This side dialled.
+    /// Whether this side dialed.
     pub dialed: bool,
     /// The connection.
     pub stream: TcpStream,
-    /// Kept as long as the link is used; the dialler waits for its end.
+    /// Held while the link is in use. The dialer waits for it to be dropped.
     pub in_use: oneshot::Sender<()>,
 }
 
-/// Keeps a link to one peer: dials whenever there is none.
+/// Dials a peer whenever there is no link to it.
 ///
-/// `linked` says whether there is a link, whichever side dialled it.
+/// `linked` reports whether there is a link, regardless of which side dialed.
 pub async fn keep_dialing(
     identity: Arc<Identity>,
     peer: PeerConfig,
     events: mpsc::Sender<Event>,
     mut linked: watch::Receiver<bool>,
 ) {
-    let mut pause = REDIAL.0;
+    let mut pause = REDIAL_BACKOFF.0;
     let mut last_problem = String::new();
     while linked.wait_for(|linked| !linked).await.is_ok() {
         let started = Instant::now();
@@ -263,11 +262,11 @@ pub async fn keep_dialing(
                 if events.send(Event::Connected(connected)).await.is_err() {
                     return;
                 }
-                // The sender is dropped when the link ends, or at once where another is kept.
+                // The sender is dropped when the link closes, or at once if the node keeps another link.
                 let _ended = ended.await;
                 last_problem.clear();
-                if started.elapsed() > REDIAL.1 {
-                    pause = REDIAL.0;
+                if started.elapsed() > REDIAL_BACKOFF.1 {
+                    pause = REDIAL_BACKOFF.0;
                 }
             }
             Err(error) => {
@@ -279,7 +278,7 @@ pub async fn keep_dialing(
             }
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(REDIAL.1);
+        pause = (pause * 3 / 2).min(REDIAL_BACKOFF.1);
     }
 }
 
@@ -290,12 +289,14 @@ async fn dial(identity: &Identity, peer: &PeerConfig) -> Result<(PeerInfo, TcpSt
         let info = handshake(&mut stream, identity, true, expected).await?;
         Ok((info, stream))
     };
-    timeout(HANDSHAKE, attempt).await.unwrap_or(Err(LinkError::Slow))
+    timeout(HANDSHAKE_TIMEOUT, attempt)
+        .await
+        .unwrap_or(Err(LinkError::Timeout))
 }
 
-/// Takes calls for ever.
+/// Accepts inbound connections indefinitely.
 pub async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, events: mpsc::Sender<Event>) {
-    let callers = Arc::new(Semaphore::new(CALLERS));
+    let callers = Arc::new(Semaphore::new(MAX_INBOUND_HANDSHAKES));
     loop {
         let Ok(permit) = Arc::clone(&callers).acquire_owned().await else {
             return;
@@ -303,17 +304,17 @@ pub async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, even
         let (mut stream, caller) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Out of descriptors, most likely: others must be closed before more can come.
+                // Most likely out of file descriptors, so wait for other connections to close.
                 tracing::warn!(%error, "cannot accept");
-                tokio::time::sleep(REDIAL.1).await;
+                tokio::time::sleep(REDIAL_BACKOFF.1).await;
                 continue;
             }
         };
         let (identity, events) = (Arc::clone(&identity), events.clone());
         tokio::spawn(async move {
-            let shaken = timeout(HANDSHAKE, handshake(&mut stream, &identity, false, None)).await;
+            let result = timeout(HANDSHAKE_TIMEOUT, handshake(&mut stream, &identity, false, None)).await;
             drop(permit);
-            match shaken.unwrap_or(Err(LinkError::Slow)) {
+            match result.unwrap_or(Err(LinkError::Timeout)) {
                 Ok(peer) => {
                     let (in_use, _) = oneshot::channel();
                     let connected = Connected {
@@ -325,7 +326,7 @@ pub async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, even
                     let _closing = events.send(Event::Connected(connected)).await;
                 }
                 Err(error @ (LinkError::Chain(_) | LinkError::Genesis(_))) => {
-                    tracing::warn!(%caller, %error, "refused a caller");
+                    tracing::warn!(%caller, %error, "rejected an inbound connection");
                 }
                 Err(error) => tracing::debug!(%caller, %error, "no link"),
             }
@@ -336,13 +337,13 @@ pub async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, even
 /// A link in use. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Link {
-    /// Who is at the other end.
+    /// The peer's identity.
     pub peer: PeerInfo,
-    /// This side dialled.
+    /// Whether this side dialed.
     pub dialed: bool,
-    /// Tells this link from former ones to the same peer.
+    /// Distinguishes this link from earlier links to the same peer.
     pub number: u64,
-    /// When it began.
+    /// The time at which the link was established.
     pub since: Instant,
     queue: mpsc::Sender<Frame>,
     queued: Arc<AtomicUsize>,
@@ -361,7 +362,7 @@ impl Link {
             in_use,
         } = connected;
         let (read_half, write_half) = stream.into_split();
-        let (queue, frames) = mpsc::channel(QUEUE.0);
+        let (queue, frames) = mpsc::channel(QUEUE_LIMITS.0);
         let queued = Arc::new(AtomicUsize::new(0));
         let from = peer.address;
         let reader = tokio::spawn(read_all(read_half, from, number, events.clone()));
@@ -379,11 +380,12 @@ impl Link {
         }
     }
 
-    /// Queues a frame. False when the link cannot keep up or has ended: it should be dropped.
+    /// Queues a frame. Returns `false` if the link is closed or cannot keep up, in which case the caller should drop
+    /// it.
     #[must_use]
     pub fn send(&self, frame: &Frame) -> bool {
         let queued = self.queued.fetch_add(frame.0.len(), Ordering::Relaxed);
-        queued + frame.0.len() <= QUEUE.1 && self.queue.try_send(frame.clone()).is_ok()
+        queued + frame.0.len() <= QUEUE_LIMITS.1 && self.queue.try_send(frame.clone()).is_ok()
     }
 }
 
@@ -412,8 +414,7 @@ async fn read_all(half: OwnedReadHalf, from: Address, number: u64, events: mpsc:
     let _closing = events.send(closed).await;
 }
 
-/// Writes what is queued, many frames at once. A write that hangs fills the queue, and a full
-/// queue ends the link.
+/// Writes queued frames in batches. A blocked write fills the queue, and a full queue closes the link.
 async fn write_all(mut half: OwnedWriteHalf, mut frames: mpsc::Receiver<Frame>, queued: Arc<AtomicUsize>) {
     let mut buffer = Vec::new();
     while let Some(frame) = frames.recv().await {
@@ -449,7 +450,7 @@ mod tests {
         }
     }
 
-    async fn shake(
+    async fn run_handshake(
         one: Identity,
         two: Identity,
         expected: Option<Address>,
@@ -468,34 +469,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nodes_of_one_chain_know_each_other() {
+    async fn handshake_identifies_both_nodes() {
         let (one, two) = (identity(1, "c", 1), identity(2, "c", 1));
         let (one_id, two_id) = (one.address, two.address);
-        let (dialed, listened) = shake(one, two, Some(two_id)).await;
+        let (dialed, listened) = run_handshake(one, two, Some(two_id)).await;
         assert_eq!(dialed.unwrap().address, two_id);
         assert_eq!(listened.unwrap().address, one_id);
     }
 
     #[tokio::test]
-    async fn others_are_refused() {
-        let (dialed, _) = shake(identity(1, "c", 1), identity(2, "d", 1), None).await;
+    async fn handshake_rejects_wrong_chain_genesis_or_identity() {
+        let (dialed, _) = run_handshake(identity(1, "c", 1), identity(2, "d", 1), None).await;
         assert!(matches!(dialed, Err(LinkError::Chain(chain)) if chain == "d"));
-        let (dialed, _) = shake(identity(1, "c", 1), identity(2, "c", 2), None).await;
+        let (dialed, _) = run_handshake(identity(1, "c", 1), identity(2, "c", 2), None).await;
         assert!(matches!(dialed, Err(LinkError::Genesis(_))));
-        let (dialed, _) = shake(identity(1, "c", 1), identity(2, "c", 1), Some(Hex::ZERO)).await;
+        let (dialed, _) = run_handshake(identity(1, "c", 1), identity(2, "c", 1), Some(Hex::ZERO)).await;
         assert!(matches!(dialed, Err(LinkError::Identity)));
-        let (dialed, _) = shake(identity(1, "c", 1), identity(1, "c", 1), None).await;
+        let (dialed, _) = run_handshake(identity(1, "c", 1), identity(1, "c", 1), None).await;
         assert!(
             matches!(dialed, Err(LinkError::Identity)),
-            "a node is no peer of itself"
+            "a node cannot peer with itself"
         );
     }
 
     #[tokio::test]
-    async fn a_stolen_key_needs_its_secret() {
+    async fn handshake_requires_the_private_key() {
         let mut thief = identity(2, "c", 1);
         let victim = identity(3, "c", 1);
-        // Says the victim's key, signs with its own.
+        // Presents the victim's public key but signs with its own.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         thief.name = "thief".into();

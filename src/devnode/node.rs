@@ -1,19 +1,18 @@
-//! The node itself: one task that owns everything, takes one event at a time, and drives the
-//! consensus core.
+//! The node: one task that owns all state, handles one event at a time and drives the consensus core.
 //!
-//! - **Links and gossip.** What is for all nodes is passed on by each node that had not seen it,
-//!   so any connected topology works. A new link is first sent what belongs to the height in work.
-//! - **Consensus** is fed only on nodes that are validators of the height; the others follow by
-//!   committed blocks. Inputs are queued and never fed from inside an effect.
-//! - **Sync.** Every node tells its height each second and on each new block. Who is behind asks
-//!   one that is ahead for blocks, and checks their certificates.
+//! - **Links and gossip.** Each node forwards a broadcast the first time it receives it, so any connected topology
+//!   works. A new peer first receives the messages of the current height.
+//! - **Consensus** runs only on the validators of a height; other nodes follow by syncing committed blocks. Inputs are
+//!   queued and never processed from inside an effect.
+//! - **Sync.** Every node announces its height each second and on each new block. A node that is behind requests blocks
+//!   from a peer that is ahead and verifies their certificates.
 
-mod checked;
+mod byzantine;
 mod effects;
 mod gossip;
 mod heights;
-mod misinform;
 mod sync;
+mod verifier;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
@@ -30,9 +29,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use trialnet_model::misbehave::{Misbehaviour, Spec};
 
-use self::checked::Checked;
-use self::gossip::Seen;
-use self::misinform::Late;
+use self::byzantine::DelayedMessage;
+use self::gossip::SeenFrames;
+use self::verifier::Verifier;
 use super::app::Mempool;
 use super::codec::{Base64, Flood, Gossip, StoredBlock};
 use super::ledger::{Ledger, Wal};
@@ -41,49 +40,49 @@ use super::net::{self, Connected, Identity, Link};
 use super::types::{Address, Block, Ctx, Hash, Height, Validator, address_of};
 use super::{Config, Error, Home, rpc};
 
-/// How often the height is told.
-const BEACON: Duration = Duration::from_secs(1);
-/// Messages are kept for so many heights ahead, and at most so many a height.
-const RECENT: (u64, usize) = (8, 1_024);
-/// A node that has come to its last height serves the others for so long.
+/// The interval between height announcements.
+const BEACON_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of future heights for which messages are kept, and the maximum number of messages per height.
+const RECENT_LIMITS: (u64, usize) = (8, 1_024);
+/// How long a node keeps serving its peers after reaching its halt height.
 const LINGER: Duration = Duration::from_secs(1);
-/// The first height waits so long for two thirds of the peers to be linked.
-const GATHER: Duration = Duration::from_millis(500);
+/// How long the first height waits for links to two thirds of the peers.
+const PEER_WAIT: Duration = Duration::from_millis(500);
 
-/// What happens to a node.
+/// An event that the node handles.
 #[derive(Debug)]
 pub enum Event {
     /// A handshake succeeded.
     Connected(Connected),
-    /// A frame came.
+    /// A frame arrived.
     Frame {
-        /// From whom.
+        /// The sender.
         from: Address,
-        /// Over which link.
+        /// The link number.
         link: u64,
-        /// What it carries.
+        /// The frame's payload.
         payload: Vec<u8>,
     },
-    /// A link ended.
+    /// A link closed.
     Closed {
-        /// With whom.
+        /// The peer.
         from: Address,
-        /// Which one.
+        /// The link number.
         link: u64,
-        /// Why.
+        /// The reason.
         problem: String,
     },
-    /// A request came.
+    /// An RPC request arrived.
     Rpc(rpc::Request),
 }
 
-/// SIGTERM and SIGINT, heard from the very start.
-pub(super) struct Stop {
+/// Handlers for SIGTERM and SIGINT, installed at startup.
+pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Stop {
+impl StopSignals {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -91,7 +90,7 @@ impl Stop {
         })
     }
 
-    /// Waits for either. Cancelling loses nothing.
+    /// Waits for either signal. Cancel-safe.
     pub(super) async fn wait(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -100,8 +99,8 @@ impl Stop {
     }
 }
 
-/// Opens the ports, starts the node, and runs it until it is told to stop.
-pub(super) async fn run(home: Home, mut stop: Stop) -> Result<(), Error> {
+/// Opens the ports and runs the node until it is stopped.
+pub(super) async fn run(home: Home, mut stop: StopSignals) -> Result<(), Error> {
     let (events, mut incoming) = mpsc::channel(4_096);
     let p2p = listen("p2p", &home.config.p2p_listen).await?;
     let mut node = Node::open(home, events.clone())?;
@@ -109,8 +108,8 @@ pub(super) async fn run(home: Home, mut stop: Stop) -> Result<(), Error> {
     let identity = Arc::clone(&node.host.identity);
     tasks.spawn(net::keep_listening(identity, p2p, events.clone()));
     for peer in &node.host.config.peers {
-        let (gate, linked) = watch::channel(false);
-        node.host.gates.insert(peer.public_key.address(), gate);
+        let (link_watch, linked) = watch::channel(false);
+        node.host.link_watches.insert(peer.public_key.address(), link_watch);
         let identity = Arc::clone(&node.host.identity);
         tasks.spawn(net::keep_dialing(identity, peer.clone(), events.clone(), linked));
     }
@@ -125,7 +124,7 @@ pub(super) async fn run(home: Home, mut stop: Stop) -> Result<(), Error> {
             sleep_until(opens).await;
             match listen("rpc", &address).await {
                 Ok(listener) => rpc::serve(listener, events).await,
-                Err(error) => tracing::error!(%error, "no RPC"),
+                Err(error) => tracing::error!(%error, "cannot start the RPC server"),
             }
         });
     }
@@ -133,12 +132,12 @@ pub(super) async fn run(home: Home, mut stop: Stop) -> Result<(), Error> {
         let deadline = node.deadline();
         tokio::select! {
             biased;
-            () = stop.wait() => if node.ends()? { return Ok(()) },
-            () = sleep_until(deadline) => node.on_time(),
+            () = stop.wait() => if node.on_stop_signal()? { return Ok(()) },
+            () = sleep_until(deadline) => node.on_timer(),
             Some(event) = incoming.recv() => node.on_event(event),
         }
         node.drive()?;
-        if node.host.ends.is_some_and(|at| at <= Instant::now()) {
+        if node.host.exit_at.is_some_and(|at| at <= Instant::now()) {
             return Ok(());
         }
     }
@@ -161,7 +160,7 @@ pub struct Node {
     host: Host,
 }
 
-/// All of a node but the consensus core, which asks it for effects.
+/// All node state except the consensus core. Handles the core's effects.
 struct Host {
     config: Config,
     identity: Arc<Identity>,
@@ -170,59 +169,60 @@ struct Host {
     wal: Wal,
     mempool: Mempool,
     misbehaviours: Misbehaviours,
-    /// In milliseconds since 1970.
+    /// The genesis time, in Unix milliseconds.
     genesis_time: u64,
     timeouts: LinearTimeouts,
-    /// Set when the node cannot go on.
+    /// Set when the node cannot continue.
     fatal: Option<Error>,
 
-    // The height in work.
-    working: Height,
-    /// This node is a validator of it.
-    active: bool,
+    // The current height.
+    current_height: Height,
+    /// Whether this node is a validator at the current height.
+    is_validator: bool,
     queue: VecDeque<Input<Ctx>>,
     timers: Vec<(Instant, Height, Timeout)>,
-    /// The core waits for a block to propose.
+    /// The height and round for which the core is waiting for a block to propose.
     wants_block: Option<(Height, Round)>,
-    /// The core is done with the height.
+    /// Whether the core has finished the height.
     finished: bool,
-    /// The blocks that may be decided on.
+    /// The candidate blocks of the height.
     blocks: HashMap<Hash, Block>,
     /// The block whose certificate the core is checking.
     syncing: Option<Block>,
-    checked: Checked,
+    verifier: Verifier,
 
-    /// The validators of the genesis, in its order.
+    /// The genesis validators, in genesis order.
     genesis_order: Vec<Address>,
-    /// When the link to each was lost last; only while this node may deadlock by it.
-    lost: HashMap<Address, Instant>,
-    /// Consensus has stopped for good.
+    /// The time at which the link to each peer was last lost. Tracked only for the `deadlock` misbehavior.
+    link_lost_at: HashMap<Address, Instant>,
+    /// Whether the `deadlock` misbehavior has stopped consensus.
     deadlocked: bool,
-    /// When the process ends by itself.
-    crash: Option<Instant>,
-    /// Memory that is never given back.
+    /// The time at which the `crash-loop` misbehavior exits the process.
+    crash_at: Option<Instant>,
+    /// Memory leaked by the `leak-memory` misbehavior.
     leaked: Vec<Vec<u8>>,
-    /// What is held back.
-    later: Vec<Late>,
-    /// Blocks of the height in work that conspirators have proposed, and the ones of which their victims hear.
+    /// Messages delayed by a misbehavior.
+    delayed: Vec<DelayedMessage>,
+    /// For the `fork` misbehavior: maps each block that a colluding node proposed at this height to the block shown to
+    /// the victims.
     forged: HashMap<Hash, Hash>,
-    /// When the node ends, once it has come to its last height.
-    ends: Option<Instant>,
+    /// The time at which the node exits, set once it reaches its halt height.
+    exit_at: Option<Instant>,
 
     // Links.
     peers: BTreeMap<Address, Peer>,
-    gates: HashMap<Address, watch::Sender<bool>>,
+    link_watches: HashMap<Address, watch::Sender<bool>>,
     links_made: u64,
-    seen: Seen,
+    seen_frames: SeenFrames,
     /// Messages of heights that are not committed yet.
     recent: BTreeMap<Height, Vec<Gossip>>,
-    /// The same that were for this node alone.
-    aside: BTreeMap<Height, Vec<Gossip>>,
+    /// Messages of uncommitted heights that were sent to this node only.
+    private_messages: BTreeMap<Height, Vec<Gossip>>,
     repeats: u32,
     next_beacon: Instant,
-    /// When consensus begins even if few peers are linked; none once it has begun.
-    begin: Option<Instant>,
-    sync: Sync,
+    /// The time at which consensus starts even with few peers. `None` once it has started.
+    start_at: Option<Instant>,
+    sync: SyncState,
 }
 
 struct Peer {
@@ -230,29 +230,29 @@ struct Peer {
     tip: Height,
 }
 
-/// The state of catching up.
+/// The state of block sync.
 #[derive(Default)]
-struct Sync {
-    asked: Option<(Address, Instant)>,
+struct SyncState {
+    pending_request: Option<(Address, Instant)>,
     blocks: VecDeque<(Address, StoredBlock)>,
     behind_since: Option<Instant>,
-    /// Peers that had nothing or sent rubbish, until when they are not asked.
-    shunned: HashMap<Address, Instant>,
-    /// When to look again.
-    check: Option<Instant>,
-    /// Nobody is asked before: everyone has sent blocks that are bad for this node.
-    rest: Option<Instant>,
-    /// Blocks were taken since the node last was at the tip.
+    /// Peers that sent no blocks or invalid ones, with the time until which they are avoided.
+    avoided: HashMap<Address, Instant>,
+    /// The time of the next sync check.
+    next_check: Option<Instant>,
+    /// The time until which sync is paused because every peer sent blocks that this node rejects.
+    paused_until: Option<Instant>,
+    /// Whether blocks were synced since the node was last at the tip.
     caught_up: bool,
 }
 
-/// Milliseconds since 1970.
+/// Converts a time to Unix milliseconds.
 fn millis(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The time-outs that a configuration means; each grows by half of itself with every round.
+/// Returns the consensus timeouts for a configuration. Each grows by half its base value per round.
 fn timeouts(config: &Config) -> LinearTimeouts {
     let block = config.block_time;
     let ms = Duration::from_millis;
@@ -273,50 +273,50 @@ fn timeouts(config: &Config) -> LinearTimeouts {
     }
 }
 
-// What the RPC asks.
+// Accessors for the RPC.
 impl Node {
-    /// The committed blocks and the state.
+    /// Returns the committed blocks and the application state.
     pub fn ledger(&self) -> &Ledger {
         &self.host.ledger
     }
 
-    /// The transactions that wait.
+    /// Returns the pending transactions.
     pub fn mempool(&self) -> &Mempool {
         &self.host.mempool
     }
 
-    /// Who this node is.
+    /// Returns this node's identity.
     pub fn identity(&self) -> &Identity {
         &self.host.identity
     }
 
-    /// The links there are.
+    /// Returns the open links.
     pub fn links(&self) -> impl Iterator<Item = &Link> {
         self.host.peers.values().map(|peer| &peer.link)
     }
 
-    /// What is set to go wrong.
+    /// Returns the enabled misbehaviors.
     pub fn misbehaviours(&self) -> &Misbehaviours {
         &self.host.misbehaviours
     }
 
-    /// The state's hash after the last committed block, as this node has it.
+    /// Returns this node's application hash after the last committed block.
     pub fn app_hash(&self) -> Hash {
         self.host.app_hash()
     }
 
-    /// Whether one has begun.
+    /// Returns whether a misbehavior is active.
     pub fn misbehaves(&self, kind: Misbehaviour) -> bool {
         self.host.misbehaves(kind)
     }
 
-    /// Whether a peer is more than one block ahead; a node that lags on purpose denies it.
+    /// Returns whether a peer is more than one block ahead. Always `false` with the `lag` misbehavior.
     pub fn catching_up(&self) -> bool {
         let best = self.host.best_tip();
         best.0 > self.host.ledger.height().0 + 1 && !self.misbehaves(Misbehaviour::Lag)
     }
 
-    /// Height, round and step in work; the round is 0 while none has begun.
+    /// Returns the current height, round and step. The round is 0 until one has started.
     pub fn position(&self) -> (Height, u32, u8) {
         let driver = &self.core.driver;
         // The numbers of CometBFT's RoundStepType.
@@ -334,14 +334,14 @@ impl Node {
         (self.core.height(), self.core.round().as_u32().unwrap_or(0), step)
     }
 
-    /// Whose turn it is to propose.
+    /// Returns the proposer of the current round.
     pub fn proposer(&self) -> &Validator {
         let (height, round, _) = self.position();
         let set = self.host.ledger.app().validators(height);
         set.proposer(height, Round::new(round))
     }
 
-    /// Takes a transaction that was checked; false when there is no room.
+    /// Adds a validated transaction to the mempool and broadcasts it. Returns `false` if the mempool is full.
     pub fn submit(&mut self, tx: Vec<u8>) -> bool {
         if !self.host.mempool.add(tx.clone()) {
             return false;
@@ -350,37 +350,37 @@ impl Node {
         true
     }
 
-    /// Misbehave from now on, or from the height it says.
+    /// Enables a misbehavior, either now or from the height in its spec.
     pub fn misbehave(&mut self, spec: Spec) {
-        tracing::warn!(%spec, "told to misbehave");
+        tracing::warn!(%spec, "misbehavior enabled");
         let committed = self.host.ledger.height().0;
         let alone = self.host.misbehaves(Misbehaviour::Alone);
         self.host.misbehaviours.set(spec, committed);
         if alone != self.host.misbehaves(Misbehaviour::Alone) {
-            self.host.begin_again();
+            self.host.restart_height();
         }
     }
 
-    /// Behave from now on.
+    /// Clears all misbehaviors.
     pub fn behave(&mut self) {
-        tracing::warn!("told to behave");
-        let held = self.host.held();
+        tracing::warn!("misbehaviors cleared");
+        let suspended = self.host.is_suspended();
         let frozen = self.host.misbehaves(Misbehaviour::Freeze);
         let alone = self.host.misbehaves(Misbehaviour::Alone);
         self.host.misbehaviours.clear();
         self.host.deadlocked = false;
-        self.host.crash = None;
+        self.host.crash_at = None;
         self.host.leaked.clear();
-        self.host.sync.rest = None;
-        self.host.sync.shunned.clear();
+        self.host.sync.paused_until = None;
+        self.host.sync.avoided.clear();
         if alone {
-            self.host.begin_again();
+            self.host.restart_height();
         }
         if frozen {
             self.host.thaw();
         }
-        if held {
-            self.host.feed_recent(self.host.working);
+        if suspended {
+            self.host.feed_recent(self.host.current_height);
             self.host.feed_sync();
             self.host.sync_if_behind();
         }
@@ -388,7 +388,7 @@ impl Node {
 }
 
 impl Node {
-    /// Reads the disk and is then where the node was when it ended.
+    /// Restores the node's state from disk.
     fn open(home: Home, events: mpsc::Sender<Event>) -> Result<Self, Error> {
         let Home {
             data,
@@ -436,18 +436,18 @@ impl Node {
         );
         let now = Instant::now();
         let crash = misbehaviours.time(Misbehaviour::CrashLoop, 0).map(|after| now + after);
-        // Alone, or taking up a height: there is nobody to wait for, or something to say.
-        let gather = if config.peers.is_empty() && set.as_slice().len() == 1 {
+        // A sole validator without peers has nothing to wait for.
+        let peer_wait = if config.peers.is_empty() && set.as_slice().len() == 1 {
             Duration::ZERO
         } else {
-            GATHER
+            PEER_WAIT
         };
         let host = Host {
             genesis_time: millis(genesis.genesis_time),
             timeouts: timeouts(&config),
-            checked: Checked {
+            verifier: Verifier {
                 chain_id: identity.chain_id.clone(),
-                good: HashSet::new(),
+                valid: HashSet::new(),
             },
             config,
             identity: Arc::new(identity),
@@ -457,16 +457,16 @@ impl Node {
             mempool: Mempool::default(),
             misbehaviours,
             genesis_order,
-            lost: HashMap::new(),
+            link_lost_at: HashMap::new(),
             deadlocked: false,
-            crash,
+            crash_at: crash,
             leaked: Vec::new(),
-            later: Vec::new(),
+            delayed: Vec::new(),
             forged: HashMap::new(),
-            ends: None,
+            exit_at: None,
             fatal: None,
-            working: Height(0),
-            active: false,
+            current_height: Height(0),
+            is_validator: false,
             queue: VecDeque::new(),
             timers: Vec::new(),
             wants_block: None,
@@ -474,15 +474,15 @@ impl Node {
             blocks: HashMap::new(),
             syncing: None,
             peers: BTreeMap::new(),
-            gates: HashMap::new(),
+            link_watches: HashMap::new(),
             links_made: 0,
-            seen: Seen::default(),
+            seen_frames: SeenFrames::default(),
             recent: BTreeMap::new(),
-            aside: BTreeMap::new(),
+            private_messages: BTreeMap::new(),
             repeats: 0,
             next_beacon: now,
-            begin: Some(now + gather),
-            sync: Sync::default(),
+            start_at: Some(now + peer_wait),
+            sync: SyncState::default(),
         };
         let mut node = Self {
             core: State::new(Ctx, height, set, params, 4, 64),
@@ -492,19 +492,19 @@ impl Node {
         Ok(node)
     }
 
-    /// Takes up a height that was in work, with what the log holds of it.
+    /// Resumes an unfinished height from the write-ahead log.
     fn replay(&mut self, height: Height, replay: Vec<Input<Ctx>>) -> Result<(), Error> {
         if replay.is_empty() {
-            self.host.wal.replayed();
+            self.host.wal.finish_replay();
             return Ok(());
         }
-        // Someone may wait for what is in the log.
-        self.host.begin = None;
+        // Start at once, because peers may be waiting for messages in the log.
+        self.host.start_at = None;
         self.host.begin_height(height);
         self.process_next()?;
         self.core.index_wal_entries(&replay);
         for input in replay {
-            // The log holds only what was checked.
+            // The log holds only validated inputs.
             if let Input::ProposedValue(value, _) = &input {
                 self.host.blocks.insert(value.value.hash(), value.value.clone());
             }
@@ -512,57 +512,57 @@ impl Node {
             self.process_next()?;
         }
         self.core.reset_entries_index();
-        self.host.wal.replayed();
+        self.host.wal.finish_replay();
         Ok(())
     }
 
-    /// The process is asked to end: whether it does.
-    fn ends(&self) -> Result<bool, Error> {
+    /// Handles a stop signal and returns whether the process should exit.
+    fn on_stop_signal(&self) -> Result<bool, Error> {
         if self.misbehaves(Misbehaviour::CrashOnTerm) {
-            return Err(self.host.crashed());
+            return Err(self.host.crash_error());
         }
         let stays = self.misbehaves(Misbehaviour::IgnoreTerm);
         if stays {
-            tracing::warn!("goes on although it was asked to end, as told");
+            tracing::warn!("ignoring SIGTERM (misbehavior)");
         }
         Ok(!stays)
     }
 
-    /// Until when nothing happens by itself.
+    /// Returns the time of the next timer.
     fn deadline(&self) -> Instant {
         let host = &self.host;
-        let held = host.held();
-        let timers = host.timers.iter().filter(|_| !held).map(|(at, ..)| *at);
+        let suspended = host.is_suspended();
+        let timers = host.timers.iter().filter(|_| !suspended).map(|(at, ..)| *at);
         timers
-            .chain(host.begin)
-            .chain(host.crash)
-            .chain(host.next_late())
-            .chain(host.ends)
-            .chain(host.sync.check.filter(|_| !held))
+            .chain(host.start_at)
+            .chain(host.crash_at)
+            .chain(host.next_delayed_at())
+            .chain(host.exit_at)
+            .chain(host.sync.next_check.filter(|_| !suspended))
             .fold(host.next_beacon, Instant::min)
     }
 
-    /// Does what is due.
-    fn on_time(&mut self) {
+    /// Handles the timers that are due.
+    fn on_timer(&mut self) {
         let now = Instant::now();
         let host = &mut self.host;
         if now >= host.next_beacon {
-            host.next_beacon = now + BEACON;
-            host.tell_tip();
+            host.next_beacon = now + BEACON_INTERVAL;
+            host.broadcast_tip();
             host.sync_if_behind();
         }
-        if host.begin.is_some_and(|at| now >= at) {
-            host.begin_first();
+        if host.start_at.is_some_and(|at| now >= at) {
+            host.begin_first_height();
         }
-        if host.crash.is_some_and(|at| now >= at) {
-            host.fatal = Some(host.crashed());
+        if host.crash_at.is_some_and(|at| now >= at) {
+            host.fatal = Some(host.crash_error());
         }
-        host.send_late();
-        if host.held() {
+        host.send_delayed();
+        if host.is_suspended() {
             return;
         }
-        if host.sync.check.is_some_and(|at| now >= at) {
-            host.sync.check = None;
+        if host.sync.next_check.is_some_and(|at| now >= at) {
+            host.sync.next_check = None;
             host.sync_if_behind();
         }
         let height = self.core.height();
@@ -579,7 +579,7 @@ impl Node {
             Event::Closed { from, link, problem } => {
                 if self.host.peers.get(&from).is_some_and(|p| p.link.number == link) {
                     self.host.drop_link(&from, &problem);
-                    self.host.lost(from);
+                    self.host.on_link_lost(from);
                 }
             }
             Event::Frame { from, link, payload } => {
@@ -593,21 +593,21 @@ impl Node {
                     arguments,
                     reply,
                 } = request;
-                let answer = rpc::answer(self, &method, &arguments);
-                // Who asked may be gone.
-                let _gone = reply.send(answer);
+                let response = rpc::respond(self, &method, &arguments);
+                // The client may have disconnected.
+                let _gone = reply.send(response);
             }
         }
     }
 
-    /// Feeds the core until there is nothing more to feed.
+    /// Passes queued inputs to the core until none are left.
     fn drive(&mut self) -> Result<(), Error> {
         loop {
             if let Some(error) = self.host.fatal.take() {
                 return Err(error);
             }
-            self.host.end_at_last();
-            if self.host.held() {
+            self.host.check_halt_height();
+            if self.host.is_suspended() {
                 return Ok(());
             }
             if let Some((height, round)) = self.host.wants_block.take()
@@ -641,7 +641,7 @@ impl Node {
             input: input,
             state: core,
             metrics: &(),
-            with: effect => Ok::<_, io::Error>(host.effect(effect))
+            with: effect => Ok::<_, io::Error>(host.handle_effect(effect))
         );
         match result {
             Ok(()) => Ok(()),
@@ -654,7 +654,7 @@ impl Node {
                 problem: error.to_string(),
             }),
             Err(error) => {
-                tracing::warn!(%error, "consensus refused an input");
+                tracing::warn!(%error, "consensus rejected an input");
                 Ok(())
             }
         }

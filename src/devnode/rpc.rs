@@ -1,8 +1,8 @@
-//! The RPC, in CometBFT's shape: GET with arguments in the URI, or POST of a JSON-RPC request.
+//! The CometBFT-compatible RPC: GET with arguments in the URI, or POST with a JSON-RPC request.
 //!
-//! The server only takes requests apart; the node answers them ([`answer`]), so that all of an
-//! answer is of one moment. Heights are strings, hashes upper-case hexadecimal, byte fields of the
-//! ABCI base64. Beyond CometBFT's there are `/misbehave?spec="…"` and `/behave`.
+//! The server only parses requests. The node task handles them ([`respond`]), so each response is a consistent
+//! snapshot. Heights are strings, hashes are upper-case hex, and ABCI byte fields are base64. `/misbehave?spec="…"` and
+//! `/behave` are additions to CometBFT's methods.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,9 +28,9 @@ use super::codec::StoredBlock;
 use super::node::{Event, Node};
 use super::types::{Block, Hash, Header, Height, Hex, ValidatorSet, hash_parts, sha256};
 
-/// The largest request body, in bytes.
+/// The maximum size of a request body, in bytes.
 const MAX_BODY: usize = 1024 * 1024;
-/// The most block headers in one answer, as in CometBFT.
+/// The maximum number of block headers per response, as in CometBFT.
 const MAX_METAS: u64 = 20;
 
 /// The methods, in the order in which `/` lists them.
@@ -53,31 +53,31 @@ const METHODS: [&str; 16] = [
     "behave",
 ];
 
-/// A request on its way to the node.
+/// A request that is passed to the node task.
 #[derive(Debug)]
 pub struct Request {
     /// The method, without a slash.
     pub method: String,
     /// Its arguments.
     pub arguments: Arguments,
-    /// Where the answer goes.
+    /// The channel for the response.
     pub reply: oneshot::Sender<Reply>,
 }
 
-/// The node's answer.
+/// The node's response.
 #[derive(Debug)]
 pub enum Reply {
     /// The result.
     Result(Value),
     /// An error.
     Error(RpcError),
-    /// Nothing, ever: the node misbehaves.
+    /// No response at all, because of the `hang` misbehavior.
     Never,
-    /// Something else in place of this result: the node misbehaves.
-    Nonsense(Misbehaviour, Value),
+    /// A result that the given misbehavior replaces with an invalid response.
+    Corrupted(Misbehaviour, Value),
 }
 
-/// An error as JSON-RPC has it.
+/// A JSON-RPC error.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RpcError {
     code: i32,
@@ -107,7 +107,7 @@ impl RpcError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Arguments {
     values: BTreeMap<String, String>,
-    /// Bytes are base64, as in a POST; in a URI they are `"text"` or `0xHEX`.
+    /// Whether bytes are base64, as in a POST. In a URI they are `"text"` or `0xHEX`.
     base64: bool,
 }
 
@@ -132,7 +132,7 @@ impl Arguments {
         Self { values, base64: true }
     }
 
-    /// An argument without the quotes that a URI puts around text.
+    /// Returns an argument without the quotes that surround text in a URI.
     fn text(&self, name: &str) -> Option<&str> {
         let value = self.values.get(name)?.as_str();
         let bare = value.strip_prefix('"').and_then(|v| v.strip_suffix('"'));
@@ -143,7 +143,7 @@ impl Arguments {
         let Some(text) = self.text(name) else {
             return Ok(None);
         };
-        let bad = || RpcError::arguments(format!("{name}: '{text}' is no height"));
+        let bad = || RpcError::arguments(format!("{name}: '{text}' is not a valid height"));
         text.parse().map(Some).map_err(|_| bad())
     }
 
@@ -166,15 +166,15 @@ impl Arguments {
     }
 }
 
-/// Serves the RPC for ever, after the delay.
+/// Serves the RPC indefinitely.
 pub async fn serve(listener: TcpListener, events: mpsc::Sender<Event>) {
     let router = Router::new().fallback(handle).with_state(events);
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| {
-        // Without it answers are only slower.
+        // A failure only makes responses slower.
         let _slower = stream.set_nodelay(true);
     });
     if let Err(error) = axum::serve(listener, router).await {
-        tracing::error!(%error, "the RPC server ended");
+        tracing::error!(%error, "the RPC server stopped");
     }
 }
 
@@ -194,20 +194,20 @@ async fn handle(State(events): State<mpsc::Sender<Event>>, request: HttpRequest)
             let method = request.uri().path().trim_matches('/').to_owned();
             match Query::<BTreeMap<String, String>>::try_from_uri(request.uri()) {
                 Ok(query) => (json!(-1), method, Arguments::from_uri(query.0)),
-                Err(error) => return refuse(json!(-1), RpcError::arguments(error.to_string())),
+                Err(error) => return error_response(json!(-1), RpcError::arguments(error.to_string())),
             }
         }
         Method::POST => match read_json(request).await {
             Ok(json) => (json.id, json.method, Arguments::from_json(&json.params)),
-            Err(error) => return refuse(json!(-1), error),
+            Err(error) => return error_response(json!(-1), error),
         },
         _ => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
     };
     if !METHODS.contains(&method.as_str()) {
-        let body = format!("no such method; there are: {}\n", METHODS.join(", "));
+        let body = format!("no such method; valid methods: {}\n", METHODS.join(", "));
         return (StatusCode::NOT_FOUND, body).into_response();
     }
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     let request = Request {
         method,
         arguments,
@@ -216,11 +216,13 @@ async fn handle(State(events): State<mpsc::Sender<Event>>, request: HttpRequest)
     if events.send(Event::Rpc(request)).await.is_err() {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
-    match answer.await {
+    match response.await {
         Ok(Reply::Result(result)) => Json(json!({ "jsonrpc": "2.0", "id": id, "result": result })).into_response(),
-        Ok(Reply::Error(error)) => refuse(id, error),
+        Ok(Reply::Error(error)) => error_response(id, error),
         Ok(Reply::Never) => std::future::pending().await,
-        Ok(Reply::Nonsense(how, result)) => nonsense(how, &json!({ "jsonrpc": "2.0", "id": id, "result": result })),
+        Ok(Reply::Corrupted(how, result)) => {
+            corrupted_response(how, &json!({ "jsonrpc": "2.0", "id": id, "result": result }))
+        }
         Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
@@ -236,38 +238,38 @@ async fn read_json(request: HttpRequest) -> Result<JsonRequest, RpcError> {
     })
 }
 
-fn refuse(id: Value, error: RpcError) -> Response {
+fn error_response(id: Value, error: RpcError) -> Response {
     let RpcError { code, message, data } = error;
     let error = json!({ "code": code, "message": message, "data": data });
     let body = Json(json!({ "jsonrpc": "2.0", "id": id, "error": error }));
     (StatusCode::INTERNAL_SERVER_ERROR, body).into_response()
 }
 
-/// What a node that misbehaves gives in place of an answer.
-fn nonsense(how: Misbehaviour, answer: &Value) -> Response {
+/// Builds the invalid response that a misbehavior sends instead of the real one.
+fn corrupted_response(how: Misbehaviour, response: &Value) -> Response {
     match how {
         Misbehaviour::EndlessBody => {
             let spaces = Bytes::from_static(&[b' '; 16 * 1024]);
             Body::from_stream(stream::repeat_with(move || Ok::<_, io::Error>(spaces.clone()))).into_response()
         }
         Misbehaviour::HalfBody => {
-            let mut half = answer.to_string().into_bytes();
+            let mut half = response.to_string().into_bytes();
             half.truncate(half.len() / 2);
-            // The connection ends with the error.
-            let parts = [Ok(Bytes::from(half)), Err(io::Error::other("as told"))];
+            // The error closes the connection.
+            let parts = [Ok(Bytes::from(half)), Err(io::Error::other("misbehavior"))];
             Body::from_stream(stream::iter(parts)).into_response()
         }
-        Misbehaviour::WrongTypes => Json(twisted(answer)).into_response(),
+        Misbehaviour::WrongTypes => Json(with_wrong_types(response)).into_response(),
         Misbehaviour::Redirect => (StatusCode::FOUND, [(LOCATION, "/elsewhere")]).into_response(),
         _ => "<html><body>502 Bad Gateway</body></html>".into_response(),
     }
 }
 
-/// The same keys with values of other types.
-fn twisted(value: &Value) -> Value {
+/// Returns the same keys with values of other types.
+fn with_wrong_types(value: &Value) -> Value {
     match value {
         Value::Object(members) => {
-            let twist = |(key, value): (&String, &Value)| (key.clone(), twisted(value));
+            let twist = |(key, value): (&String, &Value)| (key.clone(), with_wrong_types(value));
             Value::Object(members.iter().map(twist).collect())
         }
         Value::String(_) => json!([true]),
@@ -276,24 +278,24 @@ fn twisted(value: &Value) -> Value {
     }
 }
 
-/// Answers a request.
-pub fn answer(node: &mut Node, method: &str, arguments: &Arguments) -> Reply {
+/// Handles a request on the node task.
+pub fn respond(node: &mut Node, method: &str, arguments: &Arguments) -> Reply {
     let control = matches!(method, "misbehave" | "behave" | "misbehaviours");
     if !control {
         if node.misbehaves(Misbehaviour::Hang) {
             return Reply::Never;
         }
-        if let Some(how) = node.misbehaviours().nonsense(node.ledger().height().0) {
-            return Reply::Nonsense(how, result(node, method, arguments).unwrap_or_default());
+        if let Some(how) = node.misbehaviours().response_fault(node.ledger().height().0) {
+            return Reply::Corrupted(how, call_method(node, method, arguments).unwrap_or_default());
         }
     }
-    match result(node, method, arguments) {
+    match call_method(node, method, arguments) {
         Ok(result) => Reply::Result(result),
         Err(error) => Reply::Error(error),
     }
 }
 
-fn result(node: &mut Node, method: &str, arguments: &Arguments) -> Result<Value, RpcError> {
+fn call_method(node: &mut Node, method: &str, arguments: &Arguments) -> Result<Value, RpcError> {
     match method {
         "health" => Ok(json!({})),
         "status" => Ok(status(node)),
@@ -316,9 +318,9 @@ fn result(node: &mut Node, method: &str, arguments: &Arguments) -> Result<Value,
             let spec: Spec = text
                 .parse()
                 .map_err(|error: trialnet_model::misbehave::SpecError| RpcError::arguments(error.to_string()))?;
-            if spec.what.at_start() {
-                let name = spec.what.name();
-                return Err(RpcError::arguments(format!("{name} takes effect at the start only")));
+            if spec.kind.is_startup_only() {
+                let name = spec.kind.name();
+                return Err(RpcError::arguments(format!("{name} only takes effect at startup")));
             }
             node.misbehave(spec);
             Ok(misbehaviours(node))
@@ -337,13 +339,13 @@ fn misbehaviours(node: &Node) -> Value {
     json!({ "misbehaviours": specs })
 }
 
-/// The height that the node shows.
-fn shown_height(node: &Node) -> u64 {
+/// Returns the height that the node reports.
+fn reported_height(node: &Node) -> u64 {
     node.misbehaviours().reported_height(node.ledger().height().0)
 }
 
-/// The hash that the node shows for a block.
-fn shown_hash(node: &Node, height: u64, hash: Hash) -> Hash {
+/// Returns the block hash that the node reports.
+fn reported_hash(node: &Node, height: u64, hash: Hash) -> Hash {
     if node.misbehaviours().lies_about(Misbehaviour::WrongHash, height) {
         hash_parts("another block", &[&hash.0])
     } else {
@@ -351,8 +353,8 @@ fn shown_hash(node: &Node, height: u64, hash: Hash) -> Hash {
     }
 }
 
-/// The parent that the node shows for a block.
-fn shown_parent(node: &Node, height: u64, parent: Hash) -> Hash {
+/// Returns the parent hash that the node reports.
+fn reported_parent(node: &Node, height: u64, parent: Hash) -> Hash {
     if node.misbehaviours().lies_about(Misbehaviour::WrongParent, height) {
         hash_parts("another parent", &[&parent.0])
     } else {
@@ -360,10 +362,10 @@ fn shown_parent(node: &Node, height: u64, parent: Hash) -> Hash {
     }
 }
 
-/// The state's hash that the node shows for a height.
-fn shown_app_hash(node: &Node, height: u64, hash: Hash) -> Hash {
+/// Returns the application hash that the node reports for a height.
+fn reported_app_hash(node: &Node, height: u64, hash: Hash) -> Hash {
     let set = node.misbehaviours();
-    if set.is(Misbehaviour::AppHash, height) {
+    if set.is_active(Misbehaviour::AppHash, height) {
         hash_parts("another state", &[&hash.0])
     } else {
         hash
@@ -381,9 +383,9 @@ fn stored(node: &Node, height: u64) -> Result<(StoredBlock, Block), RpcError> {
     }
 }
 
-/// The height that is asked for, or the newest.
-fn wanted(node: &Node, arguments: &Arguments) -> Result<u64, RpcError> {
-    let newest = shown_height(node);
+/// Returns the requested height, or the latest one by default.
+fn requested_height(node: &Node, arguments: &Arguments) -> Result<u64, RpcError> {
+    let newest = reported_height(node);
     match arguments.height("height")? {
         None => Ok(newest),
         Some(0) => Err(RpcError::internal("height must be greater than 0, but got 0")),
@@ -394,7 +396,7 @@ fn wanted(node: &Node, arguments: &Arguments) -> Result<u64, RpcError> {
     }
 }
 
-/// The state's hash after a height.
+/// Returns the application hash after a height.
 fn app_hash_after(node: &Node, height: u64) -> Result<Hash, RpcError> {
     let ledger = node.ledger();
     let hash = if height >= ledger.height().0 {
@@ -402,7 +404,7 @@ fn app_hash_after(node: &Node, height: u64) -> Result<Hash, RpcError> {
     } else {
         stored(node, height + 1)?.1.header().app_hash
     };
-    Ok(shown_app_hash(node, height, hash))
+    Ok(reported_app_hash(node, height, hash))
 }
 
 fn time(ms: u64) -> String {
@@ -410,7 +412,7 @@ fn time(ms: u64) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// Hashes of what does not exist are empty, as in CometBFT.
+/// Formats a hash. The zero hash is empty, as in CometBFT.
 fn hash_or_empty(hash: Hash) -> String {
     if hash == Hex::ZERO {
         String::new()
@@ -429,15 +431,15 @@ fn node_info(id: &super::types::Address, network: &str, version: &str, moniker: 
 }
 
 fn status(node: &Node) -> Value {
-    let height = shown_height(node);
+    let height = reported_height(node);
     let committed = node.ledger().height().0;
-    let says = |what| node.misbehaviours().word(what, committed);
+    let claimed = |what| node.misbehaviours().word(what, committed);
     let (hash, app_hash, time_ms) = match stored(node, height) {
         Ok((_, block)) => {
             let header = block.header();
-            // The header's is the one after the block before.
-            let app_hash = shown_app_hash(node, height.saturating_sub(1), header.app_hash);
-            let hash = shown_hash(node, height, block.hash());
+            // A header holds the application hash after the previous block.
+            let app_hash = reported_app_hash(node, height.saturating_sub(1), header.app_hash);
+            let hash = reported_hash(node, height, block.hash());
             (hash.to_string(), app_hash.to_string(), header.time_ms)
         }
         Err(_) => (String::new(), String::new(), 0),
@@ -450,8 +452,8 @@ fn status(node: &Node) -> Value {
     json!({
         "node_info": node_info(
             &identity.address,
-            says(Misbehaviour::SaysChain).unwrap_or(&identity.chain_id),
-            says(Misbehaviour::SaysVersion).unwrap_or(&identity.version),
+            claimed(Misbehaviour::SaysChain).unwrap_or(&identity.chain_id),
+            claimed(Misbehaviour::SaysVersion).unwrap_or(&identity.version),
             &identity.name,
         ),
         "sync_info": {
@@ -508,7 +510,7 @@ fn header_json(node: &Node, header: &Header) -> Value {
         "chain_id": chain_id,
         "height": height.to_string(),
         "time": time(*time_ms),
-        "last_block_id": { "hash": hash_or_empty(shown_parent(node, height.0, *parent)) },
+        "last_block_id": { "hash": hash_or_empty(reported_parent(node, height.0, *parent)) },
         "app_hash": app_hash,
         "data_hash": data_hash,
         "validators_hash": validators_hash,
@@ -517,7 +519,7 @@ fn header_json(node: &Node, header: &Header) -> Value {
 }
 
 fn blockchain(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
-    let newest = shown_height(node);
+    let newest = reported_height(node);
     let max = arguments.height("maxHeight")?.filter(|max| *max > 0);
     let max = max.unwrap_or(newest).min(newest);
     let min = arguments.height("minHeight")?.unwrap_or(1).max(1);
@@ -531,7 +533,7 @@ fn blockchain(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
     for height in (min..=max).rev() {
         let (_, block) = stored(node, height)?;
         metas.push(json!({
-            "block_id": { "hash": shown_hash(node, height, block.hash()) },
+            "block_id": { "hash": reported_hash(node, height, block.hash()) },
             "header": header_json(node, block.header()),
             "num_txs": block.txs().len().to_string(),
         }));
@@ -555,13 +557,13 @@ fn commit_json(node: &Node, stored: &StoredBlock, block: &Block) -> Value {
     json!({
         "height": height.to_string(),
         "round": stored.round,
-        "block_id": { "hash": shown_hash(node, height, block.hash()) },
+        "block_id": { "hash": reported_hash(node, height, block.hash()) },
         "signatures": signatures,
     })
 }
 
 fn block(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
-    let height = wanted(node, arguments)?;
+    let height = requested_height(node, arguments)?;
     let (_, block) = stored(node, height)?;
     let last_commit = match stored(node, height.saturating_sub(1)) {
         Ok((before, block)) => commit_json(node, &before, &block),
@@ -569,7 +571,7 @@ fn block(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
     };
     let txs: Vec<String> = block.txs().iter().map(|tx| BASE64.encode(tx)).collect();
     Ok(json!({
-        "block_id": { "hash": shown_hash(node, height, block.hash()) },
+        "block_id": { "hash": reported_hash(node, height, block.hash()) },
         "block": {
             "header": header_json(node, block.header()),
             "data": { "txs": txs },
@@ -580,7 +582,7 @@ fn block(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
 }
 
 fn commit(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
-    let height = wanted(node, arguments)?;
+    let height = requested_height(node, arguments)?;
     let (stored, block) = stored(node, height)?;
     Ok(json!({
         "signed_header": {
@@ -602,7 +604,7 @@ fn tx_result(node: &Node, height: u64, index: u32) -> Value {
 }
 
 fn block_results(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
-    let height = wanted(node, arguments)?;
+    let height = requested_height(node, arguments)?;
     let (_, block) = stored(node, height)?;
     let results: Vec<Value> = (0_u32..)
         .zip(block.txs())
@@ -616,7 +618,7 @@ fn block_results(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> 
 }
 
 fn abci_info(node: &Node) -> Value {
-    let height = shown_height(node);
+    let height = reported_height(node);
     let hash = app_hash_after(node, height).unwrap_or(Hex::ZERO);
     json!({
         "response": {
@@ -630,8 +632,8 @@ fn abci_info(node: &Node) -> Value {
 }
 
 fn validators(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
-    // Those of the next height are settled too, and before the first block there is nothing else.
-    let newest = shown_height(node) + 1;
+    // The next height's validators are already final, and before the first block they are the only ones.
+    let newest = reported_height(node) + 1;
     let height = match arguments.height("height")? {
         Some(height) if height == 0 || height > newest => {
             return Err(RpcError::internal(format!(
@@ -639,15 +641,15 @@ fn validators(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
             )));
         }
         Some(height) => height,
-        // As CometBFT: the latest that are known are those of the next height.
+        // As in CometBFT, the latest known validators are those of the next height.
         None => newest,
     };
     let set: &ValidatorSet = node.ledger().app().validators(Height(height));
-    let nobody = node.misbehaves(Misbehaviour::NoValidators);
+    let hide_all = node.misbehaves(Misbehaviour::NoValidators);
     let list: Vec<Value> = set
         .as_slice()
         .iter()
-        .filter(|_| !nobody)
+        .filter(|_| !hide_all)
         .map(|validator| {
             json!({
                 "address": validator.address,
@@ -713,7 +715,7 @@ fn tx(node: &Node, arguments: &Arguments) -> Result<Value, RpcError> {
         .ok()
         .filter(|_| !forgotten)
         .and_then(|hash| node.ledger().find_tx(&Hex(hash)))
-        .filter(|(height, _)| height.0 <= shown_height(node));
+        .filter(|(height, _)| height.0 <= reported_height(node));
     let Some((height, index)) = found else {
         return Err(RpcError::internal(format!("tx ({shown}) not found")));
     };
@@ -737,7 +739,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_a_uri() {
+    fn parses_uri_arguments() {
         assert_eq!(uri("tx", "\"a=b\"").bytes("tx").unwrap(), b"a=b");
         assert_eq!(uri("tx", "0x613D62").bytes("tx").unwrap(), b"a=b");
         for bad in ["a=b", "0xZZ", "", "\"\""] {
@@ -750,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_a_post() {
+    fn parses_post_arguments() {
         let arguments = Arguments::from_json(&json!({ "tx": "YT1i", "height": 3, "x": null }));
         assert_eq!(arguments.bytes("tx").unwrap(), b"a=b");
         assert_eq!(arguments.height("height").unwrap(), Some(3));

@@ -1,8 +1,8 @@
-//! What the chain is made of: heights, addresses, validators, blocks, votes, proposals, and how
-//! the consensus core sees them ([`Ctx`]).
+//! The chain's data types (heights, addresses, validators, blocks, votes and proposals) and their binding to the
+//! consensus core ([`Ctx`]).
 //!
-//! Hashes are SHA-256, signatures ed25519 over the bytes that the `*_sign_bytes` functions give;
-//! an address is the first 20 bytes of the SHA-256 of the public key, as in CometBFT.
+//! Hashes are SHA-256, and signatures are ed25519 over the output of the `*_sign_bytes` functions. An address is the
+//! first 20 bytes of the SHA-256 of the public key, as in CometBFT.
 
 use core::{NilOrVal, Round, SignedExtension, VoteType};
 use std::collections::HashSet;
@@ -15,10 +15,10 @@ use arc_malachitebft_signing_ed25519::{Ed25519, PublicKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The highest power one validator may have: sums of many, times three, stay within 64 bits.
+/// The maximum power of one validator, chosen so that three times the total power fits in 64 bits.
 pub const MAX_POWER: u64 = 1 << 40;
 
-/// A block height; the first block has 1, and 0 means that there is none yet.
+/// A block height. The first block has height 1, and 0 means that there is no block yet.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Height(pub u64);
@@ -57,7 +57,7 @@ pub type Hash = Hex<32>;
 pub type Address = Hex<20>;
 
 impl<const N: usize> Hex<N> {
-    /// All bytes zero: "nothing comes before this".
+    /// The all-zero value, which marks the absence of a predecessor.
     pub const ZERO: Self = Self([0; N]);
 }
 
@@ -98,7 +98,7 @@ impl<'de, const N: usize> Deserialize<'de> for Hex<N> {
 
 impl core::Address for Address {}
 
-/// The SHA-256 of the parts, each with its length before it, so that no two lists collide.
+/// Returns the SHA-256 of the length-prefixed parts, so that different lists cannot collide.
 pub fn hash_parts(domain: &str, parts: &[&[u8]]) -> Hash {
     let mut hasher = Sha256::new();
     for part in std::iter::once(domain.as_bytes()).chain(parts.iter().copied()) {
@@ -108,12 +108,12 @@ pub fn hash_parts(domain: &str, parts: &[&[u8]]) -> Hash {
     Hex(hasher.finalize().into())
 }
 
-/// The plain SHA-256 of some bytes: what identifies a transaction.
+/// Returns the plain SHA-256 of some bytes, which identifies a transaction.
 pub fn sha256(bytes: &[u8]) -> Hash {
     Hex(Sha256::digest(bytes).into())
 }
 
-/// The address that belongs to a public key.
+/// Returns the address of a public key.
 pub fn address_of(key: &PublicKey) -> Address {
     let mut address = [0; 20];
     address.copy_from_slice(&Sha256::digest(key.as_bytes())[..20]);
@@ -123,18 +123,18 @@ pub fn address_of(key: &PublicKey) -> Address {
 /// One validator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Validator {
-    /// The name in the genesis; of one that joined by a transaction, its address.
+    /// The name in the genesis, or the address if the validator joined by a transaction.
     pub name: String,
     /// Derived from the key.
     pub address: Address,
-    /// Checks its votes.
+    /// The key that verifies its votes.
     pub key: PublicKey,
     /// Its voting power, at least 1 and at most [`MAX_POWER`].
     pub power: u64,
 }
 
 impl Validator {
-    /// A validator with the address that belongs to its key.
+    /// Creates a validator and derives its address from its key.
     pub fn new(name: &str, key: PublicKey, power: u64) -> Self {
         Self {
             name: name.to_owned(),
@@ -168,15 +168,15 @@ struct SetInner {
     validators: Vec<Validator>,
     total: u64,
     hash: Hash,
-    /// Whose turn it is, as indices into `validators`; used round and round.
+    /// The repeating proposer schedule, as indices into `validators`.
     turns: Vec<u16>,
 }
 
-/// No more turns than this in one cycle; greater powers are scaled down to it.
+/// The maximum length of the proposer schedule. Larger powers are scaled down to fit.
 const MAX_TURNS: u64 = 2_000;
 
 impl ValidatorSet {
-    /// Sorts the validators and works out whose turn it is when.
+    /// Sorts the validators and computes the proposer schedule.
     pub fn new(mut validators: Vec<Validator>) -> Self {
         validators.sort_by(|a, b| b.power.cmp(&a.power).then(a.address.cmp(&b.address)));
         let mut bytes = Vec::with_capacity(validators.len() * 40);
@@ -187,27 +187,27 @@ impl ValidatorSet {
         Self(Arc::new(SetInner {
             total: validators.iter().map(|v| v.power).sum(),
             hash: hash_parts("validators", &[&bytes]),
-            turns: turns(&validators),
+            turns: proposer_schedule(&validators),
             validators,
         }))
     }
 
-    /// The validators in their order.
+    /// Returns the validators in order.
     pub fn as_slice(&self) -> &[Validator] {
         &self.0.validators
     }
 
-    /// The hash that block headers carry.
+    /// Returns the hash that block headers carry.
     pub fn hash(&self) -> Hash {
         self.0.hash
     }
 
-    /// The validator with this address.
+    /// Returns the validator with this address.
     pub fn get(&self, address: &Address) -> Option<&Validator> {
         self.0.validators.iter().find(|v| v.address == *address)
     }
 
-    /// Who proposes at this height and round: by turns, each as often as its power says.
+    /// Returns the proposer of a height and round. Validators take turns in proportion to their power.
     pub fn proposer(&self, height: Height, round: Round) -> &Validator {
         let round = u64::from(round.as_u32().unwrap_or(0));
         let turn = height.0.wrapping_add(round) % self.0.turns.len() as u64;
@@ -216,8 +216,9 @@ impl ValidatorSet {
     }
 }
 
-/// One cycle of turns: smooth weighted round robin, which spreads the turns of the strong evenly.
-fn turns(validators: &[Validator]) -> Vec<u16> {
+/// Computes one cycle of the proposer schedule by smooth weighted round robin, which spreads each validator's turns
+/// evenly.
+fn proposer_schedule(validators: &[Validator]) -> Vec<u16> {
     let gcd = validators.iter().fold(0, |acc, v| gcd(acc, v.power)).max(1);
     let mut weights: Vec<u64> = validators.iter().map(|v| v.power / gcd).collect();
     let total: u64 = weights.iter().sum();
@@ -267,7 +268,7 @@ impl core::ValidatorSet<Ctx> for ValidatorSet {
     }
 }
 
-/// The head of a block; its hash is the block's.
+/// A block header. Its hash is the block hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
@@ -275,17 +276,17 @@ pub struct Header {
     pub chain_id: String,
     /// The block's height.
     pub height: Height,
-    /// When it was proposed, in milliseconds since 1970; always later than the block before.
+    /// The proposal time in Unix milliseconds, always later than that of the previous block.
     pub time_ms: u64,
-    /// The hash of the block before; zero for the first.
+    /// The hash of the previous block, or zero for the first block.
     pub parent: Hash,
-    /// The application's hash after the block *before*, as in CometBFT.
+    /// The application hash after the *previous* block, as in CometBFT.
     pub app_hash: Hash,
     /// The hash of the transactions.
     pub data_hash: Hash,
     /// The hash of the validators of this height.
     pub validators_hash: Hash,
-    /// Who made the block first.
+    /// The validator that built the block.
     pub proposer: Address,
 }
 
@@ -317,7 +318,7 @@ impl Header {
     }
 }
 
-/// A block: what consensus decides on. Cheap to clone; two are equal when their hashes are.
+/// A block. Cheap to clone, and compared by hash.
 #[derive(Clone)]
 pub struct Block(Arc<BlockInner>);
 
@@ -328,8 +329,8 @@ struct BlockInner {
 }
 
 impl Block {
-    /// A block with the hash that its header gives. Whether the header fits the transactions is
-    /// [checked](Self::data_hash) by who receives it.
+    /// Creates a block and computes its hash from the header. The receiver [checks](Self::data_hash) that the header
+    /// matches the transactions.
     pub fn new(header: Header, txs: Vec<Vec<u8>>) -> Self {
         Self(Arc::new(BlockInner {
             hash: header.hash(),
@@ -338,23 +339,23 @@ impl Block {
         }))
     }
 
-    /// The hash that a header over these transactions must carry.
+    /// Returns the `data_hash` that a header must have for these transactions.
     pub fn data_hash(txs: &[Vec<u8>]) -> Hash {
         let parts: Vec<&[u8]> = txs.iter().map(Vec::as_slice).collect();
         hash_parts("data", &parts)
     }
 
-    /// The block's hash.
+    /// Returns the block's hash.
     pub fn hash(&self) -> Hash {
         self.0.hash
     }
 
-    /// Its header.
+    /// Returns the block's header.
     pub fn header(&self) -> &Header {
         &self.0.header
     }
 
-    /// Its transactions.
+    /// Returns the block's transactions.
     pub fn txs(&self) -> &[Vec<u8>] {
         &self.0.txs
     }
@@ -399,13 +400,13 @@ impl core::Value for Block {
 pub struct Vote {
     /// Prevote or precommit.
     pub kind: VoteType,
-    /// For which height.
+    /// The height of the vote.
     pub height: Height,
-    /// For which round.
+    /// The round of the vote.
     pub round: Round,
-    /// For which block, or nil.
+    /// The block hash, or nil.
     pub value: NilOrVal<Hash>,
-    /// Who votes.
+    /// The voter's address.
     pub voter: Address,
 }
 
@@ -450,15 +451,15 @@ impl core::Vote<Ctx> for Vote {
 /// A proposal, without its signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// For which height.
+    /// The height of the proposal.
     pub height: Height,
-    /// For which round.
+    /// The round of the proposal.
     pub round: Round,
     /// The round in which the block already had a quorum of prevotes, or nil.
     pub pol_round: Round,
     /// The block.
     pub block: Block,
-    /// Who proposes.
+    /// The proposer's address.
     pub proposer: Address,
 }
 
@@ -488,7 +489,7 @@ impl core::Proposal<Ctx> for Proposal {
     }
 }
 
-/// Proposals travel in one piece, so a part of one never exists.
+/// An uninhabited proposal part, because proposals are sent whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoPart {}
 
@@ -561,7 +562,7 @@ impl core::Context for Ctx {
     }
 }
 
-/// The bytes that a voter signs.
+/// Returns the bytes that a voter signs.
 pub fn vote_sign_bytes(chain_id: &str, vote: &Vote) -> Hash {
     let kind = match vote.kind {
         VoteType::Prevote => b"prevote".as_slice(),
@@ -584,7 +585,7 @@ pub fn vote_sign_bytes(chain_id: &str, vote: &Vote) -> Hash {
     )
 }
 
-/// The bytes that a proposer signs.
+/// Returns the bytes that a proposer signs.
 pub fn proposal_sign_bytes(chain_id: &str, proposal: &Proposal) -> Hash {
     hash_parts(
         "proposal",
@@ -599,19 +600,19 @@ pub fn proposal_sign_bytes(chain_id: &str, proposal: &Proposal) -> Hash {
     )
 }
 
-/// The first entries of `signers` whose power together is more than two thirds: enough to prove a
-/// commit, and nobody need check more. Entries by unknown or repeated signers are left out.
-pub fn enough_signers<T>(set: &ValidatorSet, signers: Vec<T>, address: impl Fn(&T) -> Address) -> Vec<T> {
+/// Returns the shortest prefix of `signers` with more than two thirds of the power, which is enough to prove a commit.
+/// Unknown and duplicate signers are skipped.
+pub fn quorum_signers<T>(set: &ValidatorSet, signers: Vec<T>, address: impl Fn(&T) -> Address) -> Vec<T> {
     let total = core::ValidatorSet::<Ctx>::total_voting_power(set);
     let mut seen = HashSet::new();
     let mut power = 0_u64;
     let mut kept = Vec::new();
     for signer in signers {
-        let who = address(&signer);
-        let Some(validator) = set.get(&who) else {
+        let signer_address = address(&signer);
+        let Some(validator) = set.get(&signer_address) else {
             continue;
         };
-        if power * 3 > total * 2 || !seen.insert(who) {
+        if power * 3 > total * 2 || !seen.insert(signer_address) {
             continue;
         }
         power += validator.power;
@@ -657,7 +658,7 @@ mod tests {
             assert_eq!(
                 next,
                 &set.proposer(Height(height), Round::new(1)).address,
-                "a round moves to the next in turn"
+                "the next round has the next proposer"
             );
         }
     }
@@ -666,22 +667,22 @@ mod tests {
     fn huge_powers_are_scaled() {
         let set = set(&[MAX_POWER, 1, 1]);
         assert!(set.0.turns.len() <= 2 * usize::try_from(MAX_TURNS).unwrap());
-        for wanted in ["v0", "v1", "v2"] {
-            assert!((1..5_000).any(|h| set.proposer(Height(h), Round::new(0)).name == wanted));
+        for name in ["v0", "v1", "v2"] {
+            assert!((1..5_000).any(|h| set.proposer(Height(h), Round::new(0)).name == name));
         }
     }
 
     #[test]
-    fn a_commit_needs_no_more_than_the_first_two_thirds() {
+    fn commit_keeps_only_a_quorum_of_signers() {
         let set = set(&[10, 10, 10, 10]);
         let all: Vec<Address> = set.as_slice().iter().map(|v| v.address).collect();
-        assert_eq!(enough_signers(&set, all.clone(), |a| *a).len(), 3);
+        assert_eq!(quorum_signers(&set, all.clone(), |a| *a).len(), 3);
         let with_noise = vec![all[0], all[0], Hex([9; 20]), all[1], all[2]];
-        assert_eq!(enough_signers(&set, with_noise, |a| *a), all[..3].to_vec());
+        assert_eq!(quorum_signers(&set, with_noise, |a| *a), all[..3].to_vec());
     }
 
     #[test]
-    fn sign_bytes_tell_votes_apart() {
+    fn sign_bytes_differ_by_vote_type_and_chain() {
         let vote = Vote {
             kind: VoteType::Prevote,
             height: Height(3),

@@ -1,250 +1,276 @@
-//! The seams to where nodes run: a [`Deployer`] makes and removes them, [`NodeOps`] acts on them.
+//! The backend traits: a [`Deployer`] creates and removes nodes, and [`NodeOps`] acts on them.
 //!
-//! Making nodes and acting on nodes are apart, because nodes may also be found (made by somebody else). A backend never
-//! knows what chain it runs. What a backend can do is data ([`Capabilities`]), so that a plan is refused before anything starts.
+//! The traits are separate because trialnet can also attach to nodes that it did not create. A backend never knows
+//! which chain it runs. It declares its [`Capabilities`] as data, so that an unsupported plan is rejected before
+//! anything starts.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use futures::future::BoxFuture;
-use trialnet_chain::endpoint::{Dial, Endpoint};
-use trialnet_model::error::Trouble;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, PacketEvidence, PacketShape, Volley};
+use trialnet_chain::endpoint::{Dialer, Endpoint};
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{
+    LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
+};
 use trialnet_model::process::{NodeState, StressEvidence};
-use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeSpec, Wanted};
+use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Copying, Damage, Digest, VolumeEvidence};
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::{Ms, NodeName, Outage, Removal, Stress};
 
-/// Makes nodes and removes them.
+/// Creates and removes nodes.
 pub trait Deployer: Send + Sync {
-    /// What this backend can do, and why it cannot do the rest.
+    /// Returns the features that this backend does not support, with the reasons.
     fn capabilities(&self) -> &Capabilities;
 
-    /// Sees that there is a place for the nodes, and makes it where that was asked for (a cluster), which takes its own time. Called once, before all else.
-    fn place(&self) -> BoxFuture<'_, Result<(), Trouble>> {
+    /// Checks that the environment for the nodes exists, and creates it if requested (a cluster), which can take long.
+    /// Called once, before any other method.
+    fn prepare_environment(&self) -> BoxFuture<'_, Result<(), InfraError>> {
         Box::pin(async { Ok(()) })
     }
 
     /// Reserves addresses, ports and mount paths for all nodes, before any file is rendered. Called once.
-    fn reserve<'a>(&'a self, wanted: &'a [Wanted], links: &'a [LinkId]) -> BoxFuture<'a, Result<Addresses, Trouble>>;
+    fn reserve<'a>(
+        &'a self,
+        requests: &'a [NodeRequest],
+        links: &'a [LinkId],
+    ) -> BoxFuture<'a, Result<Addresses, InfraError>>;
 
-    /// Runs a job to its end.
-    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, Trouble>>;
+    /// Runs a job to completion.
+    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>>;
 
-    /// Is told what nodes may be replaced by later ([`NodeOps::replace`]), and sees that their programs can be had. Called at most once, after the jobs
-    /// and before `apply`.
+    /// Checks that the binaries are available for the specs that [`NodeOps::replace`] may receive later. Called at most
+    /// once, after the jobs and before `apply`.
     ///
     /// # Errors
-    /// A program that is missing.
-    fn provide<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
+    /// A binary is missing.
+    fn prepare_replacements<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
         let none = later.is_empty();
-        Box::pin(async move { if none { Ok(()) } else { Err(no_replacement("a node")) } })
-    }
-
-    /// Makes the nodes: writes their files, and starts those with `started = true`, in parallel. Returns when each has been
-    /// started, not when it answers. Nothing that started is left behind after an error and `destroy`.
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>>;
-
-    /// Has an observer made beside the nodes by the next `apply`; gives the way to it, which leads somewhere once it runs. It goes with the
-    /// nodes. Called at most once, after `reserve`.
-    ///
-    /// # Errors
-    /// `infra/not-offered` where nothing can run beside the nodes; a target that was not reserved.
-    fn with_observer(&self, observer: &Observer) -> Result<Dial, Trouble> {
-        Err(Trouble {
-            code: "infra/not-offered".to_owned(),
-            node: None,
-            expected: format!("an observer of {} nodes beside them", observer.targets.len()),
-            seen: format!("nothing can run there on the {} backend", self.capabilities().backend),
+        Box::pin(async move {
+            if none {
+                Ok(())
+            } else {
+                Err(replacement_unsupported("a node"))
+            }
         })
     }
 
-    /// What the nodes that are being made still wait for, in words; empty where that is not known.
-    fn waits_for(&self) -> String {
+    /// Creates the nodes: writes their files and, in parallel, starts those with `started = true`. Does not wait for
+    /// them to respond. After an error, `destroy` removes everything that was started.
+    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>>;
+
+    /// Makes the next `apply` deploy an observer next to the nodes, and returns a dialer that works once the observer
+    /// runs. The observer is removed with the nodes. Called at most once, after `reserve`.
+    ///
+    /// # Errors
+    /// `infra/not-offered` if the backend cannot run an observer; a target was not reserved.
+    fn with_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
+        Err(InfraError {
+            code: "infra/not-offered".to_owned(),
+            node: None,
+            expected: format!("an in-cluster observer for {} nodes", observer.targets.len()),
+            seen: format!("the {} backend cannot run one", self.capabilities().backend),
+        })
+    }
+
+    /// Describes why nodes are still pending; empty if unknown.
+    fn pending_reason(&self) -> String {
         String::new()
     }
 
     /// Measures the resources that the run depends on, and returns one that is exhausted (see
     /// [`trialnet_model::exhaustion`]). Called every second from the start of the run until its teardown.
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
         Box::pin(async { None })
     }
 
-    /// Acts on the nodes that were applied.
+    /// Returns the operations on the deployed nodes.
     fn ops(&self) -> std::sync::Arc<dyn NodeOps>;
 
-    /// Reverts every fault, ends every process and removes what was made, node homes included unless `keep_homes`. Idempotent; safe at any moment, also before
-    /// `apply`. The result lists what is left, in words.
+    /// Reverts every fault, terminates every process and removes everything that was created, including node homes
+    /// unless `keep_homes` is set. Idempotent and safe at any time, even before `apply`. Returns a description of each
+    /// leftover.
     fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>>;
 }
 
-/// Acts on nodes. Every method returns when the injector is done; whether it had an effect is for the probes to say.
+/// Operations on nodes. A method returns when the injector is done; the probes verify the effect.
 pub trait NodeOps: Send + Sync {
-    /// Ends all processes of the node, or those of one component, at once (SIGKILL) and holds them down.
-    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Kills all processes of the node, or of one component, with SIGKILL and prevents their restart.
+    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// The same, and leaves what follows to the platform: the kubelet starts the containers again, a process of this machine stays dead.
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Kills like [`Self::kill`], but does not prevent a restart: the kubelet restarts the containers, while a local
+    /// process stays dead.
+    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Removes the node's pod; the platform makes a new one. An error where nodes are no pods.
-    fn remove<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Removes the node's pod, which Kubernetes then recreates. Fails if nodes are not pods.
+    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Strikes the machines of the cluster on which these nodes are. What is done is remembered by the fault's id, also after an error. An error
-    /// where there are no machines, or where another node of the network would be struck too.
-    fn strike_machines<'a>(
+    /// Disrupts the cluster nodes that host these nodes. Changes are tracked by fault ID, even after an error. Fails if
+    /// the backend has no cluster nodes, or if another node of the network would be affected.
+    fn disrupt_kube_nodes<'a>(
         &'a self,
         fault: &'a str,
         nodes: &'a [NodeName],
-        how: MachineStrike,
-    ) -> BoxFuture<'a, Result<(), Trouble>> {
-        let _: (&str, &[NodeName], MachineStrike) = (fault, nodes, how);
-        Box::pin(async { Err(no_machines()) })
+        how: KubeNodeDisruption,
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
+        let _: (&str, &[NodeName], KubeNodeDisruption) = (fault, nodes, how);
+        Box::pin(async { Err(kube_nodes_unsupported()) })
     }
 
-    /// What others than the nodes say of the machines that were struck for a fault: the evidence that they are, or an error. Of those that were only
-    /// cordoned and given back since: that they take pods again.
-    fn struck_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
+    /// Returns evidence, independent of the nodes, that a fault's cluster nodes are disrupted, or else an error. After
+    /// a cordon has been reverted, the evidence is that they are schedulable again.
+    fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         let _: &str = fault;
-        Box::pin(async { Err(no_machines()) })
+        Box::pin(async { Err(kube_nodes_unsupported()) })
     }
 
-    /// Takes back what was done to machines for a fault. Idempotent.
-    fn restore_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    /// Reverts a fault's changes to cluster nodes. Idempotent.
+    fn restore_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         let _: &str = fault;
         Box::pin(async { Ok(()) })
     }
 
-    /// Has the API server of the cluster answer nobody for so long; returns when it answers again. An error where there is none.
-    fn api_outage(&self, time: Ms) -> BoxFuture<'_, Result<(), Trouble>> {
+    /// Makes the API server unavailable for `time`, and returns when it responds again. Fails if the backend has no API
+    /// server.
+    fn api_outage(&self, time: Ms) -> BoxFuture<'_, Result<(), InfraError>> {
         let _: Ms = time;
-        Box::pin(async { Err(no_machines()) })
+        Box::pin(async { Err(kube_nodes_unsupported()) })
     }
 
-    /// Empties the volumes of a node that is down; files that are written once are written again at its next start. Whoever asks records
-    /// the loss.
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Empties the volumes of a node that is down; write-once files are rewritten at its next start. The caller records
+    /// the data loss.
+    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Turns over all bits of bytes in files of a node that is down, where a file is still what it was: asked twice, it is done once.
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), Trouble>> {
-        let asked = damages.len();
-        Box::pin(async move { Err(no_files(node, &format!("{asked} files damaged"))) })
+    /// Inverts bytes in files of a node that is down. Idempotent: a file whose digest has changed is skipped.
+    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+        let count = damages.len();
+        Box::pin(async move { Err(files_unsupported(node, &format!("{count} corrupted files"))) })
     }
 
-    /// Copies the data in the first volume of a node that is down, or puts a copy in their place. Whoever asks records that heights may go back.
-    fn copy<'a>(&'a self, node: &'a str, copying: &'a Copying) -> BoxFuture<'a, Result<(), Trouble>> {
-        let _: &Copying = copying;
-        Box::pin(async move { Err(no_files(node, "a copy of its data")) })
+    /// Saves or restores a snapshot of the first volume of a node that is down. The caller records that heights may
+    /// regress.
+    fn copy<'a>(&'a self, node: &'a str, operation: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+        let _: &SnapshotOp = operation;
+        Box::pin(async move { Err(files_unsupported(node, "a snapshot of its data")) })
     }
 
-    /// What stands in a small file of a node, by its path below the node's first volume.
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
-        Box::pin(async move { Err(no_files(node, file)) })
+    /// Reads a small file by its path relative to the node's first volume.
+    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+        Box::pin(async move { Err(files_unsupported(node, file)) })
     }
 
-    /// The files of a node that a pattern names, below its first volume: read by another than who damages them. In the order of their paths.
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, Trouble>> {
-        Box::pin(async move { Err(no_files(node, pattern)) })
+    /// Returns the digests of the files in the node's first volume that match a pattern, sorted by path. They are read
+    /// independently of the injector.
+    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
+        Box::pin(async move { Err(files_unsupported(node, pattern)) })
     }
 
-    /// Asks all processes of the node to end (SIGTERM), ends them after `grace`, and holds them down. A paused node is resumed first.
-    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Sends SIGTERM to all processes of the node, kills them after `grace`, and prevents their restart. A paused node
+    /// is resumed first.
+    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Starts those components of the node that are down. Starting a node of which all run is an error.
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Starts the node's components that are down. Fails if all are running.
+    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Makes a node that is down another one of the same name, on the same volumes and with the same components, and starts it. What it becomes was
-    /// told to [`Deployer::provide`]. Files that are written once stay as they are.
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), Trouble>> {
-        Box::pin(async move { Err(no_replacement(&spec.name)) })
+    /// Starts a node that is down with a new spec that has the same name, volumes and components. The spec must have
+    /// been passed to [`Deployer::prepare_replacements`]. Write-once files are kept.
+    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
+        Box::pin(async move { Err(replacement_unsupported(&spec.name)) })
     }
 
-    /// Halts all processes of the node (SIGSTOP).
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Pauses all processes of the node (SIGSTOP).
+    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Lets them go on (SIGCONT).
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Resumes all processes of the node (SIGCONT).
+    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Sets the state of every link: those in `shapes` as they say, all others clear. Idempotent.
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), Trouble>>;
+    /// Applies `shapes` to their links and clears all other links. Idempotent.
+    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>>;
 
-    /// Sets what becomes of the packets from one node to another, whoever dialled: those in `shapes` as they say, all others pass. Idempotent.
-    /// An error where packets cannot be lost, unless none have to be.
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), Trouble>> {
+    /// Applies the packet rules in `shapes`, regardless of which node dialed, and clears all others. Idempotent. Fails
+    /// if `shapes` is not empty and the backend cannot filter packets.
+    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
         let none = shapes.is_empty();
-        Box::pin(async move { if none { Ok(()) } else { Err(no_packets()) } })
+        Box::pin(async move { if none { Ok(()) } else { Err(packets_unsupported()) } })
     }
 
-    /// What can be seen of the packets from one node to another from outside the injector: datagrams are sent from the first of each pair
-    /// to the second, and counted there. In the order of the pairs. Where links lead through proxies, it is a stream of as many bytes that is sent over
-    /// them.
+    /// Sends datagrams from the first node of each pair to the second and counts them there, independently of the
+    /// injector. Results are in the order of `pairs`. Proxied links carry a TCP stream of the same size instead.
     fn probe_packets<'a>(
         &'a self,
         pairs: &'a [(NodeName, NodeName)],
-        volley: Volley,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, Trouble>> {
-        let _: (&[(NodeName, NodeName)], Volley) = (pairs, volley);
-        Box::pin(async { Err(no_packets()) })
+        burst: ProbeBurst,
+    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
+        let _: (&[(NodeName, NodeName)], ProbeBurst) = (pairs, burst);
+        Box::pin(async { Err(packets_unsupported()) })
     }
 
-    /// Sets what is used beside each program of the node, by the ids of the faults that want it: what is not in `all` ends. Idempotent. An error where
-    /// nothing can run there, unless nothing has to.
-    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), Trouble>> {
+    /// Sets the stressors in each of the node's containers, keyed by fault ID. Stressors not listed are stopped.
+    /// Idempotent. Fails if `all` is not empty and the backend cannot run stressors.
+    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
         let none = all.is_empty();
-        Box::pin(async move { if none { Ok(()) } else { Err(no_stress(node)) } })
+        Box::pin(async move { if none { Ok(()) } else { Err(stress_unsupported(node)) } })
     }
 
-    /// What the operating system (not the injector) says of what a fault uses beside each program of the node, in the spec's order.
-    fn stressed<'a>(&'a self, node: &'a str, fault: &'a str) -> BoxFuture<'a, Result<Vec<StressEvidence>, Trouble>> {
+    /// Measures a fault's stressor in each component, in spec order. The source is the operating system, not the
+    /// injector.
+    fn probe_stress<'a>(
+        &'a self,
+        node: &'a str,
+        fault: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
         let _: &str = fault;
-        Box::pin(async move { Err(no_stress(node)) })
+        Box::pin(async move { Err(stress_unsupported(node)) })
     }
 
-    /// What the operating system (not the injector) says of the node's processes.
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, Trouble>>;
+    /// Reads the state of the node's processes from the operating system, not from the injector.
+    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>>;
 
-    /// Ends all processes of a node, lets nobody write to its first volume, and starts them again; or (not `on`) lets everybody write again, and starts
-    /// nothing. Idempotent.
-    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), Trouble>> {
+    /// If `on`, terminates the node's processes, makes its first volume read-only and restarts them. Otherwise makes
+    /// the volume writable and starts nothing. Idempotent.
+    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             if on {
-                Err(no_files(node, "a volume that nobody can write to"))
+                Err(files_unsupported(node, "a read-only volume"))
             } else {
                 Ok(())
             }
         })
     }
 
-    /// What the operating system (not the injector) says of a node's first volume, as each of its components sees it, in the spec's order.
-    fn volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, Trouble>> {
-        Box::pin(async move { Err(no_files(node, "a look at its volume")) })
+    /// Checks whether the node's first volume is writable in each component, in spec order. The source is the operating
+    /// system, not the injector.
+    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
+        Box::pin(async move { Err(files_unsupported(node, "the state of its volume")) })
     }
 
-    /// Waits until the pod or a container of the node is another one than now, or gone; what was seen, in words. Never where there are none.
-    fn another<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
+    /// Resolves with a description of the change when the node's pod UID or a container ID changes, or the pod is
+    /// deleted. Never resolves on the local backend.
+    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         let _: &str = node;
         Box::pin(std::future::pending())
     }
 
-    /// What can be seen of these links from outside the injector: a new connection is tried over each, and the bytes that open connections
-    /// have carried so far are read from the operating system.
+    /// Probes links independently of the injector: tries a new connection over each, and reads the byte counters of its
+    /// open connections from the operating system.
     fn probe_links<'a>(
         &'a self,
         links: &'a [LinkId],
-        look: LinkLook,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, Trouble>>;
+        probe: LinkProbeOptions,
+    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>>;
 
-    /// Reads from the operating system which routes the processes of these nodes use to reach each other. `None` if it does
-    /// not list sockets, or if the backend has no link proxies.
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+    /// Reads from the operating system which routes the processes of these nodes use to reach each other. `None` if it
+    /// does not list sockets, or if the backend has no link proxies.
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
         let _: &[NodeName] = nodes;
         Box::pin(async { Ok(None) })
     }
 
-    /// A TCP address on this machine at which a port of a node answers; a tunnel where the node is elsewhere.
-    fn endpoint(&self, node: &str, component: &str, port: &str) -> Result<Endpoint, Trouble>;
+    /// Returns a TCP address on the host that reaches a port of a node, through a port-forward if the node is remote.
+    fn endpoint(&self, node: &str, component: &str, port: &str) -> Result<Endpoint, InfraError>;
 
-    /// The file into which the output of a component is written, all generations, in the run folder.
+    /// Returns the path of a component's log file in the run directory. It covers all generations.
     fn log(&self, node: &str, component: &str) -> PathBuf;
 
     /// Resolves when the node's [log files](Self::log) hold everything that it has written so far. The error is the
@@ -253,89 +279,88 @@ pub trait NodeOps: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Keeps the leases of all faults alive; called every two seconds. When calls stop for the lease's time (ten seconds), whoever
-    /// carries the faults out reverts them by itself.
-    fn renew(&self) -> BoxFuture<'_, Result<(), Trouble>>;
+    /// Renews the leases of all faults. Called every two seconds; if a lease (ten seconds) expires, the injector
+    /// reverts the faults.
+    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>>;
 }
 
-/// The codes with which [`NodeOps::struck_machines`] reports that a cluster node is not in the state that the fault requires.
-/// Any other error means that its state could not be read.
-pub const MACHINE_MISMATCH: [&str; 2] = ["infra/machine-held", "infra/machine-none"];
+/// The codes with which [`NodeOps::probe_kube_nodes`] reports that a cluster node is not in the state that the fault
+/// requires. Any other error means that its state could not be read.
+pub const KUBE_NODE_MISMATCH: [&str; 2] = ["infra/machine-held", "infra/machine-none"];
 
-/// What is done to machines of the cluster.
+/// A disruption of cluster nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MachineStrike {
-    /// They take no more pods, and the pods of the nodes are evicted from them, each asked for again for so long while the disruption budget
-    /// refuses.
+pub enum KubeNodeDisruption {
+    /// Cordon them and evict the nodes' pods. An eviction that the disruption budget blocks is retried for this long.
     Drain(Ms),
-    /// They take no more pods, and who is there stays.
+    /// Mark them unschedulable; running pods stay.
     Cordon,
-    /// They fail.
+    /// Stop or pause them.
     Fail(Outage),
 }
 
-/// The answer of a backend that does not reach the nodes' files.
-fn no_files(node: &str, expected: &str) -> Trouble {
-    Trouble {
+/// Returns the error of a backend that cannot access the nodes' files.
+fn files_unsupported(node: &str, expected: &str) -> InfraError {
+    InfraError {
         code: "infra/not-offered".to_owned(),
         node: Some(node.to_owned()),
         expected: expected.to_owned(),
-        seen: "this backend does not reach the files of its nodes".to_owned(),
+        seen: "this backend cannot access the files of its nodes".to_owned(),
     }
 }
 
-/// An observer that runs beside the nodes.
+/// An observer that runs in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observer {
-    /// Whom it asks: nodes, and the name of the port of each.
+    /// The nodes to poll, each with its port name.
     pub targets: Vec<(NodeName, String)>,
-    /// How it asks; what that means is between it and whoever reads its records.
+    /// Polling settings; opaque to the backend.
     pub settings: serde_json::Value,
 }
 
 /// The error of a backend that does not support packet-level faults.
 #[must_use]
-pub fn no_packets() -> Trouble {
-    Trouble {
+pub fn packets_unsupported() -> InfraError {
+    InfraError {
         code: "infra/not-offered".to_owned(),
         node: None,
-        expected: "a backend that can make packets be lost".to_owned(),
-        seen: "this one cannot".to_owned(),
+        expected: "a backend that can drop packets".to_owned(),
+        seen: "this backend cannot".to_owned(),
     }
 }
 
-fn no_replacement(node: &str) -> Trouble {
-    Trouble {
+fn replacement_unsupported(node: &str) -> InfraError {
+    InfraError {
         code: "infra/not-offered".to_owned(),
         node: None,
         expected: format!("{node} replaced by another version"),
-        seen: "this backend does not replace its nodes".to_owned(),
+        seen: "this backend cannot replace nodes".to_owned(),
     }
 }
 
-fn no_stress(node: &str) -> Trouble {
-    Trouble {
+fn stress_unsupported(node: &str) -> InfraError {
+    InfraError {
         code: "infra/not-offered".to_owned(),
         node: Some(node.to_owned()),
-        expected: "a backend where something can run beside a program, under its limits".to_owned(),
-        seen: "this one has no such place".to_owned(),
+        expected: "a backend that can run stressors within a node's resource limits".to_owned(),
+        seen: "this backend cannot".to_owned(),
     }
 }
 
-fn no_machines() -> Trouble {
-    Trouble {
+fn kube_nodes_unsupported() -> InfraError {
+    InfraError {
         code: "infra/not-offered".to_owned(),
         node: None,
-        expected: "a backend with machines that can be struck".to_owned(),
-        seen: "this one has none".to_owned(),
+        expected: "a backend with cluster nodes that can be disrupted".to_owned(),
+        seen: "this backend has none".to_owned(),
     }
 }
 
-/// How to tear down.
+/// Teardown options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Teardown {
-    /// How long processes have between SIGTERM and SIGKILL; zero: SIGKILL at once.
+    /// The time between SIGTERM and SIGKILL; zero sends SIGKILL immediately.
     pub grace: Ms,
-    /// Leave the node homes for a look.
+    /// Whether to keep the node homes for inspection.
     pub keep_homes: bool,
 }

@@ -1,113 +1,119 @@
-//! What waits for an observer that runs elsewhere.
+//! Orders local events against the records of the in-cluster observer.
 //!
-//! Its records come late: a little always, and for as long as the line to it is down. So judged time is its time: whatever else happens is put
-//! aside with the moment at which it came, and is taken in when the observer has told everything up to that moment. The judge is fed in the order of
-//! time then, ticks included, as if nothing had been late; a gap in the line is no gap in what was observed, and only whoever waits for the judge
-//! waits longer. When the observer stays away for [`LOST`], that is trouble; judged time stands still from then on, so that nothing is found for
-//! want of observations.
+//! The observer's records arrive late: always slightly, and for as long as its connection is down. The judge therefore
+//! runs on the observer's time. Local events are queued with their arrival time, and processed once the observer has
+//! reported everything up to that time. The judge sees all records and ticks in time order, so a connection outage
+//! delays queries but leaves no gap in the observations. An outage of [`OBSERVER_TIMEOUT`] is an infrastructure error;
+//! the judge's clock then stops, so that missing observations cause no findings.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trialnet_chain::observe::line::Told;
+use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_model::Ms;
 use trialnet_model::record::Record;
 
 use super::{Dispatcher, Message};
 
-/// How long nothing may be heard of an observer that was heard before.
-const LOST: Duration = Duration::from_secs(60);
-/// A tick that changes nothing must not become a busy loop.
-const TICK: Ms = Ms(5);
+/// How long a previously connected observer may send nothing.
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The minimum interval between ticks, which prevents a busy loop.
+const MIN_TICK_INTERVAL: Ms = Ms(5);
 
-/// What comes from this machine.
+/// An input that originates on the host.
 #[derive(Debug)]
 pub(super) enum Input {
     Message(Message),
     Record(Record),
 }
 
-/// Whether anything waits for an observer.
+/// Whether inputs wait for the observer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Nothing does: there is no observer elsewhere, or it has not been heard yet.
+    /// Inputs pass through: there is no in-cluster observer, or it has not reported yet.
     #[default]
-    Free,
-    /// Everything does.
-    Holds,
-    /// Nothing does any more, and judged time stands still.
-    Still,
-    /// Nothing does: what is observed is not judged any more.
-    Over,
+    Direct,
+    /// Inputs are queued.
+    Buffering,
+    /// Inputs pass through, and the judge's clock is stopped.
+    Frozen,
+    /// Inputs pass through, and observations are no longer judged.
+    Finished,
 }
 
-/// What waits.
+/// The inputs that wait for the observer.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     state: State,
-    /// In the order in which it came, with the moment.
+    /// The inputs in arrival order, with their arrival times.
     waiting: VecDeque<(Ms, Input)>,
-    /// When the observer was last heard.
-    heard: Option<Instant>,
-    /// Whether the line to it is up.
-    up: bool,
-    /// Why it is not.
-    why: Option<String>,
+    /// When the observer last reported.
+    last_heard: Option<Instant>,
+    /// Whether the connection to the observer is up.
+    connected: bool,
+    /// The reason for the last disconnect.
+    last_error: Option<String>,
 }
 
 impl Backlog {
-    /// What a record is stamped with that came at a moment.
+    /// Returns the timestamp for a record that arrived at `at`.
     pub(super) fn stamp(&self, last: Ms, at: Ms) -> Ms {
-        if self.state == State::Still { last } else { last.max(at) }
+        if self.state == State::Frozen {
+            last
+        } else {
+            last.max(at)
+        }
     }
 
-    /// What is observed from here on is not judged: nothing waits for it.
+    /// Stops waiting for observations, which are no longer judged.
     pub(super) fn end(&mut self) {
-        self.state = State::Over;
+        self.state = State::Finished;
     }
 
-    /// Why an observer that there should be was never heard.
-    pub(super) fn unheard(&self) -> Option<&str> {
-        self.why.as_deref().filter(|_| self.state == State::Free && !self.up)
+    /// Returns the connection error if the observer has never reported.
+    pub(super) fn connect_error(&self) -> Option<&str> {
+        self.last_error
+            .as_deref()
+            .filter(|_| self.state == State::Direct && !self.connected)
     }
 }
 
 impl Dispatcher<'_> {
-    /// When something has to be done although nothing comes.
-    pub(super) fn wakes(&self) -> Option<Instant> {
+    /// Returns the time of the next tick or of the observer timeout.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self.backlog.state {
-            State::Free | State::Over => {
+            State::Direct | State::Finished => {
                 let due = self.judge.next_due()?;
-                Some(self.clock.instant(due.max(self.last + TICK)))
+                Some(self.clock.instant(due.max(self.last + MIN_TICK_INTERVAL)))
             }
-            State::Holds => self.backlog.heard.map(|heard| heard + LOST),
-            State::Still => None,
+            State::Buffering => self.backlog.last_heard.map(|last_heard| last_heard + OBSERVER_TIMEOUT),
+            State::Frozen => None,
         }
     }
 
-    /// That moment has come. True at the end of the run.
-    pub(super) fn woken(&mut self) -> bool {
-        if self.backlog.state != State::Holds {
-            self.now(Record::Tick);
+    /// Handles that deadline. Returns whether the run is over.
+    pub(super) fn on_deadline(&mut self) -> bool {
+        if self.backlog.state != State::Buffering {
+            self.process_now(Record::Tick);
             return false;
         }
-        let why = self.backlog.why.clone().filter(|_| !self.backlog.up);
-        let why = why.unwrap_or_else(|| "the line is up and brings nothing".to_owned());
-        self.lose(format!("nothing for {}: {why}", Ms::from(LOST)))
+        let why = self.backlog.last_error.clone().filter(|_| !self.backlog.connected);
+        let why = why.unwrap_or_else(|| "the connection is up, but no data arrives".to_owned());
+        self.on_observer_lost(format!("no records for {}: {why}", Ms::from(OBSERVER_TIMEOUT)))
     }
 
-    /// Something came from this machine. True at the end of the run.
-    pub(super) fn came(&mut self, input: Input) -> bool {
+    /// Queues or processes a local input. Returns whether the run is over.
+    pub(super) fn on_input(&mut self, input: Input) -> bool {
         let at = self.clock.now();
-        if matches!(input, Input::Message(Message::LetGo)) {
-            return self.let_go();
+        if matches!(input, Input::Message(Message::ReleaseObserver)) {
+            return self.stop_waiting();
         }
-        if self.backlog.state == State::Holds {
+        if self.backlog.state == State::Buffering {
             // The observer may have been deleted too. Waiting for it would delay the cause and report its loss instead.
             if matches!(&input, Input::Record(Record::Trouble { code, .. }) if self.judge.ends_with_deletion(code)) {
                 self.backlog.waiting.push_front((at, input));
-                return self.let_go();
+                return self.stop_waiting();
             }
             self.backlog.waiting.push_back((at, input));
             return false;
@@ -115,51 +121,53 @@ impl Dispatcher<'_> {
         self.handle(input, at)
     }
 
-    /// Something came over the line to an observer elsewhere. True at the end of the run.
-    pub(super) fn told(&mut self, told: Told) -> bool {
-        if matches!(self.backlog.state, State::Still | State::Over) {
+    /// Handles an event from the observer's connection. Returns whether the run is over.
+    pub(super) fn on_observer_event(&mut self, event: StreamEvent) -> bool {
+        if matches!(self.backlog.state, State::Frozen | State::Finished) {
             return false;
         }
-        match told {
-            Told::At(at, record) => {
+        match event {
+            StreamEvent::Record(at, record) => {
                 if self.catch_up(at) {
                     return true;
                 }
-                self.take(record, at);
+                self.process(record, at);
                 false
             }
-            Told::Upto(at) => self.catch_up(at),
-            Told::Up(detail) => {
-                self.backlog.up = true;
+            StreamEvent::Watermark(at) => self.catch_up(at),
+            StreamEvent::Connected(detail) => {
+                self.backlog.connected = true;
                 let connected = true;
-                self.came(Input::Record(Record::Observer { connected, detail }))
+                self.on_input(Input::Record(Record::Observer { connected, detail }))
             }
-            Told::Down(detail) => {
-                self.backlog.why = Some(detail.clone());
-                if !std::mem::take(&mut self.backlog.up) {
+            StreamEvent::Disconnected(detail) => {
+                self.backlog.last_error = Some(detail.clone());
+                if !std::mem::take(&mut self.backlog.connected) {
                     return false;
                 }
-                // The record is seen when the line is back.
-                tracing::warn!("the line to the observer is down: {detail}; nothing is judged until it is back");
+                // The record is processed only after the connection recovers, so log it now.
+                tracing::warn!(
+                    "lost the connection to the observer: {detail}; judging is suspended until it reconnects"
+                );
                 let connected = false;
-                self.came(Input::Record(Record::Observer { connected, detail }))
+                self.on_input(Input::Record(Record::Observer { connected, detail }))
             }
-            Told::Lost(why) => self.lose(why),
+            StreamEvent::Lost(why) => self.on_observer_lost(why),
         }
     }
 
-    /// The observer has told everything up to a moment: takes in what came until then, and ticks between.
+    /// Processes the queued inputs and ticks up to `to`, the time until which the observer's records are complete.
     fn catch_up(&mut self, to: Ms) -> bool {
-        self.backlog.state = State::Holds;
-        self.backlog.heard = Some(Instant::now());
+        self.backlog.state = State::Buffering;
+        self.backlog.last_heard = Some(Instant::now());
         loop {
-            if self.backlog.state != State::Holds {
-                return self.release();
+            if self.backlog.state != State::Buffering {
+                return self.flush();
             }
-            let came = self.backlog.waiting.front().map(|(at, _)| *at).filter(|at| *at <= to);
-            let due = self.judge.next_due().map(|due| due.max(self.last + TICK));
-            match (due.filter(|due| *due <= to), came) {
-                (Some(due), came) if came.is_none_or(|came| due < came) => self.take(Record::Tick, due),
+            let arrived = self.backlog.waiting.front().map(|(at, _)| *at).filter(|at| *at <= to);
+            let due = self.judge.next_due().map(|due| due.max(self.last + MIN_TICK_INTERVAL));
+            match (due.filter(|due| *due <= to), arrived) {
+                (Some(due), arrived) if arrived.is_none_or(|arrived| due < arrived) => self.process(Record::Tick, due),
                 (_, Some(_)) => {
                     if let Some((at, input)) = self.backlog.waiting.pop_front()
                         && self.handle(input, at)
@@ -172,34 +180,34 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Its records cannot be had any more.
-    fn lose(&mut self, why: String) -> bool {
-        if matches!(self.backlog.state, State::Still | State::Over) {
+    /// Records that the observer is lost, and freezes the judge's clock.
+    fn on_observer_lost(&mut self, why: String) -> bool {
+        if matches!(self.backlog.state, State::Frozen | State::Finished) {
             return false;
         }
-        self.backlog.state = State::Still;
-        // Before what waited: none of that is to be judged without the observations that are missing.
-        let trouble = Record::Trouble {
+        self.backlog.state = State::Frozen;
+        // Ahead of the queued inputs, which must not be judged without the missing observations.
+        let error = Record::Trouble {
             code: "infra/observer-lost".to_owned(),
             node: None,
-            expected: "the records of the observer in the cluster".to_owned(),
+            expected: "records from the in-cluster observer".to_owned(),
             seen: why,
         };
-        self.take(trouble, self.last);
-        self.release()
+        self.process(error, self.last);
+        self.flush()
     }
 
-    /// Nobody waits any longer for an observer that is behind.
-    fn let_go(&mut self) -> bool {
-        if self.backlog.state != State::Holds {
+    /// Stops waiting for a lagging observer.
+    fn stop_waiting(&mut self) -> bool {
+        if self.backlog.state != State::Buffering {
             return false;
         }
-        self.backlog.state = State::Still;
-        self.release()
+        self.backlog.state = State::Frozen;
+        self.flush()
     }
 
-    /// Takes in all that waited.
-    fn release(&mut self) -> bool {
+    /// Processes all queued inputs.
+    fn flush(&mut self) -> bool {
         while let Some((at, input)) = self.backlog.waiting.pop_front() {
             if self.handle(input, at) {
                 return true;
@@ -211,12 +219,12 @@ impl Dispatcher<'_> {
     fn handle(&mut self, input: Input, at: Ms) -> bool {
         match input {
             Input::Message(message) => {
-                self.hear(message);
+                self.handle_message(message);
                 false
             }
             Input::Record(record) => {
                 let end = record == Record::End;
-                self.take(record, at);
+                self.process(record, at);
                 end
             }
         }

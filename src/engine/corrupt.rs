@@ -1,4 +1,4 @@
-//! Damage to the files of nodes that are down: a declared loss, which nobody takes back.
+//! Corrupts files of nodes that are down: a declared data loss that is never reverted.
 
 use std::collections::BTreeSet;
 
@@ -10,33 +10,30 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
 use trialnet_model::volume::{Damage, Digest};
 
-use super::steps::{Failure, Network};
+use super::steps::{Network, StepFailure};
 
 impl Network {
-    /// Damages what a step says, and records what another than the injector sees of it.
-    pub(super) async fn corrupt(&self, step: &Corrupt) -> Result<(), Failure> {
+    /// Corrupts the step's files, and records their independently read digests.
+    pub(super) async fn corrupt(&self, step: &Corrupt) -> Result<(), StepFailure> {
         for node in &step.nodes {
-            self.damage(node, step).await.map_err(|seen| Failure::Step {
-                code: "infra/fault-failed",
-                class: Class::Infrastructure,
-                expected: format!("damaged bytes of {} are seen on {node}", step.file),
-                seen,
-            })?;
+            self.corrupt_node(node, step)
+                .await
+                .map_err(|observed| StepFailure::Step {
+                    code: "infra/fault-failed",
+                    class: Class::Infrastructure,
+                    expected: format!("{} is corrupted on {node}", step.file),
+                    seen: observed,
+                })?;
         }
         Ok(())
     }
 
-    async fn damage(&self, node: &str, Corrupt { id, file, bytes, .. }: &Corrupt) -> Result<(), String> {
-        let look = || async {
-            self.ops
-                .digests(node, file)
-                .await
-                .map_err(|trouble| trouble.to_string())
-        };
-        let before = look().await?;
+    async fn corrupt_node(&self, node: &str, Corrupt { id, file, bytes, .. }: &Corrupt) -> Result<(), String> {
+        let read_digests = || async { self.ops.digests(node, file).await.map_err(|error| error.to_string()) };
+        let before = read_digests().await?;
         let seed = |digest: &Digest| format!("{} {id} {node} {}", self.plan.seed, digest.file);
-        let struck = before.iter().filter(|digest| digest.size > 0);
-        let damages: Vec<Damage> = struck
+        let targets = before.iter().filter(|digest| digest.size > 0);
+        let damages: Vec<Damage> = targets
             .map(|digest| Damage {
                 file: digest.file.clone(),
                 sha256: digest.sha256.clone(),
@@ -46,18 +43,18 @@ impl Network {
         if damages.is_empty() {
             return Err(match before.first() {
                 Some(empty) => format!("{} is empty", empty.file),
-                None => "there is no such file".to_owned(),
+                None => "no such file".to_owned(),
             });
         }
         let done = self.ops.corrupt(node, &damages).await;
-        done.map_err(|trouble| trouble.to_string())?;
-        let after = look().await?;
+        done.map_err(|error| error.to_string())?;
+        let after = read_digests().await?;
         for Damage { file, sha256, offsets } in damages {
             let now = after.iter().find(|digest| digest.file == file);
             let Some(now) = now.filter(|now| now.sha256 != sha256) else {
-                return Err(format!("{file} is as it was before"));
+                return Err(format!("{file} is unchanged"));
             };
-            self.desk.record(Record::Node {
+            self.engine.record(Record::Node {
                 node: node.to_owned(),
                 event: NodeEvent::Damaged {
                     file,
@@ -71,13 +68,13 @@ impl Network {
     }
 }
 
-/// So many different bytes of a file, or all of a shorter one, in their order: the seed decides.
+/// Picks `bytes` distinct offsets from the seed, or all offsets of a shorter file, in ascending order.
 fn offsets(seed: &str, size: u64, bytes: u64) -> Vec<u64> {
     let key: [u8; 32] = Sha256::digest(seed).into();
     let mut random = ChaCha8Rng::from_seed(key);
-    let wanted = usize::try_from(bytes.min(size)).unwrap_or(usize::MAX);
+    let count = usize::try_from(bytes.min(size)).unwrap_or(usize::MAX);
     let mut chosen = BTreeSet::new();
-    while chosen.len() < wanted {
+    while chosen.len() < count {
         chosen.insert(random.next_u64() % size);
     }
     chosen.into_iter().collect()
@@ -88,7 +85,7 @@ mod tests {
     use super::offsets;
 
     #[test]
-    fn the_seed_decides_which_bytes() {
+    fn offsets_depend_only_on_the_seed() {
         assert_eq!(offsets("1", 1000, 5), offsets("1", 1000, 5));
         assert_ne!(offsets("1", 1000, 5), offsets("2", 1000, 5));
         let chosen = offsets("1", 1000, 5);

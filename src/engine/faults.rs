@@ -1,14 +1,15 @@
-//! The keeper of faults: one task that injects, verifies, ends and reverts them.
+//! The fault controller: one task that injects, verifies and reverts faults.
 //!
-//! What a node or a link suffers is a pure function of the set of faults that are on ([`want`], [`shapes`]): a node is down while any
-//! fault holds it down, a link is cut while any fault cuts it, latencies add. So overlap, heal and the end of a timed fault are operations on
-//! that set, never an "undo".
+//! The state of each node and link is a pure function of the set of active faults ([`desired_run_state`], [`shapes`]):
+//! a node is down while any fault keeps it down, a link is cut while any fault cuts it, and latencies add up. Overlap,
+//! healing and expiry are therefore operations on that set, never an "undo".
 //!
-//! The task itself never awaits the backend. Jobs apply each change, in order for each node and for the links ([`queue`]).
+//! The task itself never awaits the backend. Jobs apply each change, in order for each node and for the links
+//! ([`queue`]).
 
 mod apply;
-mod looks;
 mod queue;
+mod recheck;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,129 +22,131 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_model::error::Trouble;
-use trialnet_model::link::{FULL_PACKET, LinkId, LinkShape, PacketShape, rate_queue};
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{LinkId, LinkShape, PacketShape, TYPICAL_MTU, rate_queue};
 use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::record::{FaultState, NodeEvent, Record};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::{
-    App, BackendKind, DRAIN, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Plan, REMOVAL, Removal, STOP_GRACE,
-    Start, Stress,
+    App, BackendKind, DRAIN_TIMEOUT, Fault, FaultDuration, FaultKind, Ms, NodeName, OnRestart, Plan, REMOVAL_TIMEOUT,
+    Removal, STOP_GRACE, Start, Stress,
 };
 
 use self::apply::DesiredState;
-use self::looks::{Changes, next_look};
 use self::queue::{Queues, Resource, Ticket};
+use self::recheck::{Changes, next_check_time};
 use self::routes::RouteCheck;
-use super::probe::{Delayed, Force, Miss, Pair, Prober, Samples, until};
-use super::upgrade::{Move, Unmoved, replace};
-use super::{Desk, at, internal, lock};
-use crate::backend::{MachineStrike, NodeOps};
+use super::probe::{ActiveRules, DelayedLink, ExpectedFlow, ProbeFailure, Prober, SampleSize, poll_until};
+use super::upgrade::{BatchError, NodeUpgrade, replace};
+use super::{EngineHandle, internal_error, lock, sleep_until_opt};
+use crate::backend::{KubeNodeDisruption, NodeOps};
 
-/// How long the effect of a fault may take to be seen; and how long, after a revert, what trialnet alone puts back: links, halted processes.
-pub(super) const VERIFY: Ms = Ms::secs(5);
-/// The same where a busy machine hides it for a while: of a delay.
-const PATIENT: Ms = Ms::secs(10);
-/// How long a core has to end by itself when its application is gone.
-const CORE_ENDS: Ms = Ms::secs(3);
-/// How long faults may take to be reverted before a network is removed.
-pub(super) const RELEASE: Ms = Ms::secs(5);
-/// The files that are looked for in a volume that was emptied.
-const LEFT: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
-/// How often a revert is tried.
-const REVERT_TRIES: u32 = 3;
-/// How often it is looked again whether a fault strikes more than it names, where others came meanwhile.
-const LOOKS_AGAIN: u32 = 3;
-/// The pause before the second try; before the third it is twice as long.
-const REVERT_AGAIN: Ms = Ms(300);
-/// What waits longer than this says too late how much passes.
-const LONG: Ms = Ms(250);
+/// The timeout for verifying a fault's effect, and for verifying reverts that depend only on trialnet (links, paused
+/// processes).
+pub(super) const VERIFY_TIMEOUT: Ms = Ms::secs(5);
+/// The verification timeout for delays, which a busy host can mask for a while.
+const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
+/// How long the consensus component has to exit after losing its application.
+const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
+/// The timeout for reverting faults before teardown.
+pub(super) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
+/// The patterns used to look for leftover files in a wiped volume.
+const LEFTOVER_PATTERNS: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
+/// The maximum number of attempts of a revert.
+const REVERT_ATTEMPTS: u32 = 3;
+/// How often to recheck a fault that seems to exceed its scope, if other faults started in the meantime.
+const SCOPE_RECHECKS: u32 = 3;
+/// The backoff before the second attempt; doubled before the third.
+const REVERT_BACKOFF: Ms = Ms(300);
+/// Links with more latency than this are skipped when measuring throughput.
+const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
 
-/// What the keeper is asked to do.
+/// A request to the fault controller.
 #[derive(Debug)]
 pub(super) enum Request {
     /// Inject a fault on resolved targets; reply when its effect is verified.
     Inject(Fault, Vec<NodeName>, oneshot::Sender<Result<(), String>>),
-    /// Replace the nodes of a batch of an upgrade; reply when they answer, or do not.
-    Replace(Fault, Vec<Move>, oneshot::Sender<Result<(), Unmoved>>),
+    /// Upgrade the nodes of a batch; reply when they respond or have failed.
+    Replace(Fault, Vec<NodeUpgrade>, oneshot::Sender<Result<(), BatchError>>),
     /// End faults; reply when the revert is verified.
     Heal(Vec<String>, oneshot::Sender<Result<(), String>>),
-    /// Start nodes, those that never ran before as they are here if they are; reply when they answer.
+    /// Start nodes, using the given specs for those that have never run; reply when they respond.
     Start(Vec<NodeName>, Vec<NodeSpec>, oneshot::Sender<Result<(), String>>),
-    /// End all faults, the last one first.
+    /// Heal all faults, newest first.
     EndAll(oneshot::Sender<Result<(), String>>),
-    /// Look at all faults that are on; reply when that is done.
-    Look(oneshot::Sender<Result<(), String>>),
-    /// From the keeper's own jobs: reply with what has to be seen of a fault under the others that are on now.
-    LookFor(String, oneshot::Sender<Look>),
-    /// Open links and resume nodes, and do not wait: the network is about to be removed.
+    /// Recheck all active faults; reply when done.
+    RecheckAll(oneshot::Sender<Result<(), String>>),
+    /// Internal: reply with the check for a fault, given the other active faults.
+    GetCheck(String, oneshot::Sender<EffectCheck>),
+    /// Clear links and resume nodes without verification, because teardown follows.
     Release(oneshot::Sender<()>),
-    /// Reply with what is on.
-    Tell(oneshot::Sender<Held>),
-    /// From the keeper's own jobs: the effect of a fault was seen at this moment, so its time runs.
-    Runs(String, Instant),
-    /// From the keeper's own jobs: the platform has brought the targets of a fault back, or has not.
-    Returned(String, Result<String, String>),
-    /// From the keeper's own jobs: another pod or container has taken the place of a target of a fault that does not outlast that.
+    /// Reply with the active faults.
+    GetState(oneshot::Sender<FaultSet>),
+    /// Internal: a fault's effect was verified at this instant, which starts its duration.
+    Verified(String, Instant),
+    /// Internal: the result of waiting for Kubernetes to restart a fault's targets.
+    AutoRestarted(String, Result<String, String>),
+    /// Internal: the pod or container of a target was replaced, which ends the fault there.
     Dropped(String, NodeName, String),
-    /// From the keeper's own jobs: nobody suffers a fault any more, and all its targets are back.
-    Over(String),
-    /// From the keeper's own jobs: components of a node are down that should not be.
-    Raise(NodeName),
-    /// From the keeper's own jobs: processes of these nodes were started anew.
-    Remind(Vec<NodeName>),
-    /// From the keeper's own jobs: these faults have been looked at for the last time and end now.
+    /// Internal: a fault has been dropped everywhere, and its targets are up again.
+    FullyDropped(String),
+    /// Internal: start the components of a node that are unexpectedly down.
+    StartComponents(NodeName),
+    /// Internal: these nodes were restarted, so their misbehavior must be set again.
+    ReapplyMisbehavior(Vec<NodeName>),
+    /// Internal: these faults have had their final check; revert them.
     Revert(Vec<String>, oneshot::Sender<Result<(), String>>),
 }
 
-/// Asks the keeper.
+/// A handle to the fault controller.
 #[derive(Clone, Debug)]
-pub(super) struct Faults {
+pub(super) struct FaultsHandle {
     requests: mpsc::UnboundedSender<Request>,
-    /// What the keeper and its jobs change.
+    /// The changes that the controller and its jobs have in progress.
     pub(super) changes: Changes,
 }
 
-impl Faults {
-    /// Asks, and waits for the reply.
-    pub(super) async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, String> {
-        let answer = self.begin(request).await;
-        answer.map_err(|_| "the keeper of faults is gone".to_owned())
+impl FaultsHandle {
+    /// Sends a request and waits for the reply.
+    pub(super) async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, String> {
+        let answer = self.send(request).await;
+        answer.map_err(|_| "the fault controller has stopped".to_owned())
     }
 
-    /// Asks at once: whoever asks something later is answered after this was heard.
-    pub(super) fn begin<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> oneshot::Receiver<T> {
+    /// Sends a request immediately, so that it is handled before any later one, and returns the reply channel.
+    pub(super) fn send<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> oneshot::Receiver<T> {
         let (reply, answer) = oneshot::channel();
-        // A keeper that is gone drops the reply.
+        // If the controller has stopped, the reply channel is dropped.
         drop(self.requests.send(request(reply)));
         answer
     }
 }
 
-/// What a keeper knows, for another that takes over from it: with that, what every node and link suffers is known.
+/// The fault controller's state, from which another controller can resume. It determines the state of every node and
+/// link.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Held {
-    /// The faults that are on, in the order in which they were injected.
-    pub on: Vec<HeldFault>,
-    /// Nodes that were started, by themselves or by a step.
+pub struct FaultSet {
+    /// The active faults, in injection order.
+    pub on: Vec<StoredFault>,
+    /// The nodes that have been started, with the network or by a step.
     pub present: BTreeSet<NodeName>,
 }
 
-/// A fault that is on.
+/// An active fault, as stored in a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct HeldFault {
-    /// What it does. That it ends by itself after a while does not outlive the keeper that injected it.
+pub struct StoredFault {
+    /// The fault. Its expiry timer does not survive the controller that injected it.
     pub fault: Fault,
-    /// Whom it struck.
+    /// Its targets.
     pub targets: Vec<NodeName>,
-    /// Targets that a `start` has brought back since.
+    /// The targets that a `start` has restarted since.
     pub started: BTreeSet<NodeName>,
 }
 
-impl Held {
-    /// Before the first fault.
+impl FaultSet {
+    /// Returns the state before the first fault.
     #[must_use]
-    pub fn begin(plan: &Plan) -> Self {
+    pub fn initial(plan: &Plan) -> Self {
         let present = (plan.network.nodes.iter())
             .filter(|node| node.start == Start::Auto)
             .map(|node| node.name.clone())
@@ -155,95 +158,95 @@ impl Held {
     }
 }
 
-/// A fault that is on, as the keeper has it.
+/// An active fault and the controller's bookkeeping for it.
 #[derive(Clone, Debug)]
-struct Active {
+struct ActiveFault {
     fault: Fault,
     targets: Vec<NodeName>,
-    /// Whether the platform brings them back by itself.
-    comes_back: bool,
-    /// Targets that a `start` step has brought back since.
+    /// Whether Kubernetes restarts the targets automatically.
+    auto_restarts: bool,
+    /// The targets that a `start` step has restarted since.
     started: BTreeSet<NodeName>,
-    /// Whether its effect was seen.
+    /// Whether its effect was verified.
     verified: bool,
-    /// Whether others have kept from it all that it could have changed, ever since it came.
-    idle: bool,
+    /// Whether other faults have masked its entire effect since it was injected.
+    masked: bool,
     ends: Option<Instant>,
-    /// When it is looked at next.
-    look: Option<Instant>,
-    /// Targets for whom it is over, since others have taken their places.
+    /// The time of the next recheck.
+    next_check: Option<Instant>,
+    /// The targets for which it ended because their pod or container was replaced.
     dropped: BTreeSet<NodeName>,
-    /// Who looks whether others have.
+    /// The task that watches for such replacements.
     _watching: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
-impl Active {
+impl ActiveFault {
     fn of(
         plan: &Plan,
-        HeldFault {
+        StoredFault {
             fault,
             targets,
             started,
-        }: HeldFault,
+        }: StoredFault,
     ) -> Self {
         Self {
-            comes_back: plan.comes_back(&fault),
+            auto_restarts: plan.auto_restarts(&fault),
             fault,
             targets,
             started,
             verified: false,
-            idle: false,
+            masked: false,
             ends: None,
-            look: None,
+            next_check: None,
             dropped: BTreeSet::new(),
             _watching: None,
         }
     }
 
-    /// Whether it is on a node, unless a `start` has ended that.
-    fn is_on(&self, node: &str) -> bool {
+    /// Returns whether `node` is a target for which the fault has not been dropped.
+    fn affects(&self, node: &str) -> bool {
         self.targets.iter().any(|target| target == node) && !self.dropped.contains(node)
     }
 
-    /// What was seen of its effect.
-    fn told(&self, seen: String) -> String {
-        if self.idle {
-            format!("nothing has changed yet: {}", self.idleness())
+    /// Returns the evidence to record for its effect.
+    fn evidence(&self, observed: String) -> String {
+        if self.masked {
+            format!("no effect yet: {}", self.mask_reason())
         } else {
-            seen
+            observed
         }
     }
 
-    /// What is to be said of it while it is idle.
-    fn idleness(&self) -> String {
-        if self.fault.kind.is_of_links() {
+    /// Describes why the fault is masked.
+    fn mask_reason(&self) -> String {
+        if self.fault.kind.is_link_fault() {
             "none of its links had both ends up".to_owned()
         } else {
-            format!("other faults kept {} down or halted", self.targets.join(", "))
+            format!("other faults kept {} down or paused", self.targets.join(", "))
         }
     }
 
-    /// The targets that still suffer it.
-    fn kept(&self) -> Vec<NodeName> {
+    /// Returns the targets for which it has not been dropped.
+    fn remaining_targets(&self) -> Vec<NodeName> {
         let kept = self.targets.iter().filter(|node| !self.dropped.contains(*node));
         kept.cloned().collect()
     }
 
-    /// As if it were still on all of its targets.
-    fn whole(&self) -> Self {
+    /// Returns a copy without dropped targets.
+    fn with_all_targets(&self) -> Self {
         Self {
             dropped: BTreeSet::new(),
             ..self.clone()
         }
     }
 
-    /// Whether its effect is that the platform ends the pods or containers that were there.
-    fn is_replaced(&self) -> bool {
-        self.comes_back || self.fault.kind == FaultKind::Drain
+    /// Returns whether its effect is that Kubernetes terminates the existing pods or containers.
+    fn replaces_targets(&self) -> bool {
+        self.auto_restarts || self.fault.kind == FaultKind::Drain
     }
 
-    fn held(&self) -> HeldFault {
-        HeldFault {
+    fn to_stored(&self) -> StoredFault {
+        StoredFault {
             fault: self.fault.clone(),
             targets: self.targets.clone(),
             started: self.started.clone(),
@@ -251,66 +254,66 @@ impl Active {
     }
 }
 
-/// What a node has to be under the faults that are on.
+/// The desired state of a node under the active faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Want {
+enum DesiredRunState {
     /// Not started yet.
     Absent,
     Down,
     Paused,
-    /// It may be down, and the platform brings it back.
-    Returning,
+    /// Possibly down, until Kubernetes restarts it.
+    Restarting,
     Running,
 }
 
-/// Owns the faults that are on.
-pub(super) struct Keeper {
+/// The owner of the active faults.
+pub(super) struct FaultController {
     plan: Arc<Plan>,
     ops: Arc<dyn NodeOps>,
     prober: Prober,
-    desk: Desk,
-    on: Vec<Active>,
-    /// What becomes of packets because of that.
-    force: Force,
-    /// Nodes that were started, by themselves or by a step.
+    engine: EngineHandle,
+    active: Vec<ActiveFault>,
+    /// The packet rules that result from the active faults.
+    rules: ActiveRules,
+    /// The nodes that have been started, with the network or by a step.
     present: BTreeSet<NodeName>,
     /// Faults that have ended, but that the backend has not reverted yet.
-    reverting: Arc<Mutex<Vec<Active>>>,
-    /// Nodes whose `misbehave` fault ended while they were paused. They are told when they resume.
+    reverting: Arc<Mutex<Vec<ActiveFault>>>,
+    /// Nodes whose `misbehave` fault ended while they were paused. It is cleared when they resume.
     still_misbehaving: BTreeSet<NodeName>,
     queues: Queues,
-    /// Everything that takes time: effects and reverts that are being verified, nodes that stop or start.
+    /// All slow work: verifying effects and reverts, and stopping or starting nodes.
     jobs: JoinSet<()>,
     changes: Changes,
-    /// Where jobs report to.
+    /// The channel on which jobs report back.
     requests: mpsc::WeakUnboundedSender<Request>,
 }
 
-impl Keeper {
-    /// Starts the keeper's task; it ends when all who can ask are gone.
-    pub(super) fn spawn(plan: Arc<Plan>, prober: Prober, desk: Desk) -> Faults {
-        let held = Held::begin(&plan);
-        Self::resume(plan, prober, desk, held)
+impl FaultController {
+    /// Spawns the controller's task, which ends when all handles are dropped.
+    pub(super) fn spawn(plan: Arc<Plan>, prober: Prober, engine: EngineHandle) -> FaultsHandle {
+        let held = FaultSet::initial(&plan);
+        Self::resume(plan, prober, engine, held)
     }
 
-    /// The same for a network that another keeper has left.
-    pub(super) fn resume(plan: Arc<Plan>, prober: Prober, desk: Desk, held: Held) -> Faults {
+    /// Spawns a controller that continues from the state of a previous one.
+    pub(super) fn resume(plan: Arc<Plan>, prober: Prober, engine: EngineHandle, held: FaultSet) -> FaultsHandle {
         let (requests, mut inbox) = mpsc::unbounded_channel();
-        let Held { on, present } = held;
-        let known = |held| Active {
+        let FaultSet { on, present } = held;
+        let known = |held| ActiveFault {
             verified: true,
-            ..Active::of(&plan, held)
+            ..ActiveFault::of(&plan, held)
         };
         let on = on.into_iter().map(known).collect();
         let ops = Arc::clone(&prober.ops);
         let (jobs, changes) = (JoinSet::new(), Changes::default());
-        let mut keeper = Self {
+        let mut controller = Self {
             plan,
             ops,
             prober,
-            desk,
-            on,
-            force: Force::default(),
+            engine,
+            active: on,
+            rules: ActiveRules::default(),
             present,
             reverting: Arc::default(),
             still_misbehaving: BTreeSet::new(),
@@ -321,29 +324,29 @@ impl Keeper {
         };
         tokio::spawn(async move {
             loop {
-                keeper.wake();
-                let next = (keeper.on.iter())
-                    .flat_map(|active| [active.look, active.ends])
+                controller.update_masking();
+                let next = (controller.active.iter())
+                    .flat_map(|active| [active.next_check, active.ends])
                     .flatten()
                     .min();
                 tokio::select! {
                     biased;
-                    // What is due comes first: nothing that anybody asks for may keep a fault on.
-                    () = at(next) => keeper.end_timed(),
+                    // Timers come first, so that requests cannot delay a fault's expiry.
+                    () = sleep_until_opt(next) => controller.handle_timers(),
                     request = inbox.recv() => match request {
-                        Some(request) => Box::pin(keeper.handle(request)).await,
+                        Some(request) => Box::pin(controller.handle(request)).await,
                         None => return,
                     },
-                    Some(done) = keeper.jobs.join_next() => {
-                        // Whoever asked is told that the keeper is gone; nobody else would hear of it.
+                    Some(done) = controller.jobs.join_next() => {
+                        // The requester sees only a closed channel, so record the panic here.
                         if let Err(panic) = done {
-                            keeper.desk.record(internal("trialnet keeps its faults", &panic));
+                            controller.engine.record(internal_error("the fault controller's jobs do not panic", &panic));
                         }
                     }
                 }
             }
         });
-        Faults { requests, changes }
+        FaultsHandle { requests, changes }
     }
 
     async fn handle(&mut self, request: Request) {
@@ -351,41 +354,41 @@ impl Keeper {
             Request::Inject(fault, targets, reply) => self.inject(fault, targets, reply),
             Request::Replace(fault, moves, reply) => self.replace(fault, moves, reply),
             Request::Heal(ids, reply) => self.heal(ids, reply),
-            Request::Start(nodes, anew, reply) => self.start(nodes, anew, reply),
-            Request::Tell(reply) => {
-                let on = self.on.iter().map(Active::held).collect();
+            Request::Start(nodes, new_specs, reply) => self.start(nodes, new_specs, reply),
+            Request::GetState(reply) => {
+                let on = self.active.iter().map(ActiveFault::to_stored).collect();
                 let present = self.present.clone();
-                // Who asked may have given up.
-                drop(reply.send(Held { on, present }));
+                // The requester may have given up.
+                drop(reply.send(FaultSet { on, present }));
             }
             Request::EndAll(reply) => {
-                let ids = self.on.iter().rev().map(|active| active.fault.id.clone()).collect();
+                let ids = self.active.iter().rev().map(|active| active.fault.id.clone()).collect();
                 self.heal(ids, reply);
             }
-            Request::Runs(id, since) => {
-                if let Some(active) = self.on.iter_mut().find(|active| active.fault.id == id) {
+            Request::Verified(id, since) => {
+                if let Some(active) = self.active.iter_mut().find(|active| active.fault.id == id) {
                     active.verified = true;
-                    if let Lasts::For(duration) = active.fault.lasts {
+                    if let FaultDuration::For(duration) = active.fault.lasts {
                         active.ends = Some(since + duration.duration());
                     }
-                    active.look = next_look(since, active.ends);
+                    active.next_check = next_check_time(since, active.ends);
                 }
             }
-            Request::Returned(id, seen) => self.returned(&id, seen),
-            Request::Dropped(id, node, seen) => self.drop_target(&id, node, seen),
-            Request::Over(id) => {
-                if self.on.iter().any(|active| active.fault.id == id) {
+            Request::AutoRestarted(id, observed) => self.finish_auto_restart(&id, observed),
+            Request::Dropped(id, node, observed) => self.drop_target(&id, node, observed),
+            Request::FullyDropped(id) => {
+                if self.active.iter().any(|active| active.fault.id == id) {
                     let (reply, _ignored) = oneshot::channel();
                     self.revert_all(&[id], reply);
                 }
             }
-            Request::Raise(node) => self.raise_rest(node),
-            Request::Remind(nodes) => self.remind(&nodes),
+            Request::StartComponents(node) => self.start_components(node),
+            Request::ReapplyMisbehavior(nodes) => self.reapply_misbehavior(&nodes),
             Request::Revert(ids, reply) => self.revert_all(&ids, reply),
-            Request::Look(reply) => self.look_at_all(reply),
-            Request::LookFor(id, reply) => {
-                if let Some(active) = self.on.iter().find(|active| active.fault.id == id) {
-                    drop(reply.send(self.look_for(active)));
+            Request::RecheckAll(reply) => self.recheck_all(reply),
+            Request::GetCheck(id, reply) => {
+                if let Some(active) = self.active.iter().find(|active| active.fault.id == id) {
+                    drop(reply.send(self.effect_check(active)));
                 }
             }
             Request::Release(reply) => {
@@ -395,140 +398,155 @@ impl Keeper {
         }
     }
 
-    /// Injects a fault; its effect is verified beside whatever else happens.
+    /// Injects a fault, and verifies its effect concurrently with other work.
     fn inject(&mut self, fault: Fault, targets: Vec<NodeName>, reply: Reply) {
-        self.desk.record(fault_record(
+        self.engine.record(fault_record(
             &fault.id,
             FaultState::Planned,
             &targets,
-            fault.kind.word().to_owned(),
+            fault.kind.keyword().to_owned(),
         ));
-        let held = HeldFault {
+        let held = StoredFault {
             fault,
             targets,
             started: BTreeSet::new(),
         };
-        let mut active = Active::of(&self.plan, held);
+        let mut active = ActiveFault::of(&self.plan, held);
         if active.fault.kind == FaultKind::Restart {
             return self.restart(active, reply);
         }
-        active._watching = (active.fault.on_restart == OnRestart::Drop).then(|| Arc::new(self.watch(&active)));
-        active.idle = self.is_idle(&active);
+        active._watching =
+            (active.fault.on_restart == OnRestart::Drop).then(|| Arc::new(self.watch_replacements(&active)));
+        active.masked = self.is_masked(&active);
         let change = self.changes.begin();
         let (changes, mut begun) = (self.changes.clone(), self.changes.begun());
-        self.on.push(active.clone());
+        self.active.push(active.clone());
         let (ticket, desired) = (self.ticket(&active), self.desired());
         let routes = self.route_check(&active);
-        let look = self.look_for(&active);
-        // One that another fault has ended is halted when that starts it again.
-        let halted = self.halted(&active.targets);
-        let (desk, prober, requests) = (self.desk.clone(), self.prober.clone(), self.requests.clone());
-        let (plan, limit) = (Arc::clone(&self.plan), self.plan.limits.start);
-        let drawn = self.is_drawn(&active.fault);
+        let check = self.effect_check(&active);
+        // A target that another fault keeps down is paused when that fault restarts it.
+        let paused = self.paused_nodes(&active.targets);
+        let (engine, prober, requests) = (self.engine.clone(), self.prober.clone(), self.requests.clone());
+        let (plan, timeout) = (Arc::clone(&self.plan), self.plan.limits.start);
+        let is_chaos = self.is_chaos_fault(&active.fault);
         self.jobs.spawn(async move {
             let record =
-                |state, detail: String| desk.record(fault_record(&active.fault.id, state, &active.targets, detail));
-            // Its misbehaviour may begin much later.
+                |state, detail: String| engine.record(fault_record(&active.fault.id, state, &active.targets, detail));
+            // The misbehavior may begin much later.
             let change = Some(change).filter(|_| !matches!(active.fault.kind, FaultKind::Misbehave { .. }));
             let ticket = ticket.wait().await;
-            let struck = desired.apply_shared(&active.fault.kind, &active.targets).await;
-            // What the platform replaces can be told from what was there only by what was there.
-            let before = match before(&prober, &active).await {
+            let applied = desired.apply_shared(&active.fault.kind, &active.targets).await;
+            // Detecting a replacement requires the earlier state.
+            let before = match state_before(&prober, &active).await {
                 Ok(before) => before,
-                Err(seen) => return drop(reply.send(Err(unseen(&desk, &active, seen, drawn)))),
+                Err(observed) => {
+                    return drop(reply.send(Err(record_probe_error(&engine, &active, observed, is_chaos))));
+                }
             };
-            let seen = match struck {
-                Ok(()) => strike(&prober, &active, &halted).await,
-                Err(trouble) => Err(trouble),
+            let observed = match applied {
+                Ok(()) => inject_node_fault(&prober, &active, &paused).await,
+                Err(error) => Err(error),
             };
             drop(ticket);
-            if let Err(trouble) = seen {
-                // Half of it may be done, so it stays on and is reverted like any other.
-                desk.record(trouble.clone().into());
-                drop(reply.send(Err(trouble.to_string())));
+            if let Err(error) = observed {
+                // The fault may be partly applied, so it stays active and is reverted as usual.
+                engine.record(error.clone().into());
+                drop(reply.send(Err(error.to_string())));
                 return;
             }
             record(FaultState::Injected, String::new());
             // First, because the other probes cannot explain why a node that uses only UDP does not answer them.
             if let Some(routes) = &routes
-                && let Err(miss) = routes.wait_for_use(&prober).await
+                && let Err(failure) = routes.wait_for_use(&prober).await
             {
-                return drop(reply.send(Err(unproven(&desk, &active, miss, drawn))));
+                return drop(reply.send(Err(record_unverified(&engine, &active, failure, is_chaos))));
             }
-            let mut effect = match (active.is_replaced(), look.verify(&prober, None)) {
-                (true, look) => match replaced(&prober, &active, &before).await {
-                    Ok(replaced) => look.await.map(|seen| joined(replaced, seen)),
-                    Err(miss) => Err(miss),
+            let mut effect = match (active.replaces_targets(), check.verify(&prober, None)) {
+                (true, check) => match verify_replaced(&prober, &active, &before).await {
+                    Ok(replaced) => check.await.map(|observed| join_evidence(replaced, observed)),
+                    Err(failure) => Err(failure),
                 },
-                (false, look) => look.await,
+                (false, check) => check.await,
             };
-            for _ in 0..LOOKS_AGAIN {
-                // What it leaves alone may have been struck by another that came meanwhile.
-                let more = effect.as_ref().is_err_and(|miss| !miss.besides.is_empty());
+            for _ in 0..SCOPE_RECHECKS {
+                // A fault that started in the meantime may explain the effect on non-targets.
+                let more = effect.as_ref().is_err_and(|failure| !failure.collateral.is_empty());
                 if !more || std::mem::replace(&mut begun, changes.begun()) == changes.begun() {
                     break;
                 }
-                let Some(look) = look_for_now(&requests, &active.fault.id).await else {
+                let Some(check) = current_check(&requests, &active.fault.id).await else {
                     break;
                 };
-                effect = look.verify(&prober, None).await;
+                effect = check.verify(&prober, None).await;
             }
-            let seen = match recheck(routes.as_ref(), &prober).await.and(effect) {
-                Ok(seen) => seen,
-                Err(miss) => return drop(reply.send(Err(unproven(&desk, &active, miss, drawn)))),
+            let observed = match recheck(routes.as_ref(), &prober).await.and(effect) {
+                Ok(observed) => observed,
+                Err(failure) => return drop(reply.send(Err(record_unverified(&engine, &active, failure, is_chaos)))),
             };
-            let seen = match follow_up(&plan, &desk, &prober, &requests, &active).await {
-                Ok(more) => joined(seen, more),
-                Err(trouble) => {
-                    desk.record(trouble.clone().into());
-                    return drop(reply.send(Err(trouble.to_string())));
+            let observed = match follow_up(&plan, &engine, &prober, &requests, &active).await {
+                Ok(more) => join_evidence(observed, more),
+                Err(error) => {
+                    engine.record(error.clone().into());
+                    return drop(reply.send(Err(error.to_string())));
                 }
             };
-            record(FaultState::Verified, active.told(seen));
+            record(FaultState::Verified, active.evidence(observed));
             let id = active.fault.id.clone();
-            let say = |request| say(&requests, request);
-            say(Request::Runs(id.clone(), Instant::now()));
+            let report = |request| notify(&requests, request);
+            report(Request::Verified(id.clone(), Instant::now()));
             drop(change);
             drop(reply.send(Ok(())));
-            if active.comes_back {
+            if active.auto_restarts {
                 let back = if active.fault.component.is_some() {
-                    let raise = |node: &str| say(Request::Raise(node.to_owned()));
-                    all(active.targets.iter().map(|node| prober.returned(node, limit, raise))).await
+                    let restart_node = |node: &str| report(Request::StartComponents(node.to_owned()));
+                    check_all(
+                        active
+                            .targets
+                            .iter()
+                            .map(|node| prober.wait_for_components(node, timeout, restart_node)),
+                    )
+                    .await
                 } else {
-                    all(active.targets.iter().map(|node| prober.answering(node, None, limit))).await
+                    check_all(
+                        active
+                            .targets
+                            .iter()
+                            .map(|node| prober.wait_for_rpc(node, None, timeout)),
+                    )
+                    .await
                 };
-                say(Request::Returned(id, back));
+                report(Request::AutoRestarted(id, back));
             }
         });
     }
 
-    /// Whether it is one of the rehearsal, which no step waits for.
-    fn is_drawn(&self, fault: &Fault) -> bool {
-        let mut drawn = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
-        drawn.any(|timed| timed.fault.id == fault.id)
+    /// Returns whether the fault belongs to the chaos schedule, so that no step waits for it.
+    fn is_chaos_fault(&self, fault: &Fault) -> bool {
+        let mut schedule = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
+        schedule.any(|timed| timed.fault.id == fault.id)
     }
 
-    /// Whether other faults keep from it all that it could change.
-    fn is_idle(&self, active: &Active) -> bool {
-        let already: &[Want] = match &active.fault.kind {
-            kind if kind.is_of_links() => return self.live(links_of(&self.plan, active)).is_empty(),
-            _ if active.comes_back || active.fault.wipe => return false,
-            FaultKind::Kill | FaultKind::Stop => &[Want::Absent, Want::Down],
-            FaultKind::Pause => &[Want::Absent, Want::Down, Want::Paused],
+    /// Returns whether other faults mask the fault's entire effect.
+    fn is_masked(&self, active: &ActiveFault) -> bool {
+        let already: &[DesiredRunState] = match &active.fault.kind {
+            kind if kind.is_link_fault() => return self.live_links(links_of(&self.plan, active)).is_empty(),
+            _ if active.auto_restarts || active.fault.wipe => return false,
+            FaultKind::Kill | FaultKind::Stop => &[DesiredRunState::Absent, DesiredRunState::Down],
+            FaultKind::Pause => &[DesiredRunState::Absent, DesiredRunState::Down, DesiredRunState::Paused],
             _ => return false,
         };
-        let other = |on: &&Active| on.fault.id != active.fault.id;
-        let others: Vec<Active> = self.on.iter().filter(other).cloned().collect();
+        let other = |on: &&ActiveFault| on.fault.id != active.fault.id;
+        let others: Vec<ActiveFault> = self.active.iter().filter(other).cloned().collect();
         let mut targets = active.targets.iter();
-        targets.all(|node| already.contains(&want(&others, &self.present, node)))
+        targets.all(|node| already.contains(&desired_run_state(&others, &self.present, node)))
     }
 
-    /// What others have kept from a fault is its own doing once they have ended.
-    fn wake(&mut self) {
-        let idle = self.on.iter().map(|active| active.idle && self.is_idle(active));
+    /// Clears the `masked` flag of faults that are no longer masked.
+    fn update_masking(&mut self) {
+        let idle = self.active.iter().map(|active| active.masked && self.is_masked(active));
         let idle: Vec<bool> = idle.collect();
-        for (active, idle) in self.on.iter_mut().zip(idle) {
-            active.idle = idle;
+        for (active, idle) in self.active.iter_mut().zip(idle) {
+            active.masked = idle;
         }
     }
 
@@ -537,235 +555,255 @@ impl Keeper {
         DesiredState {
             plan: Arc::clone(&self.plan),
             prober: self.prober.clone(),
-            force: self.force.clone(),
-            on: self.on.clone(),
+            rules: self.rules.clone(),
+            active: self.active.clone(),
             present: self.present.clone(),
         }
     }
 
     /// Joins the queues of the resources that a fault changes.
-    fn ticket(&mut self, active: &Active) -> Ticket {
-        if active.fault.kind.is_of_links() {
+    fn ticket(&mut self, active: &ActiveFault) -> Ticket {
+        if active.fault.kind.is_link_fault() {
             self.queues.enter([Resource::Links])
         } else {
             self.queues.enter_nodes(&active.targets)
         }
     }
 
-    /// Looks whether others take the places of a fault's targets.
-    fn watch(&self, Active { fault, targets, .. }: &Active) -> AbortOnDropHandle<()> {
+    /// Spawns a task that reports when a target's pod or container is replaced.
+    fn watch_replacements(&self, ActiveFault { fault, targets, .. }: &ActiveFault) -> AbortOnDropHandle<()> {
         let (ops, requests) = (Arc::clone(&self.ops), self.requests.clone());
         let (id, targets) = (fault.id.clone(), targets.clone());
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let look = async |node: &NodeName| match ops.another(node).await {
-                Ok(seen) => say(&requests, Request::Dropped(id.clone(), node.clone(), seen)),
-                Err(trouble) => tracing::debug!("nobody looks whether {node} is replaced: {trouble}"),
+            let watch_node = async |node: &NodeName| match ops.wait_for_replacement(node).await {
+                Ok(observed) => notify(&requests, Request::Dropped(id.clone(), node.clone(), observed)),
+                Err(error) => tracing::debug!("cannot watch {node} for a replacement: {error}"),
             };
-            join_all(targets.iter().map(look)).await;
+            join_all(targets.iter().map(watch_node)).await;
         }))
     }
 
-    /// Another pod or container has taken the place of a target, which ends the fault there.
-    fn drop_target(&mut self, id: &str, node: NodeName, seen: String) {
-        let Some(active) = self.on.iter_mut().find(|active| active.fault.id == id) else {
+    /// Ends a fault for a target whose pod or container was replaced.
+    fn drop_target(&mut self, id: &str, node: NodeName, observed: String) {
+        let Some(active) = self.active.iter_mut().find(|active| active.fault.id == id) else {
             return;
         };
         active.dropped.insert(node.clone());
         let active = active.clone();
         let change = self.changes.begin();
-        self.desk
-            .record(fault_record(id, FaultState::Dropped, std::slice::from_ref(&node), seen));
+        self.engine.record(fault_record(
+            id,
+            FaultState::Dropped,
+            std::slice::from_ref(&node),
+            observed,
+        ));
         let (ticket, desired) = (self.ticket(&active), self.desired());
-        let over =
-            active.kept().is_empty() || active.fault.kind.is_of_links() && links_of(&self.plan, &active).is_empty();
-        let (prober, requests, limit) = (self.prober.clone(), self.requests.clone(), self.plan.limits.start);
+        let over = active.remaining_targets().is_empty()
+            || active.fault.kind.is_link_fault() && links_of(&self.plan, &active).is_empty();
+        let (prober, requests, timeout) = (self.prober.clone(), self.requests.clone(), self.plan.limits.start);
         self.jobs.spawn(async move {
             let ticket = ticket.wait().await;
-            if let Err(trouble) = desired.drop_target(&active.fault.kind, &node).await {
+            if let Err(error) = desired.drop_target(&active.fault.kind, &node).await {
                 // The end of the fault tries again, and reports a failure.
-                tracing::debug!("{} was dropped on {node}: {trouble}", active.fault.id);
+                tracing::debug!("{} was dropped on {node}: {error}", active.fault.id);
             }
             drop(ticket);
             if over {
-                let back = all(active.dropped.iter().map(|node| prober.answering(node, None, limit))).await;
-                if let Err(seen) = back {
-                    tracing::debug!("{} is over, but not all is back: {seen}", active.fault.id);
+                let back = check_all(
+                    active
+                        .dropped
+                        .iter()
+                        .map(|node| prober.wait_for_rpc(node, None, timeout)),
+                )
+                .await;
+                if let Err(observed) = back {
+                    tracing::debug!(
+                        "{} has ended, but not all targets have recovered: {observed}",
+                        active.fault.id
+                    );
                 }
-                say(&requests, Request::Over(active.fault.id));
+                notify(&requests, Request::FullyDropped(active.fault.id));
             }
             drop(change);
         });
     }
 
-    /// A fault is over because the platform has brought its targets back; or they did not come in time.
-    fn returned(&mut self, id: &str, seen: Result<String, String>) {
-        // Somebody may have ended it before, and has waited for the same.
-        let Some(position) = self.on.iter().position(|active| active.fault.id == id) else {
+    /// Ends a fault after Kubernetes has restarted its targets, or failed to in time.
+    fn finish_auto_restart(&mut self, id: &str, observed: Result<String, String>) {
+        // A heal may have ended the fault already, and waits for the same restart.
+        let Some(position) = self.active.iter().position(|active| active.fault.id == id) else {
             return;
         };
-        let active = self.on.remove(position);
+        let active = self.active.remove(position);
         let record = |state, detail: String| {
-            self.desk
+            self.engine
                 .record(fault_record(&active.fault.id, state, &active.targets, detail))
         };
-        match seen {
-            Ok(seen) => {
+        match observed {
+            Ok(observed) => {
                 record(FaultState::Reverted, String::new());
-                record(FaultState::RevertVerified, seen);
+                record(FaultState::RevertVerified, observed);
             }
-            Err(seen) => record(
+            Err(observed) => record(
                 FaultState::RevertFailed,
-                format!("the platform did not bring it back: {seen}"),
+                format!("Kubernetes did not restart it: {observed}"),
             ),
         }
     }
 
-    /// What has to be seen while a fault is on, given the other faults of this moment.
-    fn look_for(&self, active: &Active) -> Look {
-        let Active { fault, targets, .. } = active;
+    /// Returns the check that verifies a fault's effect, given the other active faults.
+    fn effect_check(&self, active: &ActiveFault) -> EffectCheck {
+        let ActiveFault { fault, targets, .. } = active;
         match &fault.kind {
-            // What the platform has replaced is looked at beside this, and is not gone for long.
-            _ if active.comes_back => Look::NOTHING,
-            FaultKind::Drain | FaultKind::Cordon => Look::Machines(fault.id.clone(), Vec::new()),
-            FaultKind::Machine(_) => Look::Machines(fault.id.clone(), targets.clone()),
+            // The replacement is verified separately, and the node is down only briefly.
+            _ if active.auto_restarts => EffectCheck::NOTHING,
+            FaultKind::Drain | FaultKind::Cordon => EffectCheck::KubeNodes(fault.id.clone(), Vec::new()),
+            FaultKind::Machine(_) => EffectCheck::KubeNodes(fault.id.clone(), targets.clone()),
             FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {
-                Look::Gone(targets.clone(), fault.component.clone())
+                EffectCheck::Gone(targets.clone(), fault.component.clone())
             }
-            // What another fault has ended is not halted.
-            FaultKind::Pause => Look::Paused(self.halted(&active.kept())),
+            // A node that another fault keeps down is not paused.
+            FaultKind::Pause => EffectCheck::Paused(self.paused_nodes(&active.remaining_targets())),
             FaultKind::Partition { one_way: true, .. } => {
-                let cut = self.live(links_of(&self.plan, active));
-                Look::Packets {
-                    open: self.live(self.untouched(fault_links(&self.plan))),
-                    packets: (self.expected(active, true), self.force.clone()),
+                let cut = self.live_links(links_of(&self.plan, active));
+                EffectCheck::Packets {
+                    open: self.live_links(self.unaffected_links(fault_links(&self.plan))),
+                    packets: (self.expected_pairs(active, true), self.rules.clone()),
                     cut,
                 }
             }
-            FaultKind::Loss { .. } => Look::Packets {
+            FaultKind::Loss { .. } => EffectCheck::Packets {
                 cut: Vec::new(),
                 open: Vec::new(),
-                packets: (self.expected(active, true), self.force.clone()),
+                packets: (self.expected_pairs(active, true), self.rules.clone()),
             },
             FaultKind::Bandwidth { .. } => {
-                let streams = self.streams();
-                Look::Bound {
-                    bound: self.expected(active, false),
+                let streams = self.uses_stream_probes();
+                EffectCheck::RateLimited {
+                    limited: self.expected_pairs(active, false),
                     all: if streams {
                         Vec::new()
                     } else {
-                        self.expected(active, true)
+                        self.expected_pairs(active, true)
                     },
                     open: if streams {
-                        self.live(self.untouched(fault_links(&self.plan)))
+                        self.live_links(self.unaffected_links(fault_links(&self.plan)))
                     } else {
                         Vec::new()
                     },
-                    force: self.force.clone(),
+                    rules: self.rules.clone(),
                 }
             }
             FaultKind::Partition { .. } | FaultKind::Isolate => {
-                let cut = self.live(links_of(&self.plan, active));
-                Look::Cut {
+                let cut = self.live_links(links_of(&self.plan, active));
+                EffectCheck::Cut {
                     cut,
-                    open: self.live(self.untouched(fault_links(&self.plan))),
+                    open: self.live_links(self.unaffected_links(fault_links(&self.plan))),
                 }
             }
             FaultKind::Delay { .. } => {
-                let shapes = shapes(&self.plan, &self.on);
-                // The delays of a link add up, so that one that does nothing is not hidden by another; those that may end meanwhile apart.
-                let stays = |other: &&Active| other.fault.id == fault.id || !matches!(other.fault.lasts, Lasts::For(_));
-                let staying = self::shapes(&self.plan, self.on.iter().filter(stays));
+                let shapes = shapes(&self.plan, &self.active);
+                // Expect the sum of a link's delays, so that one delay cannot hide another that has no effect. The
+                // lower bound excludes delays that may expire meanwhile.
+                let stays = |other: &&ActiveFault| {
+                    other.fault.id == fault.id || !matches!(other.fault.lasts, FaultDuration::For(_))
+                };
+                let staying = self::shapes(&self.plan, self.active.iter().filter(stays));
                 let delayed = |link: LinkId| {
                     let of_it = |shape: &&LinkShape| shape.link == link;
                     let now = shapes.iter().find(of_it)?;
                     let staying = staying.iter().find(of_it)?;
                     let least = Ms(staying.latency.0.saturating_sub(staying.jitter.0));
-                    let most = now.latency + now.jitter + self.queued(&link);
-                    (!now.cut).then_some(Delayed { link, least, most })
+                    let most = now.latency + now.jitter + self.queue_delay(&link);
+                    (!now.cut).then_some(DelayedLink {
+                        link,
+                        min: least,
+                        max: most,
+                    })
                 };
-                let links = self.live(links_of(&self.plan, active)).into_iter();
-                Look::Slow {
+                let links = self.live_links(links_of(&self.plan, active)).into_iter();
+                EffectCheck::Slow {
                     links: links.filter_map(delayed).collect(),
-                    spared: self.live(self.untouched(fault_links(&self.plan))),
-                    samples: Samples::Claim,
+                    spared: self.live_links(self.unaffected_links(fault_links(&self.plan))),
+                    samples: SampleSize::Full,
                 }
             }
-            FaultKind::ReadOnly => Look::Locked(self.contained(&active.kept())),
-            FaultKind::Stress(_) | FaultKind::Fill(_) => Look::Stressed {
-                nodes: self.contained(&active.kept()),
+            FaultKind::ReadOnly => EffectCheck::ReadOnly(self.nodes_with_containers(&active.remaining_targets())),
+            FaultKind::Stress(_) | FaultKind::Fill(_) => EffectCheck::Stressed {
+                nodes: self.nodes_with_containers(&active.remaining_targets()),
                 fault: fault.id.clone(),
-                stress: fault.kind.beside().unwrap_or_default(),
+                stress: fault.kind.stressor().unwrap_or_default(),
             },
-            FaultKind::Misbehave { how, .. } => Look::Misbehaving {
+            FaultKind::Misbehave { how, .. } => EffectCheck::Misbehaving {
                 targets: targets.clone(),
                 how: how.clone(),
                 limit: self.plan.limits.run,
             },
-            FaultKind::Restart | FaultKind::Upgrade | FaultKind::Halt(_) => Look::NOTHING,
+            FaultKind::Restart | FaultKind::Upgrade | FaultKind::Halt(_) => EffectCheck::NOTHING,
         }
     }
 
-    /// Stops and starts nodes; all five states of a fault's life in one go.
-    fn restart(&mut self, active: Active, reply: Reply) {
+    /// Stops and starts nodes, passing through all five fault states.
+    fn restart(&mut self, active: ActiveFault, reply: Reply) {
         if let Some(node) = active
             .targets
             .iter()
-            .find(|node| want(&self.on, &self.present, node) != Want::Running)
+            .find(|node| desired_run_state(&self.active, &self.present, node) != DesiredRunState::Running)
         {
-            let seen = format!("{node} is held by another fault and cannot be restarted");
-            // Of a fault of a step, the step says it.
+            let observed = format!("cannot restart {node}: another fault affects it");
+            // If the fault belongs to a step, the step reports this.
             if self.plan.faults().all(|(_, fault)| fault.id != active.fault.id) {
-                self.desk.record(fault_record(
+                self.engine.record(fault_record(
                     &active.fault.id,
                     FaultState::Skipped,
                     &active.targets,
-                    seen.clone(),
+                    observed.clone(),
                 ));
             }
-            drop(reply.send(Err(seen)));
+            drop(reply.send(Err(observed)));
             return;
         }
-        let (desk, prober, limit) = (self.desk.clone(), self.prober.clone(), self.plan.limits.start);
+        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.limits.start);
         let (change, requests) = (self.changes.begin(), self.requests.clone());
-        let drawn = self.is_drawn(&active.fault);
+        let is_chaos = self.is_chaos_fault(&active.fault);
         let ticket = self.queues.enter_nodes(&active.targets);
         self.jobs.spawn(async move {
             drop(ticket.wait().await);
-            let done = restart(&desk, &prober, &active, limit, drawn).await;
+            let done = restart(&engine, &prober, &active, timeout, is_chaos).await;
             drop(change);
-            say(&requests, Request::Remind(active.targets));
+            notify(&requests, Request::ReapplyMisbehavior(active.targets));
             drop(reply.send(done));
         });
     }
 
-    /// Replaces nodes by others on the same data.
-    fn replace(&mut self, fault: Fault, moves: Vec<Move>, reply: oneshot::Sender<Result<(), Unmoved>>) {
-        // A node whose replacement has failed is in nobody's hands.
-        let held = |node: &&NodeName| want(&self.on, &self.present, node) != Want::Running;
+    /// Restarts nodes with new specs on the same data.
+    fn replace(&mut self, fault: Fault, moves: Vec<NodeUpgrade>, reply: oneshot::Sender<Result<(), BatchError>>) {
+        // A node whose upgrade failed is not under any fault, so it passes this check.
+        let held = |node: &&NodeName| desired_run_state(&self.active, &self.present, node) != DesiredRunState::Running;
         if let Some(node) = fault.targets.nodes().iter().find(held) {
-            let seen = format!("{node} is held by another fault and cannot be replaced");
-            drop(reply.send(Err(Unmoved::Undone(seen))));
+            let observed = format!("cannot upgrade {node}: another fault affects it");
+            drop(reply.send(Err(BatchError::Infrastructure(observed))));
             return;
         }
-        let (desk, prober, limit) = (self.desk.clone(), self.prober.clone(), self.plan.limits.start);
+        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.limits.start);
         let (change, requests) = (self.changes.begin(), self.requests.clone());
         let ticket = self.queues.enter_nodes(fault.targets.nodes());
         self.jobs.spawn(async move {
             drop(ticket.wait().await);
-            let done = replace(&desk, &prober, &fault, &moves, limit).await;
+            let done = replace(&engine, &prober, &fault, &moves, timeout).await;
             drop(change);
-            say(&requests, Request::Remind(fault.targets.nodes().to_vec()));
+            notify(&requests, Request::ReapplyMisbehavior(fault.targets.nodes().to_vec()));
             drop(reply.send(done));
         });
     }
 
-    /// Ends the faults whose time is over, and looks at those that are to be looked at.
-    fn end_timed(&mut self) {
+    /// Runs the rechecks that are due and reverts expired faults.
+    fn handle_timers(&mut self) {
         let now = Instant::now();
-        self.look_again(now);
-        let due = |active: &&Active| active.ends.is_some_and(|ends| ends <= now);
+        self.recheck_due(now);
+        let due = |active: &&ActiveFault| active.ends.is_some_and(|ends| ends <= now);
         let ids: Vec<_> = self
-            .on
+            .active
             .iter()
             .filter(due)
             .map(|active| active.fault.id.clone())
@@ -776,20 +814,22 @@ impl Keeper {
         }
     }
 
-    /// Looks at faults for the last time; then they end, in the order given.
+    /// Checks faults one last time, then reverts them in the given order.
     fn heal(&mut self, ids: Vec<String>, reply: Reply) {
         let on: Vec<_> = self
-            .on
+            .active
             .iter()
             .filter(|active| ids.contains(&active.fault.id))
             .cloned()
             .collect();
-        let looks = (on.into_iter()).filter_map(|active| Some((self.later_look(&active)?.of_its_own(), active)));
-        let looking: Vec<_> = looks.map(|(look, active)| self.look_at(active, look, VERIFY)).collect();
+        let checks = (on.into_iter()).filter_map(|active| Some((self.periodic_check(&active)?.targets_only(), active)));
+        let checking: Vec<_> = checks
+            .map(|(check, active)| self.recheck_fault(active, check, VERIFY_TIMEOUT))
+            .collect();
         let requests = self.requests.clone();
         self.jobs.spawn(async move {
-            join_all(looking).await;
-            say(&requests, Request::Revert(ids, reply));
+            join_all(checking).await;
+            notify(&requests, Request::Revert(ids, reply));
         });
     }
 
@@ -797,63 +837,64 @@ impl Keeper {
     fn revert_all(&mut self, ids: &[String], reply: Reply) {
         let (mut verifications, mut reverts, mut changes) = (Vec::new(), Vec::new(), Vec::new());
         for id in ids {
-            let Some(position) = self.on.iter().position(|active| active.fault.id == *id) else {
+            let Some(position) = self.active.iter().position(|active| active.fault.id == *id) else {
                 let targets = self
                     .plan
                     .fault(id)
                     .map(|fault| fault.targets.nodes().to_vec())
                     .unwrap_or_default();
-                self.desk
+                self.engine
                     .record(fault_record(id, FaultState::AlreadyEnded, &targets, String::new()));
                 continue;
             };
-            let active = self.on.remove(position);
-            // Of what trialnet drew itself, or somebody did by hand, nobody expects anything.
+            let active = self.active.remove(position);
+            // Chaos faults and manual faults are not required to have an effect.
             let expected = self.plan.faults().any(|(_, fault)| fault.id == *id);
-            if active.idle && expected {
-                let seen = format!("it changed nothing from its begin to its end: {}", active.idleness());
-                let record = fault_record(&active.fault.id, FaultState::NoEffect, &active.targets, seen);
-                self.desk.record(record);
+            if active.masked && expected {
+                let observed = format!("it had no effect while it was active: {}", active.mask_reason());
+                let record = fault_record(&active.fault.id, FaultState::NoEffect, &active.targets, observed);
+                self.engine.record(record);
             }
             changes.push(self.changes.begin());
-            let crashed = self.crashed(&active);
+            let crashed = self.wait_for_crash(&active);
             reverts.push(self.revert(active.clone()));
             verifications.push((active, crashed));
         }
-        let (desk, prober) = (self.desk.clone(), self.prober.clone());
-        let limit = self.plan.limits.start;
+        let (engine, prober) = (self.engine.clone(), self.prober.clone());
+        let timeout = self.plan.limits.start;
         let requests = self.requests.clone();
-        let raise = move |node: &str| say(&requests, Request::Raise(node.to_owned()));
+        let restart_node = move |node: &str| notify(&requests, Request::StartComponents(node.to_owned()));
         let jobs: Vec<_> = verifications
             .into_iter()
-            .map(|(active, crashed)| (self.back(&active), active, crashed))
+            .map(|(active, crashed)| (self.revert_check(&active), active, crashed))
             .collect();
-        // After `back`, whose checks run when these reverts are done.
+        // Must follow the creation of the revert checks, which run when these reverts are done.
         lock(&self.reverting).extend(jobs.iter().map(|(_, active, _)| active.clone()));
         self.jobs.spawn(async move {
             // Each check expects the state after all of these reverts.
             let reverted = join_all(reverts).await;
             let verified = join_all(jobs.into_iter().zip(reverted).map(|((back, active, crashed), done)| {
-                let (desk, prober, raise) = (&desk, &prober, &raise);
+                let (engine, prober, restart_node) = (&engine, &prober, &restart_node);
                 async move {
-                    let record =
-                        |state, seen| desk.record(fault_record(&active.fault.id, state, &active.targets, seen));
-                    let seen = match done {
+                    let record = |state, observed| {
+                        engine.record(fault_record(&active.fault.id, state, &active.targets, observed))
+                    };
+                    let observed = match done {
                         Ok(()) => tokio::select! {
                             biased;
-                            seen = back.verify(prober, limit, raise) => seen,
-                            Some(node) = crashed => Err(format!("{node} was started, and has ended by itself")),
+                            observed = back.verify(prober, timeout, restart_node) => observed,
+                            Some(node) = crashed => Err(format!("{node} was restarted, but exited")),
                         },
-                        Err(trouble) => Err(trouble),
+                        Err(error) => Err(error),
                     };
-                    if active.comes_back && seen.is_ok() {
+                    if active.auto_restarts && observed.is_ok() {
                         record(FaultState::Reverted, String::new());
                     }
-                    match seen {
-                        Ok(seen) => record(FaultState::RevertVerified, seen),
-                        Err(seen) => {
-                            record(FaultState::RevertFailed, seen.clone());
-                            return Err(format!("{} could not be healed: {seen}", active.fault.id));
+                    match observed {
+                        Ok(observed) => record(FaultState::RevertVerified, observed),
+                        Err(observed) => {
+                            record(FaultState::RevertFailed, observed.clone());
+                            return Err(format!("{} could not be healed: {observed}", active.fault.id));
                         }
                     }
                     Ok(())
@@ -865,299 +906,328 @@ impl Keeper {
         });
     }
 
-    /// The first of the nodes that a fault has held down which ends by itself from now on: nobody has to wait for its answer any more.
-    fn crashed(&self, active: &Active) -> impl Future<Output = Option<NodeName>> + use<> {
-        let held = matches!(active.fault.kind, FaultKind::Kill | FaultKind::Stop) && !active.comes_back;
+    /// Resolves to the first of a fault's killed or stopped targets that crashes from now on, so that the wait for its
+    /// response can end.
+    fn wait_for_crash(&self, active: &ActiveFault) -> impl Future<Output = Option<NodeName>> + use<> {
+        let held = matches!(active.fault.kind, FaultKind::Kill | FaultKind::Stop) && !active.auto_restarts;
         let ask = |node: NodeName| {
             let (reply, answer) = oneshot::channel();
-            self.desk.tell(super::Message::Crashed(node.clone(), reply));
+            self.engine.send(super::Message::Crashed(node.clone(), reply));
             async move { answer.await.ok().map(|()| node) }
         };
-        let nodes = self.up(&active.targets).into_iter().filter(|_| held);
-        let mut asked: FuturesUnordered<_> = nodes.map(ask).collect();
-        async move { asked.next().await.flatten() }
+        let nodes = self.running_nodes(&active.targets).into_iter().filter(|_| held);
+        let mut waiters: FuturesUnordered<_> = nodes.map(ask).collect();
+        async move { waiters.next().await.flatten() }
     }
 
     /// Queues the revert of a fault that is no longer in the set. The future carries it out.
-    fn revert(&mut self, active: Active) -> impl Future<Output = Result<(), String>> + use<> {
+    fn revert(&mut self, active: ActiveFault) -> impl Future<Output = Result<(), String>> + use<> {
         let (ticket, desired) = (self.ticket(&active), self.desired());
-        let (desk, requests) = (self.desk.clone(), self.requests.clone());
+        let (engine, requests) = (self.engine.clone(), self.requests.clone());
         let reverting = Arc::clone(&self.reverting);
         let mut misbehaving = Vec::new();
         if matches!(active.fault.kind, FaultKind::Misbehave { .. }) {
-            self.still_misbehaving.extend(self.halted(&active.targets));
+            self.still_misbehaving.extend(self.paused_nodes(&active.targets));
         } else if active.fault.kind == FaultKind::Pause {
-            let resumed = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running;
+            let resumed =
+                |node: &&NodeName| desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running;
             let resumed = active.targets.iter().filter(resumed);
             misbehaving.extend(resumed.filter_map(|node| self.still_misbehaving.take(node)));
         }
         async move {
-            let Active { fault, targets, .. } = &active;
+            let ActiveFault { fault, targets, .. } = &active;
             let _ticket = ticket.wait().await;
-            let done = tried(&fault.id, || async {
-                desired.settle(&active).await?;
-                try_join_all(misbehaving.iter().map(|node| desired.tame(node)))
+            let done = retry_revert(&fault.id, || async {
+                desired.reconcile(&active).await?;
+                try_join_all(misbehaving.iter().map(|node| desired.clear_misbehavior(node)))
                     .await
                     .map(drop)
             });
             let done = done.await;
             lock(&reverting).retain(|other| other.fault.id != fault.id);
-            // The platform reverts such a fault, and only the probe shows when it has.
-            if done.is_ok() && !active.comes_back {
-                desk.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
+            // Kubernetes reverts such a fault, and only the probe shows when it has.
+            if done.is_ok() && !active.auto_restarts {
+                engine.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
             }
-            if fault.kind.ends_processes() {
-                say(&requests, Request::Remind(targets.clone()));
+            if fault.kind.terminates_processes() {
+                notify(&requests, Request::ReapplyMisbehavior(targets.clone()));
             } else if !misbehaving.is_empty() {
-                say(&requests, Request::Remind(misbehaving));
+                notify(&requests, Request::ReapplyMisbehavior(misbehaving));
             }
             done
         }
     }
 
-    /// Starts what is down of a node, unless a fault holds it down.
-    fn raise_rest(&mut self, node: NodeName) {
-        if matches!(want(&self.on, &self.present, &node), Want::Running | Want::Returning) {
+    /// Starts a node's stopped components, unless a fault keeps it down.
+    fn start_components(&mut self, node: NodeName) {
+        if matches!(
+            desired_run_state(&self.active, &self.present, &node),
+            DesiredRunState::Running | DesiredRunState::Restarting
+        ) {
             let ops = Arc::clone(&self.ops);
             self.jobs.spawn(async move {
-                // Whoever looks sees whether it runs.
-                if let Err(trouble) = ops.start(&node).await {
-                    tracing::debug!("{trouble}");
+                // The caller's probe checks whether it runs.
+                if let Err(error) = ops.start(&node).await {
+                    tracing::debug!("{error}");
                 }
             });
         }
     }
 
-    /// Tells nodes to misbehave as the faults that are on say: a process that was started anew has forgotten it. One that was to crash has.
-    fn remind(&mut self, nodes: &[NodeName]) {
-        let limit = self.plan.limits.start;
-        for active in &self.on {
+    /// Sends active `misbehave` faults again to restarted nodes, which have lost them. Skips `crash`, which has already
+    /// happened.
+    fn reapply_misbehavior(&mut self, nodes: &[NodeName]) {
+        let timeout = self.plan.limits.start;
+        for active in &self.active {
             let FaultKind::Misbehave { how, .. } = &active.fault.kind else {
                 continue;
             };
-            let runs = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running && active.is_on(node);
+            let runs = |node: &&NodeName| {
+                desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running && active.affects(node)
+            };
             for node in nodes.iter().filter(runs).filter(|_| !how.starts_with("crash")) {
                 let (prober, node, how) = (self.prober.clone(), node.clone(), how.clone());
                 self.jobs.spawn(async move {
-                    let telling = || async { tell(&prober, &node, Some(&how)).await.map_err(|trouble| trouble.seen) };
-                    if let Err(seen) = until(limit, telling).await {
-                        tracing::debug!("{node} was not told again to misbehave: {seen}");
+                    let send = || async {
+                        set_misbehavior(&prober, &node, Some(&how))
+                            .await
+                            .map_err(|error| error.seen)
+                    };
+                    if let Err(observed) = poll_until(timeout, send).await {
+                        tracing::debug!("could not reapply the misbehavior of {node}: {observed}");
                     }
                 });
             }
         }
     }
 
-    /// The pairs of nodes over which it can be seen that their rate is no longer bound: what waits for long says nothing of that.
-    fn freed(&self, active: &Active) -> Vec<Pair> {
-        let slow = shapes(&self.plan, &self.on);
-        let waits = |pair: &Pair| {
-            let long = |shape: &&LinkShape| shape.latency + shape.jitter > LONG;
+    /// Returns the pairs on which the removal of a rate limit can be measured. Unlimited pairs with high latency are
+    /// excluded.
+    fn unthrottled_pairs(&self, active: &ActiveFault) -> Vec<ExpectedFlow> {
+        let slow = shapes(&self.plan, &self.active);
+        let waits = |pair: &ExpectedFlow| {
+            let long = |shape: &&LinkShape| shape.latency + shape.jitter > MAX_THROUGHPUT_LATENCY;
             slow.iter()
                 .filter(long)
-                .any(|shape| joins(&shape.link, &pair.from, &pair.to))
+                .any(|shape| connects(&shape.link, &pair.from, &pair.to))
         };
-        let mut pairs = self.expected(active, false);
+        let mut pairs = self.expected_pairs(active, false);
         pairs.retain(|pair| pair.rate.is_some() || !waits(pair));
         pairs
     }
 
-    /// How long a full packet may wait in the queue of a link whose rate is bound.
-    fn queued(&self, link: &LinkId) -> Ms {
-        let filters = filters(&self.plan, &self.on);
-        let of_link = filters.iter().filter(|shape| joins(link, &shape.from, &shape.to));
+    /// Returns the maximum queueing delay of a full packet on a rate-limited link.
+    fn queue_delay(&self, link: &LinkId) -> Ms {
+        let filters = filters(&self.plan, &self.active);
+        let of_link = filters.iter().filter(|shape| connects(link, &shape.from, &shape.to));
         let waits = of_link
             .filter_map(|shape| shape.rate)
-            .map(|rate| Ms(rate_queue(rate) * FULL_PACKET * 8000 / rate.max(1)));
+            .map(|rate| Ms(rate_queue(rate) * TYPICAL_MTU * 8000 / rate.max(1)));
         waits.max().unwrap_or_default()
     }
 
-    /// What has to be seen when a fault is gone, given the faults that are still on.
-    fn back(&self, active: &Active) -> Back {
-        let active = &active.whole();
+    /// Returns the check that verifies a fault's revert, given the remaining faults.
+    fn revert_check(&self, active: &ActiveFault) -> RevertCheck {
+        let active = &active.with_all_targets();
         match &active.fault.kind {
-            FaultKind::Bandwidth { rate, .. } => Back::Freed {
-                links: self.live(self.untouched(links_of(&self.plan, active))),
-                pairs: self.freed(active),
+            FaultKind::Bandwidth { rate, .. } => RevertCheck::Unthrottled {
+                links: self.live_links(self.unaffected_links(links_of(&self.plan, active))),
+                pairs: self.unthrottled_pairs(active),
                 was: *rate,
-                force: self.force.clone(),
+                rules: self.rules.clone(),
             },
-            kind if kind.loses_packets() => Back::Packets(
-                self.live(self.untouched(links_of(&self.plan, active))),
-                (self.expected(active, false), self.force.clone()),
+            kind if kind.loses_packets() => RevertCheck::Packets(
+                self.live_links(self.unaffected_links(links_of(&self.plan, active))),
+                (self.expected_pairs(active, false), self.rules.clone()),
             ),
             FaultKind::Partition { .. } | FaultKind::Isolate | FaultKind::Delay { .. } => {
-                let links = self.live(self.untouched(links_of(&self.plan, active)));
+                let links = self.live_links(self.unaffected_links(links_of(&self.plan, active)));
                 let kind @ FaultKind::Delay { jitter, .. } = &active.fault.kind else {
-                    return Back::Links(links);
+                    return RevertCheck::Links(links);
                 };
-                // A link that is still as slow as the fault made it at least is not healed.
+                // A link that still has the fault's minimum latency is not healed.
                 let least = |link: &LinkId| (link.clone(), kind.latency(&link.from, &link.to).since(*jitter));
-                Back::Quick(links.iter().map(least).collect())
+                RevertCheck::Undelayed(links.iter().map(least).collect())
             }
             FaultKind::Stress(_) => {
-                let up = self.up(&active.targets);
-                Back::Relieved(self.contained(&active.targets), active.fault.id.clone(), up)
+                let up = self.running_nodes(&active.targets);
+                RevertCheck::StressStopped(self.nodes_with_containers(&active.targets), active.fault.id.clone(), up)
             }
             FaultKind::Fill(_) => {
-                let up = self.up(&active.targets);
-                Back::Emptied(self.contained(&active.targets), active.fault.id.clone(), up)
+                let up = self.running_nodes(&active.targets);
+                RevertCheck::SpaceFreed(self.nodes_with_containers(&active.targets), active.fault.id.clone(), up)
             }
             FaultKind::ReadOnly => {
-                let free = |nodes: Vec<NodeName>| nodes.into_iter().filter(|node| !is_locked(&self.on, node)).collect();
-                Back::Unlocked(free(self.contained(&active.targets)), self.up(&active.targets))
+                let free = |nodes: Vec<NodeName>| {
+                    nodes
+                        .into_iter()
+                        .filter(|node| !is_read_only(&self.active, node))
+                        .collect()
+                };
+                RevertCheck::Writable(
+                    free(self.nodes_with_containers(&active.targets)),
+                    self.running_nodes(&active.targets),
+                )
             }
-            FaultKind::Pause => Back::Resumed(self.up(&active.targets)),
-            FaultKind::Cordon => Back::Open(active.fault.id.clone()),
-            _ if active.comes_back && active.fault.component.is_some() => Back::Returned(self.up(&active.targets)),
-            // Nobody halts what the platform brings back: that a pause has ended with it is seen when that is looked at.
-            _ if active.comes_back => Back::Nodes(self.up(&active.targets), Vec::new()),
-            _ => Back::Nodes(self.up(&active.targets), self.halted(&active.targets)),
+            FaultKind::Pause => RevertCheck::Resumed(self.running_nodes(&active.targets)),
+            FaultKind::Cordon => RevertCheck::Uncordoned(active.fault.id.clone()),
+            _ if active.auto_restarts && active.fault.component.is_some() => {
+                RevertCheck::AutoRestarted(self.running_nodes(&active.targets))
+            }
+            // Nodes that Kubernetes restarts are not paused again; the pause's own recheck detects that.
+            _ if active.auto_restarts => RevertCheck::Nodes(self.running_nodes(&active.targets), Vec::new()),
+            _ => RevertCheck::Nodes(self.running_nodes(&active.targets), self.paused_nodes(&active.targets)),
         }
     }
 
-    /// Starts nodes: those not yet started, and those that a kill or stop holds down (whose fault ends with its last target).
-    fn start(&mut self, nodes: Vec<NodeName>, mut anew: Vec<NodeSpec>, reply: Reply) {
-        // Who ran before has a state of its own.
-        anew.retain(|spec| !self.present.contains(&spec.name));
+    /// Starts nodes that have not run yet or that a kill or stop keeps down. Such a fault ends when its last target is
+    /// started.
+    fn start(&mut self, nodes: Vec<NodeName>, mut new_specs: Vec<NodeSpec>, reply: Reply) {
+        // A node that has run before keeps its own state.
+        new_specs.retain(|spec| !self.present.contains(&spec.name));
         for node in &nodes {
             self.present.insert(node.clone());
-            for active in &mut self.on {
-                let held = matches!(active.fault.kind, FaultKind::Kill | FaultKind::Stop) && !active.comes_back;
+            for active in &mut self.active {
+                let held = matches!(active.fault.kind, FaultKind::Kill | FaultKind::Stop) && !active.auto_restarts;
                 if held && active.targets.contains(node) {
                     active.started.insert(node.clone());
                 }
             }
         }
         let change = self.changes.begin();
-        let down = |node: &&NodeName| matches!(want(&self.on, &self.present, node), Want::Running | Want::Paused);
-        let old = |node: &&NodeName| !anew.iter().any(|spec| spec.name == **node);
-        let raised: Vec<NodeName> = nodes.iter().filter(down).filter(old).cloned().collect();
-        let whole = |active: &Active| {
+        let down = |node: &&NodeName| {
+            matches!(
+                desired_run_state(&self.active, &self.present, node),
+                DesiredRunState::Running | DesiredRunState::Paused
+            )
+        };
+        let old = |node: &&NodeName| !new_specs.iter().any(|spec| spec.name == **node);
+        let to_start: Vec<NodeName> = nodes.iter().filter(down).filter(old).cloned().collect();
+        let whole = |active: &ActiveFault| {
             !active.started.is_empty() && active.targets.iter().all(|target| active.started.contains(target))
         };
-        let over: Vec<_> = self.on.extract_if(.., |active| whole(active)).collect();
+        let over: Vec<_> = self.active.extract_if(.., |active| whole(active)).collect();
         let (ticket, desired) = (self.queues.enter_nodes(&nodes), self.desired());
         let requests = self.requests.clone();
-        let (desk, prober, limit) = (self.desk.clone(), self.prober.clone(), self.plan.limits.start);
-        let halted = self.halted(&nodes);
-        let awake = nodes.iter().filter(|node| !halted.contains(node)).cloned().collect();
+        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.limits.start);
+        let paused = self.paused_nodes(&nodes);
+        let awake = nodes.iter().filter(|node| !paused.contains(node)).cloned().collect();
         self.jobs.spawn(async move {
             let ticket = ticket.wait().await;
-            if let Err(trouble) = try_join_all(raised.iter().map(|node| desired.raise(node))).await {
-                desk.record(trouble.clone().into());
-                drop(reply.send(Err(trouble.to_string())));
+            if let Err(error) = try_join_all(to_start.iter().map(|node| desired.ensure_started(node))).await {
+                engine.record(error.clone().into());
+                drop(reply.send(Err(error.to_string())));
                 return;
             }
             drop(ticket);
-            say(&requests, Request::Remind(nodes));
-            for Active { fault, targets, .. } in &over {
-                desk.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
+            notify(&requests, Request::ReapplyMisbehavior(nodes));
+            for ActiveFault { fault, targets, .. } in &over {
+                engine.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
             }
-            // In a cluster each gets another pod, which nothing else here waits for.
-            if let Err(trouble) = try_join_all(anew.iter().map(|spec| prober.ops.replace(spec))).await {
-                desk.record(trouble.clone().into());
-                drop(reply.send(Err(trouble.to_string())));
+            // On Kubernetes each gets a new pod, which other changes need not wait for.
+            if let Err(error) = try_join_all(new_specs.iter().map(|spec| prober.ops.replace(spec))).await {
+                engine.record(error.clone().into());
+                drop(reply.send(Err(error.to_string())));
                 return;
             }
-            let seen = Back::Nodes(awake, halted).verify(&prober, limit, |_| {}).await;
+            let observed = RevertCheck::Nodes(awake, paused).verify(&prober, timeout, |_| {}).await;
             drop(change);
-            let (state, detail) = match &seen {
-                Ok(seen) => (FaultState::RevertVerified, seen.clone()),
-                Err(seen) => (FaultState::RevertFailed, seen.clone()),
+            let (state, detail) = match &observed {
+                Ok(observed) => (FaultState::RevertVerified, observed.clone()),
+                Err(observed) => (FaultState::RevertFailed, observed.clone()),
             };
             for active in &over {
-                desk.record(fault_record(&active.fault.id, state, &active.targets, detail.clone()));
+                engine.record(fault_record(&active.fault.id, state, &active.targets, detail.clone()));
             }
-            drop(reply.send(seen.map(drop)));
+            drop(reply.send(observed.map(drop)));
         });
     }
 
-    /// Takes every fault back, the last one first and without a look at what that does, within [`RELEASE`].
+    /// Reverts all faults, newest first and without verification, within [`RELEASE_TIMEOUT`].
     ///
-    /// Faults that affect nothing but their targets' own processes and volumes end with the network, and get no record.
+    /// Faults that affect only their targets' own processes and volumes end with the network, and get no record.
     async fn release(&mut self) {
-        // What is still being looked at would be looked at in a network that is going.
+        // Pending checks would probe a network that is being torn down.
         self.jobs.shutdown().await;
-        self.on.append(&mut lock(&self.reverting));
-        // None waits for the one before: an agent that is away must not keep a node halted.
-        let releases = self.on.iter().rev().map(|active| async {
-            let releasing = tried(&active.fault.id, || self.let_go(active));
-            let done = tokio::time::timeout(RELEASE.duration(), releasing).await;
-            done.unwrap_or_else(|_| Err(format!("no answer within {RELEASE}")))
+        self.active.append(&mut lock(&self.reverting));
+        // Revert concurrently: an unreachable agent must not keep a node paused.
+        let releases = self.active.iter().rev().map(|active| async {
+            let releasing = retry_revert(&active.fault.id, || self.release_fault(active));
+            let done = tokio::time::timeout(RELEASE_TIMEOUT.duration(), releasing).await;
+            done.unwrap_or_else(|_| Err(format!("no response within {RELEASE_TIMEOUT}")))
         });
         let released = join_all(releases).await;
-        for (active, done) in self.on.drain(..).rev().zip(released) {
+        for (active, done) in self.active.drain(..).rev().zip(released) {
             let (state, detail) = match done {
                 Ok(false) => continue,
                 Ok(true) => (FaultState::Reverted, "the network is being removed".to_owned()),
-                Err(seen) => (
+                Err(observed) => (
                     FaultState::RevertFailed,
-                    format!("{seen}; it ends with the network, or with its lease"),
+                    format!("{observed}; it ends with the network, or when its lease expires"),
                 ),
             };
-            self.desk
+            self.engine
                 .record(fault_record(&active.fault.id, state, &active.targets, detail));
         }
     }
 
-    /// Takes one fault back, as if no other were on. Returns `false` if the fault is left to end with the network.
-    async fn let_go(&self, active: &Active) -> Result<bool, Trouble> {
+    /// Reverts one fault, ignoring all others. Returns `false` if the fault is left to end with the network.
+    async fn release_fault(&self, active: &ActiveFault) -> Result<bool, InfraError> {
         let done = match &active.fault.kind {
             FaultKind::Pause => {
-                let halted = self.halted(&active.targets);
-                try_join_all(halted.iter().map(|node| self.ops.resume(node)))
+                let paused = self.paused_nodes(&active.targets);
+                try_join_all(paused.iter().map(|node| self.ops.resume(node)))
                     .await
                     .map(drop)
             }
             kind if kind.loses_packets() => self.ops.filter(&[]).await,
-            kind if kind.is_of_links() => self.ops.shape(&[]).await,
-            kind if kind.beside().is_some() => {
+            kind if kind.is_link_fault() => self.ops.shape(&[]).await,
+            kind if kind.stressor().is_some() => {
                 let none = BTreeMap::new();
                 try_join_all(active.targets.iter().map(|node| self.ops.stress(node, &none)))
                     .await
                     .map(drop)
             }
-            kind if kind.strikes_machines() => self.ops.restore_machines(&active.fault.id).await,
+            kind if kind.is_kube_node_fault() => self.ops.restore_kube_nodes(&active.fault.id).await,
             _ => return Ok(false),
         };
         done.map(|()| true)
     }
 
-    /// Links that no fault concerns.
-    fn untouched(&self, links: Vec<LinkId>) -> Vec<LinkId> {
-        let shapes = shapes(&self.plan, &self.on);
-        let filters = filters(&self.plan, &self.on);
+    /// Returns the links that no fault affects.
+    fn unaffected_links(&self, links: Vec<LinkId>) -> Vec<LinkId> {
+        let shapes = shapes(&self.plan, &self.active);
+        let filters = filters(&self.plan, &self.active);
         let shaped = |link: &LinkId| shapes.iter().any(|shape| shape.link == *link);
-        let filtered = |link: &LinkId| filters.iter().any(|shape| joins(link, &shape.from, &shape.to));
+        let filtered = |link: &LinkId| filters.iter().any(|shape| connects(link, &shape.from, &shape.to));
         (links.into_iter())
             .filter(|link| !shaped(link) && !filtered(link))
             .collect()
     }
 
-    /// Whether what nodes say to each other can be looked at only as streams, over links that carry something.
-    fn streams(&self) -> bool {
+    /// Returns whether traffic can be probed only as TCP streams, over links that are not cut.
+    fn uses_stream_probes(&self) -> bool {
         self.plan.backend == BackendKind::Local
     }
 
-    /// What share of the packets has to be lost between the nodes that a fault concerns, in each direction, under all faults that are on;
-    /// with `others` also between all others.
-    fn expected(&self, active: &Active, others: bool) -> Vec<Pair> {
-        let filters = filters(&self.plan, &self.on);
+    /// Returns the expected loss and rate, under all active faults, for both directions of a fault's links; with
+    /// `others`, of all links.
+    fn expected_pairs(&self, active: &ActiveFault, others: bool) -> Vec<ExpectedFlow> {
+        let filters = filters(&self.plan, &self.active);
         let mut links = links_of(&self.plan, active);
         if others {
             links.extend(fault_links(&self.plan));
         }
-        if self.streams() {
-            let shapes = shapes(&self.plan, &self.on);
+        if self.uses_stream_probes() {
+            let shapes = shapes(&self.plan, &self.active);
             links.retain(|link| !shapes.iter().any(|shape| shape.cut && shape.link == *link));
         }
-        let mut pairs: Vec<Pair> = Vec::new();
-        for LinkId { from, to, .. } in self.live(links) {
+        let mut pairs: Vec<ExpectedFlow> = Vec::new();
+        for LinkId { from, to, .. } in self.live_links(links) {
             for (from, to) in [(&from, &to), (&to, &from)] {
                 let shape = (filters.iter()).find(|shape| (&shape.from, &shape.to) == (from, to));
                 if !pairs.iter().any(|pair| (&pair.from, &pair.to) == (from, to)) {
-                    pairs.push(Pair {
+                    pairs.push(ExpectedFlow {
                         from: from.clone(),
                         to: to.clone(),
                         loss: shape.map_or(0.0, |shape| shape.loss),
@@ -1169,28 +1239,29 @@ impl Keeper {
         pairs
     }
 
-    /// The nodes that run and answer.
-    fn up(&self, nodes: &[NodeName]) -> Vec<NodeName> {
+    /// Returns the nodes that should be running and responding.
+    fn running_nodes(&self, nodes: &[NodeName]) -> Vec<NodeName> {
         let up = |node: &&NodeName| {
-            want(&self.on, &self.present, node) == Want::Running
-                && !told(&self.on, node, &MUTE)
-                && !has_no_room(&self.on, node)
+            desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running
+                && !has_misbehavior(&self.active, node, &UNRESPONSIVE_BEHAVIORS)
+                && !is_write_blocked(&self.active, node)
         };
         nodes.iter().filter(up).cloned().collect()
     }
 
-    /// The nodes that are there and that a fault halts.
-    fn halted(&self, nodes: &[NodeName]) -> Vec<NodeName> {
-        let halted = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Paused;
-        nodes.iter().filter(halted).cloned().collect()
+    /// Returns the nodes that should be paused.
+    fn paused_nodes(&self, nodes: &[NodeName]) -> Vec<NodeName> {
+        let paused = |node: &&NodeName| desired_run_state(&self.active, &self.present, node) == DesiredRunState::Paused;
+        nodes.iter().filter(paused).cloned().collect()
     }
 
-    /// The nodes whose containers are there, whatever becomes of the processes in them.
-    fn contained(&self, nodes: &[NodeName]) -> Vec<NodeName> {
+    /// Returns the nodes whose containers exist, whatever the state of their processes.
+    fn nodes_with_containers(&self, nodes: &[NodeName]) -> Vec<NodeName> {
         let away = |node: &NodeName| {
-            let kind = |active: &Active| active.fault.kind.strikes_machines() && active.fault.kind != FaultKind::Cordon;
-            let takes = |active: &&Active| active.comes_back || kind(active);
-            let mut taken = self.on.iter().filter(takes);
+            let kind =
+                |active: &ActiveFault| active.fault.kind.is_kube_node_fault() && active.fault.kind != FaultKind::Cordon;
+            let takes = |active: &&ActiveFault| active.auto_restarts || kind(active);
+            let mut taken = self.active.iter().filter(takes);
             taken.any(|active| active.targets.contains(node))
         };
         let there = |node: &&NodeName| self.present.contains(*node) && !away(node);
@@ -1199,18 +1270,18 @@ impl Keeper {
 
     /// Whether a node may still be down or paused, because the backend has not reverted a fault that has ended.
     fn awaits_revert(&self, node: &str) -> bool {
-        let stops = |kind: &FaultKind| kind.ends_processes() || *kind == FaultKind::Pause;
+        let stops = |kind: &FaultKind| kind.terminates_processes() || *kind == FaultKind::Pause;
         let reverting = lock(&self.reverting);
-        (reverting.iter()).any(|active| stops(&active.fault.kind) && active.is_on(node))
+        (reverting.iter()).any(|active| stops(&active.fault.kind) && active.affects(node))
     }
 
-    /// Links whose ends are both up, so that bytes could pass.
-    fn live(&self, links: Vec<LinkId>) -> Vec<LinkId> {
+    /// Returns the links whose ends are both up.
+    fn live_links(&self, links: Vec<LinkId>) -> Vec<LinkId> {
         let up = |node: &str| {
-            want(&self.on, &self.present, node) == Want::Running
+            desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running
                 && !self.awaits_revert(node)
-                && !told(&self.on, node, &["crash"])
-                && !has_no_room(&self.on, node)
+                && !has_misbehavior(&self.active, node, &["crash"])
+                && !is_write_blocked(&self.active, node)
         };
         links
             .into_iter()
@@ -1219,74 +1290,74 @@ impl Keeper {
     }
 }
 
-/// Tries the revert of a fault up to [`REVERT_TRIES`] times; what was in the way at the last, in words.
-async fn tried<T, Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<T, String>
+/// Attempts a revert up to [`REVERT_ATTEMPTS`] times, and returns the last error if all attempts fail.
+async fn retry_revert<T, Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<T, String>
 where
-    Reverting: Future<Output = Result<T, Trouble>>,
+    Reverting: Future<Output = Result<T, InfraError>>,
 {
-    for tries in 1..REVERT_TRIES {
-        let trouble = match revert().await {
+    for tries in 1..REVERT_ATTEMPTS {
+        let error = match revert().await {
             Ok(done) => return Ok(done),
-            Err(trouble) => trouble,
+            Err(error) => error,
         };
-        tracing::warn!("revert of {id} failed: {trouble}");
-        // Whatever was in the way has a moment to pass, and a longer one the next time.
-        tokio::time::sleep(REVERT_AGAIN.duration() * tries).await;
+        tracing::warn!("revert of {id} failed: {error}");
+        // Linear backoff.
+        tokio::time::sleep(REVERT_BACKOFF.duration() * tries).await;
     }
-    revert().await.map_err(|trouble| trouble.to_string())
+    revert().await.map_err(|error| error.to_string())
 }
 
-/// Tells the keeper something from one of its own jobs; one that is gone has no use for it.
-fn say(requests: &mpsc::WeakUnboundedSender<Request>, request: Request) {
+/// Sends a request from a job to the controller, unless that has stopped.
+fn notify(requests: &mpsc::WeakUnboundedSender<Request>, request: Request) {
     if let Some(requests) = requests.upgrade() {
         drop(requests.send(request));
     }
 }
 
-/// The answer to whoever asked the keeper.
+/// The reply channel of a request.
 type Reply = oneshot::Sender<Result<(), String>>;
 
-/// What has to be seen while a fault is on.
+/// The evidence required while a fault is active.
 #[derive(Debug)]
-pub(super) enum Look {
-    /// All processes of these nodes, or of this component of each.
+pub(super) enum EffectCheck {
+    /// All processes of these nodes, or of this component in each, are gone.
     Gone(Vec<NodeName>, Option<String>),
     Paused(Vec<NodeName>),
-    /// The machines that this fault has struck are cordoned, drained or off, and these nodes do not answer.
-    Machines(String, Vec<NodeName>),
+    /// This fault's cluster nodes are cordoned, drained or off, and these nodes do not respond.
+    KubeNodes(String, Vec<NodeName>),
     Cut {
         cut: Vec<LinkId>,
         open: Vec<LinkId>,
     },
-    /// Some links are slow, and others are not.
+    /// `links` are delayed, and `spared` are not.
     Slow {
-        links: Vec<Delayed>,
+        links: Vec<DelayedLink>,
         spared: Vec<LinkId>,
-        samples: Samples,
+        samples: SampleSize,
     },
-    /// Nothing over some connections, and these shares of packets lost.
+    /// No bytes pass over `cut`, bytes pass over `open`, and packet loss is as expected.
     Packets {
         cut: Vec<LinkId>,
         open: Vec<LinkId>,
-        packets: (Vec<Pair>, Force),
+        packets: (Vec<ExpectedFlow>, ActiveRules),
     },
-    /// What passes from node to node where that is bound, and of all others everything but what is lost; bytes over other links.
-    Bound {
-        bound: Vec<Pair>,
-        all: Vec<Pair>,
+    /// Throughput on `bound` is limited, packet loss on `all` is as expected, and bytes pass over `open`.
+    RateLimited {
+        limited: Vec<ExpectedFlow>,
+        all: Vec<ExpectedFlow>,
         open: Vec<LinkId>,
-        force: Force,
+        rules: ActiveRules,
     },
-    /// About these shares of packets lost, at a glance.
-    Lost(Vec<Pair>, Force),
-    /// So much is used beside each program of these nodes for this fault.
+    /// Packet loss is roughly as expected, in a quick sample.
+    QuickLoss(Vec<ExpectedFlow>, ActiveRules),
+    /// This fault's stressor runs in each component of these nodes.
     Stressed {
         nodes: Vec<NodeName>,
         fault: String,
         stress: Stress,
     },
-    /// Nobody can write to the volumes of these nodes.
-    Locked(Vec<NodeName>),
+    /// The volumes of these nodes are read-only.
+    ReadOnly(Vec<NodeName>),
     Misbehaving {
         targets: Vec<NodeName>,
         how: String,
@@ -1294,12 +1365,12 @@ pub(super) enum Look {
     },
 }
 
-impl Look {
-    /// Nothing has to be seen.
+impl EffectCheck {
+    /// A check that always passes.
     const NOTHING: Self = Self::Gone(Vec::new(), None);
 
-    /// The same without what the fault leaves alone.
-    fn of_its_own(self) -> Self {
+    /// Returns the check without the links that the fault should not affect.
+    fn targets_only(self) -> Self {
         let none = Vec::new;
         match self {
             Self::Cut { cut, open: _ } => Self::Cut { cut, open: none() },
@@ -1308,231 +1379,308 @@ impl Look {
                 spared: none(),
                 samples,
             },
-            Self::Bound { bound, all, force, .. } => Self::Bound {
-                bound,
+            Self::RateLimited {
+                limited: bound,
+                all,
+                rules,
+                ..
+            } => Self::RateLimited {
+                limited: bound,
                 all,
                 open: none(),
-                force,
+                rules,
             },
             other => other,
         }
     }
 
-    /// Looks from outside the injector, where no limit is given for as long as it usually takes; the evidence in words.
-    async fn verify(&self, prober: &Prober, limit: Option<Ms>) -> Result<String, Miss> {
-        let patient = limit.unwrap_or(PATIENT);
-        let limit = limit.unwrap_or(VERIFY);
+    /// Probes independently of the injector and returns the evidence. `None` selects the default timeout.
+    async fn verify(&self, prober: &Prober, timeout: Option<Ms>) -> Result<String, ProbeFailure> {
+        let delay_timeout = timeout.unwrap_or(DELAY_VERIFY_TIMEOUT);
+        let timeout = timeout.unwrap_or(VERIFY_TIMEOUT);
         match self {
             Self::Gone(nodes, component) => {
-                all(nodes.iter().map(|node| prober.gone(node, component.as_deref(), limit))).await
+                check_all(
+                    nodes
+                        .iter()
+                        .map(|node| prober.verify_gone(node, component.as_deref(), timeout)),
+                )
+                .await
             }
-            Self::Paused(nodes) => all(nodes.iter().map(|node| prober.paused(node, limit))).await,
-            Self::Machines(fault, silent) => {
-                let machines = prober.machines(fault, limit).await?;
-                let silent = all(silent.iter().map(|node| prober.silent(node, limit))).await?;
-                Ok(joined(machines, silent))
+            Self::Paused(nodes) => check_all(nodes.iter().map(|node| prober.verify_paused(node, timeout))).await,
+            Self::KubeNodes(fault, silent) => {
+                let machines = prober.verify_kube_nodes(fault, timeout).await?;
+                let silent = check_all(silent.iter().map(|node| prober.verify_unreachable(node, timeout))).await?;
+                Ok(join_evidence(machines, silent))
             }
-            Self::Cut { cut, open } => prober.cut(cut, open, limit).await,
+            Self::Cut { cut, open } => prober.verify_cut(cut, open, timeout).await,
             Self::Packets { cut, open, packets } => {
-                let (pairs, force) = packets;
-                let lost = prober.lost(pairs, force, Samples::Claim, limit);
+                let (pairs, rules) = packets;
+                let lost = prober.verify_loss(pairs, rules, SampleSize::Full, timeout);
                 if cut.is_empty() && open.is_empty() {
                     return lost.await;
                 }
-                let bytes = prober.cut(cut, open, limit).await?;
+                let bytes = prober.verify_cut(cut, open, timeout).await?;
                 Ok(format!("{bytes}; {}", lost.await?))
             }
-            Self::Bound {
-                bound,
+            Self::RateLimited {
+                limited: bound,
                 all,
                 open,
-                force,
+                rules,
             } => {
-                let passed = prober.bound(bound, force, limit).await?;
+                let passed = prober.verify_rate_limit(bound, rules, timeout).await?;
                 if !open.is_empty() {
-                    return Ok(joined(passed, prober.open(open, limit).await?));
+                    return Ok(join_evidence(passed, prober.verify_open(open, timeout).await?));
                 }
                 if all.iter().all(|pair| pair.rate.is_some()) {
                     return Ok(passed);
                 }
-                Ok(joined(passed, prober.lost(all, force, Samples::Claim, limit).await?))
+                Ok(join_evidence(
+                    passed,
+                    prober.verify_loss(all, rules, SampleSize::Full, timeout).await?,
+                ))
             }
-            Self::Lost(pairs, force) => prober.lost(pairs, force, Samples::Glance, limit).await,
-            Self::Slow { links, spared, samples } => prober.slow(links, spared, *samples, patient).await,
-            Self::Locked(nodes) => all(nodes.iter().map(|node| prober.locked(node, true, limit))).await,
+            Self::QuickLoss(pairs, rules) => prober.verify_loss(pairs, rules, SampleSize::Quick, timeout).await,
+            Self::Slow { links, spared, samples } => prober.verify_delay(links, spared, *samples, delay_timeout).await,
+            Self::ReadOnly(nodes) => {
+                check_all(nodes.iter().map(|node| prober.verify_read_only(node, true, timeout))).await
+            }
             Self::Stressed { nodes, fault, stress } => {
-                all(nodes.iter().map(|node| prober.stressed(node, fault, *stress, limit))).await
+                check_all(
+                    nodes
+                        .iter()
+                        .map(|node| prober.verify_stress(node, fault, *stress, timeout)),
+                )
+                .await
             }
-            Self::Misbehaving { targets, how, limit } => {
-                all(targets.iter().map(|node| prober.misbehaving(node, how, *limit))).await
+            Self::Misbehaving {
+                targets,
+                how,
+                limit: timeout,
+            } => {
+                check_all(
+                    targets
+                        .iter()
+                        .map(|node| prober.verify_misbehavior(node, how, *timeout)),
+                )
+                .await
             }
         }
     }
 }
 
-/// What has to be seen when a fault is gone.
-enum Back {
-    /// Nodes that answer, and those that another fault halts.
+/// The evidence required after a fault is reverted.
+enum RevertCheck {
+    /// The first nodes respond; the second are paused by another fault.
     Nodes(Vec<NodeName>, Vec<NodeName>),
     Resumed(Vec<NodeName>),
-    /// The machines that this fault had cordoned take pods.
-    Open(String),
-    /// Nodes of which the platform brings one component back.
-    Returned(Vec<NodeName>),
-    /// Nodes beside whose programs nothing is used for this fault, and those that answer.
-    Relieved(Vec<NodeName>, String, Vec<NodeName>),
-    /// The same of nodes some of which may have ended for want of room, and have to be started.
-    Emptied(Vec<NodeName>, String, Vec<NodeName>),
-    /// Nodes to whose volumes everybody can write, and those of which whatever ended has to be started.
-    Unlocked(Vec<NodeName>, Vec<NodeName>),
-    /// Links that carry bytes.
+    /// The cluster nodes that this fault cordoned are schedulable.
+    Uncordoned(String),
+    /// Kubernetes has restarted the killed component of these nodes.
+    AutoRestarted(Vec<NodeName>),
+    /// This fault's stressor is gone from the first nodes, and the second respond.
+    StressStopped(Vec<NodeName>, String, Vec<NodeName>),
+    /// The stressor that filled the volumes is gone from the first nodes; the second are restarted if they exited, and
+    /// respond.
+    SpaceFreed(Vec<NodeName>, String, Vec<NodeName>),
+    /// The volumes of the first nodes are writable; the second are restarted if needed, and respond.
+    Writable(Vec<NodeName>, Vec<NodeName>),
+    /// The links carry bytes.
     Links(Vec<LinkId>),
-    /// The same, each the first byte sooner than its time.
-    Quick(BTreeMap<LinkId, Ms>),
-    /// Links that carry bytes, and what share of the packets is still lost.
-    Packets(Vec<LinkId>, (Vec<Pair>, Force)),
-    /// Links that carry bytes, and more of them than they could at this rate in bits a second, unless another binds them.
-    Freed {
+    /// Each link delivers its first byte in less than the given time.
+    Undelayed(BTreeMap<LinkId, Ms>),
+    /// The links carry bytes, and packet loss matches the remaining faults.
+    Packets(Vec<LinkId>, (Vec<ExpectedFlow>, ActiveRules)),
+    /// The links carry bytes, and throughput exceeds the former limit `was` (bits per second) unless another fault
+    /// limits it.
+    Unthrottled {
         links: Vec<LinkId>,
-        pairs: Vec<Pair>,
+        pairs: Vec<ExpectedFlow>,
         was: u64,
-        force: Force,
+        rules: ActiveRules,
     },
 }
 
-impl Back {
-    /// Nodes have until `limit` to answer; `raise` has started what is down of one.
-    async fn verify(&self, prober: &Prober, limit: Ms, raise: impl Fn(&str)) -> Result<String, String> {
-        let words = |miss: Miss| miss.seen;
+impl RevertCheck {
+    /// Verifies the revert. Nodes must respond within the timeout; the callback starts a node's stopped components.
+    async fn verify(&self, prober: &Prober, timeout: Ms, restart_node: impl Fn(&str)) -> Result<String, String> {
+        let message = |failure: ProbeFailure| failure.observed;
         let nodes = match self {
-            Self::Links(links) => return prober.open(links, VERIFY).await.map_err(words),
-            Self::Quick(links) => return prober.quick(links, PATIENT).await.map_err(words),
-            Self::Packets(links, (pairs, force)) => {
-                let packets = prober.lost(pairs, force, Samples::Claim, VERIFY).await.map_err(words)?;
-                let bytes = prober.open(links, VERIFY).await.map_err(words)?;
+            Self::Links(links) => return prober.verify_open(links, VERIFY_TIMEOUT).await.map_err(message),
+            Self::Undelayed(links) => {
+                return prober
+                    .verify_latency_below(links, DELAY_VERIFY_TIMEOUT)
+                    .await
+                    .map_err(message);
+            }
+            Self::Packets(links, (pairs, rules)) => {
+                let packets = prober
+                    .verify_loss(pairs, rules, SampleSize::Full, VERIFY_TIMEOUT)
+                    .await
+                    .map_err(message)?;
+                let bytes = prober.verify_open(links, VERIFY_TIMEOUT).await.map_err(message)?;
                 return Ok(format!("{packets}; {bytes}"));
             }
-            Self::Freed {
+            Self::Unthrottled {
                 links,
                 pairs,
                 was,
-                force,
+                rules,
             } => {
-                let freed = prober.freed(pairs, *was, force, VERIFY).await.map_err(words)?;
-                let bytes = prober.open(links, VERIFY).await.map_err(words)?;
-                return Ok(joined(freed, bytes));
+                let freed = prober
+                    .verify_unthrottled(pairs, *was, rules, VERIFY_TIMEOUT)
+                    .await
+                    .map_err(message)?;
+                let bytes = prober.verify_open(links, VERIFY_TIMEOUT).await.map_err(message)?;
+                return Ok(join_evidence(freed, bytes));
             }
             Self::Resumed(nodes) => {
-                all(nodes.iter().map(|node| prober.awake(node, VERIFY)))
+                check_all(nodes.iter().map(|node| prober.verify_resumed(node, VERIFY_TIMEOUT)))
                     .await
-                    .map_err(words)?;
+                    .map_err(message)?;
                 nodes
             }
-            Self::Open(fault) => return prober.machines(fault, VERIFY).await.map_err(words),
-            Self::Returned(nodes) => {
-                return all(nodes.iter().map(|node| prober.returned(node, limit, &raise))).await;
+            Self::Uncordoned(fault) => return prober.verify_kube_nodes(fault, VERIFY_TIMEOUT).await.map_err(message),
+            Self::AutoRestarted(nodes) => {
+                return check_all(
+                    nodes
+                        .iter()
+                        .map(|node| prober.wait_for_components(node, timeout, &restart_node)),
+                )
+                .await;
             }
-            Self::Relieved(nodes, fault, up) => {
-                all(nodes.iter().map(|node| prober.relieved(node, fault, VERIFY)))
-                    .await
-                    .map_err(words)?;
+            Self::StressStopped(nodes, fault, up) => {
+                check_all(
+                    nodes
+                        .iter()
+                        .map(|node| prober.verify_stress_stopped(node, fault, VERIFY_TIMEOUT)),
+                )
+                .await
+                .map_err(message)?;
                 up
             }
-            Self::Unlocked(nodes, up) => {
-                let open = all(nodes.iter().map(|node| prober.locked(node, false, VERIFY)));
-                let open = open.await.map_err(words)?;
-                let back = all(up.iter().map(|node| prober.returned(node, limit, &raise))).await?;
-                return Ok(joined(open, back));
+            Self::Writable(nodes, up) => {
+                let open = check_all(
+                    nodes
+                        .iter()
+                        .map(|node| prober.verify_read_only(node, false, VERIFY_TIMEOUT)),
+                );
+                let open = open.await.map_err(message)?;
+                let back = check_all(
+                    up.iter()
+                        .map(|node| prober.wait_for_components(node, timeout, &restart_node)),
+                )
+                .await?;
+                return Ok(join_evidence(open, back));
             }
-            Self::Emptied(nodes, fault, up) => {
-                all(nodes.iter().map(|node| prober.relieved(node, fault, VERIFY)))
-                    .await
-                    .map_err(words)?;
-                return all(up.iter().map(|node| prober.returned(node, limit, &raise))).await;
+            Self::SpaceFreed(nodes, fault, up) => {
+                check_all(
+                    nodes
+                        .iter()
+                        .map(|node| prober.verify_stress_stopped(node, fault, VERIFY_TIMEOUT)),
+                )
+                .await
+                .map_err(message)?;
+                return check_all(
+                    up.iter()
+                        .map(|node| prober.wait_for_components(node, timeout, &restart_node)),
+                )
+                .await;
             }
-            Self::Nodes(nodes, halted) => {
-                let halted = all(halted.iter().map(|node| prober.paused(node, VERIFY)));
-                let halted = halted.await.map_err(words)?;
-                let up = all(nodes.iter().map(|node| prober.answering(node, None, limit))).await?;
-                return Ok(joined(halted, up));
+            Self::Nodes(nodes, paused) => {
+                let paused = check_all(paused.iter().map(|node| prober.verify_paused(node, VERIFY_TIMEOUT)));
+                let paused = paused.await.map_err(message)?;
+                let up = check_all(nodes.iter().map(|node| prober.wait_for_rpc(node, None, timeout))).await?;
+                return Ok(join_evidence(paused, up));
             }
         };
-        all(nodes.iter().map(|node| prober.answering(node, None, limit))).await
+        check_all(nodes.iter().map(|node| prober.wait_for_rpc(node, None, timeout))).await
     }
 }
 
-/// The targets of a fault as they are before it strikes, where its effect can be told only by that.
-async fn before(prober: &Prober, active: &Active) -> Result<Vec<NodeState>, String> {
-    if !active.is_replaced() {
+/// Returns the targets' state before injection, if verification needs it.
+async fn state_before(prober: &Prober, active: &ActiveFault) -> Result<Vec<NodeState>, String> {
+    if !active.replaces_targets() {
         return Ok(Vec::new());
     }
     try_join_all(active.targets.iter().map(|node| prober.state(node))).await
 }
 
-/// That the platform has replaced or ended what a fault struck.
-async fn replaced(prober: &Prober, active: &Active, before: &[NodeState]) -> Result<String, Miss> {
-    let Active { fault, targets, .. } = active;
-    let (removed, limit) = match fault.kind {
-        FaultKind::Remove(Removal::Delete { grace }) => (true, REMOVAL + grace.unwrap_or_default()),
-        FaultKind::Remove(_) | FaultKind::Drain => (true, REMOVAL),
-        // That too is known only when the kubelet has told it.
-        _ => (false, REMOVAL),
+/// Verifies that Kubernetes has replaced or terminated the fault's targets.
+async fn verify_replaced(prober: &Prober, active: &ActiveFault, before: &[NodeState]) -> Result<String, ProbeFailure> {
+    let ActiveFault { fault, targets, .. } = active;
+    let (removed, timeout) = match fault.kind {
+        FaultKind::Remove(Removal::Delete { grace }) => (true, REMOVAL_TIMEOUT + grace.unwrap_or_default()),
+        FaultKind::Remove(_) | FaultKind::Drain => (true, REMOVAL_TIMEOUT),
+        // A container restart is also visible only after the kubelet reports it.
+        _ => (false, REMOVAL_TIMEOUT),
     };
     let how = (removed, fault.component.as_deref());
     let nodes = targets.iter().zip(before);
-    all(nodes.map(|(node, before)| prober.replaced(node, before, how, limit))).await
+    check_all(nodes.map(|(node, before)| prober.verify_replaced(node, before, how, timeout))).await
 }
 
-/// What is still to be done when the effect of a fault was seen; in words, what nobody would expect of it.
+/// Performs the actions that follow verification, and describes anything unexpected.
 async fn follow_up(
     plan: &Plan,
-    desk: &Desk,
+    engine: &EngineHandle,
     prober: &Prober,
     requests: &mpsc::WeakUnboundedSender<Request>,
-    active: &Active,
-) -> Result<String, Trouble> {
-    wipe(desk, prober, active).await?;
+    active: &ActiveFault,
+) -> Result<String, InfraError> {
+    wipe(engine, prober, active).await?;
     if plan.network.app.is_none() || active.fault.component.as_deref() != Some(App::COMPONENT) {
         return Ok(String::new());
     }
-    let ended = try_join_all(active.targets.iter().map(|node| end_core(prober, requests, node))).await?;
-    Ok(ended.into_iter().fold(String::new(), joined))
+    let ended = try_join_all(
+        active
+            .targets
+            .iter()
+            .map(|node| ensure_core_exits(prober, requests, node)),
+    )
+    .await?;
+    Ok(ended.into_iter().fold(String::new(), join_evidence))
 }
 
-/// Waits until a core that has lost its application has ended, and kills one that does not: with a request under way CometBFT 0.38 may hang in its
-/// shutdown, and goes on answering over RPC.
-async fn end_core(
+/// Waits for the consensus component to exit after losing its application, and kills it if it does not. With a request
+/// in flight, CometBFT 0.38 may hang during shutdown while still serving RPC.
+async fn ensure_core_exits(
     prober: &Prober,
     requests: &mpsc::WeakUnboundedSender<Request>,
     node: &str,
-) -> Result<String, Trouble> {
-    let ended = until(CORE_ENDS, || async {
+) -> Result<String, InfraError> {
+    let ended = poll_until(CORE_EXIT_TIMEOUT, || async {
         let mut components = prober.state(node).await?.components.into_iter();
         match components.any(|component| component.name == App::CORE && component.run != RunState::Gone) {
-            true => Err(format!("{} of {node} has not ended with its application", App::CORE)),
+            true => Err(format!("{} of {node} did not exit with its application", App::CORE)),
             false => Ok(()),
         }
     });
-    let Err(seen) = ended.await else {
+    let Err(observed) = ended.await else {
         return Ok(String::new());
     };
     prober.ops.kill(node, Some(App::CORE)).await?;
-    // The fault may have been ended by hand meanwhile.
-    say(requests, Request::Raise(node.to_owned()));
-    Ok(format!("{seen}, and was killed"))
+    // The fault may have been healed manually in the meantime.
+    notify(requests, Request::StartComponents(node.to_owned()));
+    Ok(format!("{observed}, and was killed"))
 }
 
-/// Empties the volumes of the targets, if the fault says so; the data of a removed pod go with it.
-async fn wipe(desk: &Desk, prober: &Prober, Active { fault, targets, .. }: &Active) -> Result<(), Trouble> {
+/// Wipes the targets' volumes if the fault requires it. The data of a removed pod is lost with the pod.
+async fn wipe(
+    engine: &EngineHandle,
+    prober: &Prober,
+    ActiveFault { fault, targets, .. }: &ActiveFault,
+) -> Result<(), InfraError> {
     if !fault.wipe {
         return Ok(());
     }
     if !matches!(fault.kind, FaultKind::Remove(_) | FaultKind::Drain) {
         try_join_all(targets.iter().map(|node| prober.ops.wipe(node))).await?;
-        try_join_all(targets.iter().map(|node| is_empty(prober, node))).await?;
+        try_join_all(targets.iter().map(|node| verify_wiped(prober, node))).await?;
     }
     for node in targets {
-        desk.record(Record::Node {
+        engine.record(Record::Node {
             node: node.clone(),
             event: NodeEvent::Wiped,
         });
@@ -1540,174 +1688,200 @@ async fn wipe(desk: &Desk, prober: &Prober, Active { fault, targets, .. }: &Acti
     Ok(())
 }
 
-/// That a look of its own finds none of a node's files any more.
-async fn is_empty(prober: &Prober, node: &str) -> Result<(), Trouble> {
-    for pattern in LEFT {
+/// Verifies, independently of the wipe, that the node has no files left.
+async fn verify_wiped(prober: &Prober, node: &str) -> Result<(), InfraError> {
+    for pattern in LEFTOVER_PATTERNS {
         if let Some(left) = prober.ops.digests(node, pattern).await?.first() {
-            return Err(Trouble {
+            return Err(InfraError {
                 code: "infra/fault-no-effect".to_owned(),
                 node: Some(node.to_owned()),
-                expected: "no file in a volume that was wiped".to_owned(),
-                seen: format!("{} is there, with {} bytes", left.file, left.size),
+                expected: "no files in the wiped volume".to_owned(),
+                seen: format!("{} still exists ({} bytes)", left.file, left.size),
             });
         }
     }
     Ok(())
 }
 
-/// Does to nodes what a fault says, where that is to halt them to those that are there; links have been shaped before.
-async fn strike(prober: &Prober, active: &Active, halted: &[NodeName]) -> Result<(), Trouble> {
-    let Active { fault, targets, .. } = active;
+/// Injects a node-level fault. `pause` skips nodes that are down. The caller applies link faults first.
+async fn inject_node_fault(prober: &Prober, active: &ActiveFault, paused: &[NodeName]) -> Result<(), InfraError> {
+    let ActiveFault { fault, targets, .. } = active;
     let (ops, component) = (&prober.ops, fault.component.as_deref());
     match &fault.kind {
-        FaultKind::Kill if active.comes_back => try_join_all(targets.iter().map(|node| ops.crash(node, component)))
+        FaultKind::Kill if active.auto_restarts => try_join_all(targets.iter().map(|node| ops.crash(node, component)))
             .await
             .map(drop),
         FaultKind::Kill => try_join_all(targets.iter().map(|node| ops.kill(node, component)))
             .await
             .map(drop),
-        FaultKind::Remove(how) => try_join_all(targets.iter().map(|node| ops.remove(node, *how)))
+        FaultKind::Remove(how) => try_join_all(targets.iter().map(|node| ops.remove_pod(node, *how)))
             .await
             .map(drop),
         FaultKind::Drain => {
-            ops.strike_machines(&fault.id, targets, MachineStrike::Drain(DRAIN))
+            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Drain(DRAIN_TIMEOUT))
                 .await
         }
-        FaultKind::Cordon => ops.strike_machines(&fault.id, targets, MachineStrike::Cordon).await,
-        FaultKind::Machine(how) => ops.strike_machines(&fault.id, targets, MachineStrike::Fail(*how)).await,
-        FaultKind::Pause => try_join_all(halted.iter().map(|node| ops.pause(node))).await.map(drop),
+        FaultKind::Cordon => {
+            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Cordon)
+                .await
+        }
+        FaultKind::Machine(how) => {
+            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Fail(*how))
+                .await
+        }
+        FaultKind::Pause => try_join_all(paused.iter().map(|node| ops.pause(node))).await.map(drop),
         FaultKind::ReadOnly => try_join_all(targets.iter().map(|node| ops.lock_volume(node, true)))
             .await
             .map(drop),
         FaultKind::Stop => try_join_all(targets.iter().map(|node| ops.stop(node, STOP_GRACE)))
             .await
             .map(drop),
-        FaultKind::Misbehave { how, .. } => try_join_all(targets.iter().map(|node| tell(prober, node, Some(how))))
-            .await
-            .map(drop),
+        FaultKind::Misbehave { how, .. } => {
+            try_join_all(targets.iter().map(|node| set_misbehavior(prober, node, Some(how))))
+                .await
+                .map(drop)
+        }
         _ => Ok(()),
     }
 }
 
-/// Tells a devnode to misbehave, or to behave.
-async fn tell(prober: &Prober, node: &str, how: Option<&str>) -> Result<(), Trouble> {
+/// Sets a devnode's misbehavior, or clears it if `how` is `None`.
+async fn set_misbehavior(prober: &Prober, node: &str, how: Option<&str>) -> Result<(), InfraError> {
     let Some(rpc) = prober.rpc.get(node) else {
         return Ok(());
     };
-    let told = match how {
+    let result = match how {
         Some(how) => rpc.misbehave(how).await,
         None => rpc.behave().await,
     };
-    told.map_err(|error| Trouble {
+    result.map_err(|error| InfraError {
         code: "infra/rpc".to_owned(),
         node: Some(node.to_owned()),
-        expected: format!("{node} takes the order {}", how.unwrap_or("to behave")),
+        expected: format!("{node} accepts the command {}", how.unwrap_or("to stop misbehaving")),
         seen: error.to_string(),
     })
 }
 
-/// Stops and starts the targets of a restart; `drawn` by the rehearsal, or asked for by a step.
-async fn restart(desk: &Desk, prober: &Prober, active: &Active, limit: Ms, drawn: bool) -> Result<(), String> {
-    let Active { fault, targets, .. } = active;
-    let record = |state, detail: String| desk.record(fault_record(&fault.id, state, targets, detail));
-    let broken = |trouble: Trouble| {
-        desk.record(trouble.clone().into());
-        trouble.to_string()
+/// Stops and starts the targets of a restart, which belongs either to a step or to the chaos schedule.
+async fn restart(
+    engine: &EngineHandle,
+    prober: &Prober,
+    active: &ActiveFault,
+    timeout: Ms,
+    is_chaos: bool,
+) -> Result<(), String> {
+    let ActiveFault { fault, targets, .. } = active;
+    let record = |state, detail: String| engine.record(fault_record(&fault.id, state, targets, detail));
+    let broken = |error: InfraError| {
+        engine.record(error.clone().into());
+        error.to_string()
     };
     let old = try_join_all(targets.iter().map(|node| prober.generation(node))).await;
-    let old = old.map_err(|seen| unseen(desk, active, seen, drawn))?;
+    let old = old.map_err(|observed| record_probe_error(engine, active, observed, is_chaos))?;
     try_join_all(targets.iter().map(|node| prober.ops.stop(node, STOP_GRACE)))
         .await
         .map_err(broken)?;
     record(FaultState::Injected, String::new());
     let start = || try_join_all(targets.iter().map(|node| prober.ops.start(node)));
-    let gone = match all(targets.iter().map(|node| prober.gone(node, None, VERIFY))).await {
+    let gone = match check_all(
+        targets
+            .iter()
+            .map(|node| prober.verify_gone(node, None, VERIFY_TIMEOUT)),
+    )
+    .await
+    {
         Ok(gone) => gone,
-        Err(miss) => {
-            let seen = unproven(desk, active, miss, drawn);
-            // Whatever could be seen of it, nobody is left down.
+        Err(failure) => {
+            let observed = record_unverified(engine, active, failure, is_chaos);
+            // Do not leave nodes down, even if verification failed.
             start().await.map_err(broken)?;
-            return Err(seen);
+            return Err(observed);
         }
     };
-    wipe(desk, prober, active).await.map_err(broken)?;
+    wipe(engine, prober, active).await.map_err(broken)?;
     record(FaultState::Verified, gone);
     start().await.map_err(broken)?;
     record(FaultState::Reverted, String::new());
-    let back = all(targets
-        .iter()
-        .zip(old)
-        .map(|(node, old)| prober.answering(node, Some(old), limit)))
+    let back = check_all(
+        targets
+            .iter()
+            .zip(old)
+            .map(|(node, old)| prober.wait_for_rpc(node, Some(old), timeout)),
+    )
     .await;
-    let back = back.inspect_err(|seen| record(FaultState::RevertFailed, seen.clone()))?;
+    let back = back.inspect_err(|observed| record(FaultState::RevertFailed, observed.clone()))?;
     record(FaultState::RevertVerified, back);
     Ok(())
 }
 
-/// Records what was seen instead of a fault's effect; nothing where nobody could look.
-fn missed(desk: &Desk, active: &Active, miss: &Miss) {
-    let besides = &miss.besides;
-    let targets = if besides.is_empty() { &active.targets } else { besides };
-    if let Some(state) = miss.state() {
-        desk.record(fault_record(&active.fault.id, state, targets, miss.seen.clone()));
+/// Records a failed check of a fault's effect, unless the probe was inconclusive.
+fn record_mismatch(engine: &EngineHandle, active: &ActiveFault, failure: &ProbeFailure) {
+    let collateral = &failure.collateral;
+    let targets = if collateral.is_empty() {
+        &active.targets
+    } else {
+        collateral
+    };
+    if let Some(state) = failure.state() {
+        engine.record(fault_record(&active.fault.id, state, targets, failure.observed.clone()));
     }
 }
 
-/// Records why a fault that strikes was not seen to have its effect; in words.
-fn unproven(desk: &Desk, active: &Active, miss: Miss, drawn: bool) -> String {
-    missed(desk, active, &miss);
-    match miss.state() {
-        Some(_) => miss.seen,
-        None => unseen(desk, active, miss.seen, drawn),
+/// Records why a newly injected fault could not be verified, and returns the reason.
+fn record_unverified(engine: &EngineHandle, active: &ActiveFault, failure: ProbeFailure, is_chaos: bool) -> String {
+    record_mismatch(engine, active, &failure);
+    match failure.state() {
+        Some(_) => failure.observed,
+        None => record_probe_error(engine, active, failure.observed, is_chaos),
     }
 }
 
-/// Records that nobody could look at the targets of a fault that the rehearsal has `drawn`: it would be on for ever. Of any other the step that waits
-/// for it says so.
-fn unseen(desk: &Desk, active: &Active, seen: String, drawn: bool) -> String {
-    if drawn {
+/// Records an infrastructure error if a chaos fault could not be probed, because it would otherwise stay active
+/// forever. For other faults, the waiting step reports the error.
+fn record_probe_error(engine: &EngineHandle, active: &ActiveFault, observed: String, is_chaos: bool) -> String {
+    if is_chaos {
         let Fault { id, kind, .. } = &active.fault;
-        let trouble = Trouble {
+        let error = InfraError {
             code: "infra/fault-failed".to_owned(),
             node: None,
-            expected: format!("somebody can look whether the {} {id:?} has its effect", kind.word()),
-            seen: seen.clone(),
+            expected: format!("the effect of the {} fault {id:?} can be verified", kind.keyword()),
+            seen: observed.clone(),
         };
-        desk.record(trouble.into());
+        engine.record(error.into());
     }
-    seen
+    observed
 }
 
-/// What has to be seen of a fault under the others that are on now; `None`: it is over.
-async fn look_for_now(requests: &mpsc::WeakUnboundedSender<Request>, id: &str) -> Option<Look> {
+/// Fetches a fault's check under the currently active faults; `None` if the fault has ended.
+async fn current_check(requests: &mpsc::WeakUnboundedSender<Request>, id: &str) -> Option<EffectCheck> {
     let (reply, answer) = oneshot::channel();
-    say(requests, Request::LookFor(id.to_owned(), reply));
+    notify(requests, Request::GetCheck(id.to_owned(), reply));
     answer.await.ok()
 }
 
-/// What a node has to be under these faults.
-fn want(on: &[Active], present: &BTreeSet<NodeName>, node: &str) -> Want {
+/// Returns the desired state of a node under these faults.
+fn desired_run_state(on: &[ActiveFault], present: &BTreeSet<NodeName>, node: &str) -> DesiredRunState {
     if !present.contains(node) {
-        return Want::Absent;
+        return DesiredRunState::Absent;
     }
-    let struck = |active: &&Active| active.is_on(node) && !active.started.contains(node);
-    let mut want = Want::Running;
-    for active in on.iter().filter(struck) {
+    let affected = |active: &&ActiveFault| active.affects(node) && !active.started.contains(node);
+    let mut state = DesiredRunState::Running;
+    for active in on.iter().filter(affected) {
         match active.fault.kind {
-            _ if active.comes_back && want == Want::Running => want = Want::Returning,
-            _ if active.comes_back => {}
-            FaultKind::Kill | FaultKind::Stop | FaultKind::Machine(_) => return Want::Down,
-            FaultKind::Pause => want = Want::Paused,
-            // There may be another machine for it.
-            FaultKind::Drain if want == Want::Running => want = Want::Returning,
+            _ if active.auto_restarts && state == DesiredRunState::Running => state = DesiredRunState::Restarting,
+            _ if active.auto_restarts => {}
+            FaultKind::Kill | FaultKind::Stop | FaultKind::Machine(_) => return DesiredRunState::Down,
+            FaultKind::Pause => state = DesiredRunState::Paused,
+            // It may be rescheduled on another cluster node.
+            FaultKind::Drain if state == DesiredRunState::Running => state = DesiredRunState::Restarting,
             _ => {}
         }
     }
-    want
+    state
 }
 
-/// The ways to misbehave in which a devnode gives no answer that could be taken.
-const MUTE: [&str; 7] = [
+/// The misbehaviors in which a devnode gives no valid response.
+const UNRESPONSIVE_BEHAVIORS: [&str; 7] = [
     "crash",
     "hang",
     "garbage",
@@ -1717,42 +1891,42 @@ const MUTE: [&str; 7] = [
     "redirect",
 ];
 
-/// Whether a node was told to misbehave in one of these ways, whether that has begun or not.
-fn told(on: &[Active], node: &str, ways: &[&str]) -> bool {
+/// Returns whether a node was given one of these misbehaviors, even if it has not begun yet.
+fn has_misbehavior(on: &[ActiveFault], node: &str, behaviors: &[&str]) -> bool {
     on.iter().any(|active| match &active.fault.kind {
         FaultKind::Misbehave { how, .. } => {
-            let word = how.split(['=', ':', '@']).next().unwrap_or_default();
-            ways.contains(&word) && active.targets.iter().any(|target| target == node)
+            let behavior = how.split(['=', ':', '@']).next().unwrap_or_default();
+            behaviors.contains(&behavior) && active.targets.iter().any(|target| target == node)
         }
         _ => false,
     })
 }
 
-/// Whether a node cannot write, and may have ended for it.
-fn has_no_room(on: &[Active], node: &str) -> bool {
+/// Returns whether a node cannot write, and so may have exited.
+fn is_write_blocked(on: &[ActiveFault], node: &str) -> bool {
     on.iter()
-        .any(|active| active.fault.kind.stops_writing() && active.is_on(node))
+        .any(|active| active.fault.kind.blocks_writes() && active.affects(node))
 }
 
-/// Whether nobody is to write to the volume of a node.
-fn is_locked(on: &[Active], node: &str) -> bool {
+/// Returns whether a node's volume should be read-only.
+fn is_read_only(on: &[ActiveFault], node: &str) -> bool {
     on.iter()
-        .any(|active| active.fault.kind == FaultKind::ReadOnly && active.is_on(node))
+        .any(|active| active.fault.kind == FaultKind::ReadOnly && active.affects(node))
 }
 
-/// What is used beside the programs of a node under these faults: each by itself, so they add up.
-fn stresses(on: &[Active], node: &str) -> BTreeMap<String, Stress> {
-    let stress = |active: &Active| {
+/// Returns a node's stressors under these faults. Each fault has its own, so they add up.
+fn stressors(on: &[ActiveFault], node: &str) -> BTreeMap<String, Stress> {
+    let stress = |active: &ActiveFault| {
         let drops = active.fault.on_restart == OnRestart::Drop;
-        let stress = active.fault.kind.beside()?;
+        let stress = active.fault.kind.stressor()?;
         Some((active.fault.id.clone(), Stress { drops, ..stress }))
     };
-    let of_it = on.iter().filter(|active| active.is_on(node));
+    let of_it = on.iter().filter(|active| active.affects(node));
     of_it.filter_map(stress).collect()
 }
 
-/// The shapes of all links that are not clear under these faults.
-fn shapes<'a>(plan: &Plan, on: impl IntoIterator<Item = &'a Active>) -> Vec<LinkShape> {
+/// Returns the shapes of all links that these faults cut or delay.
+fn shapes<'a>(plan: &Plan, on: impl IntoIterator<Item = &'a ActiveFault>) -> Vec<LinkShape> {
     let mut shapes: BTreeMap<LinkId, LinkShape> = BTreeMap::new();
     for active in on.into_iter().filter(|active| !active.fault.kind.loses_packets()) {
         for link in links_of(plan, active) {
@@ -1764,7 +1938,7 @@ fn shapes<'a>(plan: &Plan, on: impl IntoIterator<Item = &'a Active>) -> Vec<Link
                 drops: true,
             };
             let shape = shapes.entry(link).or_insert(clear);
-            // Where another fault stays, the link is made clear of this one as soon as it is seen.
+            // If a fault that survives restarts shares the link, this one is removed when the replacement is detected.
             shape.drops &= active.fault.on_restart == OnRestart::Drop;
             match &active.fault.kind {
                 kind @ FaultKind::Delay { jitter, .. } => {
@@ -1778,13 +1952,14 @@ fn shapes<'a>(plan: &Plan, on: impl IntoIterator<Item = &'a Active>) -> Vec<Link
     shapes.into_values().collect()
 }
 
-/// Whether a link is between these two, whoever dials.
-fn joins(link: &LinkId, one: &str, other: &str) -> bool {
+/// Returns whether a link connects these two nodes, in either direction.
+fn connects(link: &LinkId, one: &str, other: &str) -> bool {
     (link.from == one && link.to == other) || (link.to == one && link.from == other)
 }
 
-/// What becomes of packets under these faults: each fault loses them by itself, so the shares that pass are multiplied; of rates the least counts.
-fn filters(plan: &Plan, on: &[Active]) -> Vec<PacketShape> {
+/// Returns the packet rules for these faults. Losses are independent, so delivery probabilities multiply; the lowest
+/// rate limit applies.
+fn filters(plan: &Plan, on: &[ActiveFault]) -> Vec<PacketShape> {
     let mut all: BTreeMap<(NodeName, NodeName), (f64, Option<u64>)> = BTreeMap::new();
     for active in on.iter().filter(|active| active.fault.kind.loses_packets()) {
         let links = links_of(plan, active);
@@ -1816,8 +1991,8 @@ fn filters(plan: &Plan, on: &[Active]) -> Vec<PacketShape> {
         .collect()
 }
 
-/// Whether a fault is meant to affect the traffic between two nodes.
-fn concerns(active: &Active, from: &str, to: &str) -> bool {
+/// Returns whether a fault is meant to affect the traffic between two nodes.
+fn affects_pair(active: &ActiveFault, from: &str, to: &str) -> bool {
     let named = match &active.fault.kind {
         FaultKind::Partition { sides, .. } => {
             let side = |node: &str| sides.iter().position(|side| side.iter().any(|name| name == node));
@@ -1832,19 +2007,19 @@ fn concerns(active: &Active, from: &str, to: &str) -> bool {
     named && !active.dropped.contains(from) && !active.dropped.contains(to)
 }
 
-/// The links that a fault concerns; none for a fault of nodes.
-fn links_of(plan: &Plan, active: &Active) -> Vec<LinkId> {
+/// Returns the links that a fault affects; none for a node-level fault.
+fn links_of(plan: &Plan, active: &ActiveFault) -> Vec<LinkId> {
     let mut links = fault_links(plan);
-    links.retain(|link| concerns(active, &link.from, &link.to));
+    links.retain(|link| affects_pair(active, &link.from, &link.to));
     links
 }
 
-/// Every link of the plan.
+/// Returns every link of the plan.
 pub fn all_links(plan: &Plan) -> Vec<LinkId> {
     link_ids(plan, &plan.network.links)
 }
 
-/// Every link on which a fault can act.
+/// Returns every link on which a fault can act.
 fn fault_links(plan: &Plan) -> Vec<LinkId> {
     link_ids(plan, &plan.fault_links())
 }
@@ -1860,7 +2035,7 @@ fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
 }
 
 /// Checks that the nodes do not bypass a fault, if it has a route check.
-async fn recheck(routes: Option<&RouteCheck>, prober: &Prober) -> Result<(), Miss> {
+async fn recheck(routes: Option<&RouteCheck>, prober: &Prober) -> Result<(), ProbeFailure> {
     match routes {
         Some(routes) => routes.recheck(prober).await,
         None => Ok(()),
@@ -1876,13 +2051,13 @@ fn fault_record(id: &str, state: FaultState, targets: &[NodeName], detail: Strin
     }
 }
 
-/// Evidence that belongs together; either may be empty.
-fn joined(one: String, other: String) -> String {
+/// Joins two pieces of evidence, either of which may be empty.
+fn join_evidence(one: String, other: String) -> String {
     let parts: Vec<String> = [one, other].into_iter().filter(|part| !part.is_empty()).collect();
     parts.join("; ")
 }
 
-/// Waits for all; the evidence of each, or the first that failed.
-async fn all<E>(checks: impl Iterator<Item = impl Future<Output = Result<String, E>>>) -> Result<String, E> {
+/// Awaits all checks, and returns their joined evidence or the first error.
+async fn check_all<E>(checks: impl Iterator<Item = impl Future<Output = Result<String, E>>>) -> Result<String, E> {
     Ok(try_join_all(checks).await?.join("; "))
 }

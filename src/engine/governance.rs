@@ -1,104 +1,120 @@
-//! Governance: has a chain pass an upgrade plan, and waits until its nodes stand still for it.
+//! Governance: passes an upgrade proposal, and waits until the nodes halt at its height.
 
 use futures::future::join_all;
 use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::{Governance, Stage};
+use trialnet_chain::{Governance, ProposalStatus};
 use trialnet_model::record::{FaultState, ProposalState, Record};
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::verdict::Class;
 use trialnet_model::{Fault, Ms, NodeName};
 
-use super::probe::until;
-use super::steps::{Failure, Network};
-use super::upgrade::{Stop, failed};
+use super::probe::poll_until;
+use super::steps::{Network, StepFailure};
+use super::upgrade::{ExpectedHalt, batch_failure};
 
 impl Network {
-    /// Proposes a plan, has the validators vote for it, and waits until the chain has passed it. `nodes` are those that have to reach its height.
-    pub(super) async fn pass(&self, step: &str, proposal: &Proposal, nodes: &[&NodeName]) -> Result<(), Failure> {
+    /// Submits a proposal, has the validators vote for it, and waits until it passes. `nodes` are those that must reach
+    /// its height.
+    pub(super) async fn pass_proposal(
+        &self,
+        step: &str,
+        proposal: &Proposal,
+        nodes: &[&NodeName],
+    ) -> Result<(), StepFailure> {
         let within = proposal.voting + self.plan.limits.start;
-        let passed = self.decided(step, proposal, nodes, within).await;
-        passed.map_err(|seen| Failure::Step {
+        let passed = self.propose_and_vote(step, proposal, nodes, within).await;
+        passed.map_err(|observed| StepFailure::Step {
             code: "upgrade/plan",
             class: Class::ExpectationFailed,
             expected: format!(
-                "the chain passes the plan {} for height {} within {within}",
+                "the chain passes the upgrade plan {} for height {} within {within}",
                 proposal.plan, proposal.height
             ),
-            seen,
+            seen: observed,
         })
     }
 
-    async fn decided(&self, step: &str, proposal: &Proposal, nodes: &[&NodeName], within: Ms) -> Result<(), String> {
+    async fn propose_and_vote(
+        &self,
+        step: &str,
+        proposal: &Proposal,
+        nodes: &[&NodeName],
+        within: Ms,
+    ) -> Result<(), String> {
         let plan = &self.plan;
-        let governance: &dyn Governance = self.adapter.governance().ok_or("nobody votes on this chain")?;
+        let governance: &dyn Governance = self.adapter.governance().ok_or("this chain has no governance")?;
         let record = |state| {
-            self.desk.record(Record::Proposal {
+            self.engine.record(Record::Proposal {
                 id: step.to_owned(),
                 plan: proposal.plan.clone(),
                 height: proposal.height,
                 state,
             });
         };
-        self.anybody(nodes, |rpc| async move {
+        self.request_any(nodes, |rpc| async move {
             governance.propose(plan, step, proposal, &rpc).await
         })
         .await?;
-        let look = || self.anybody(nodes, |rpc| async move { governance.stage(plan, step, &rpc).await });
-        until(plan.limits.start, look).await?;
+        let read_stage = || {
+            self.request_any(nodes, |rpc| async move {
+                governance.proposal_status(plan, step, &rpc).await
+            })
+        };
+        poll_until(plan.limits.start, read_stage).await?;
         record(ProposalState::Open);
-        self.anybody(nodes, |rpc| async move { governance.vote(plan, step, &rpc).await })
+        self.request_any(nodes, |rpc| async move { governance.vote(plan, step, &rpc).await })
             .await?;
         let decided = || async {
-            match look().await? {
-                Stage::Open => Err("it is still voted on".to_owned()),
-                Stage::Passed => Ok(Ok(())),
-                Stage::Lost(why) => Ok(Err(why.to_owned())),
+            match read_stage().await? {
+                ProposalStatus::Open => Err("voting is still open".to_owned()),
+                ProposalStatus::Passed => Ok(Ok(())),
+                ProposalStatus::Failed(why) => Ok(Err(why.to_owned())),
             }
         };
-        until(within, decided).await??;
+        poll_until(within, decided).await??;
         record(ProposalState::Passed);
         Ok(())
     }
 
-    /// The first answer that any node gives; where none does, what the last one said. `first` are asked before the others, of which one may be cut off,
-    /// and take a transaction that nobody ever hears of.
-    async fn anybody<T, Asking>(&self, first: &[&NodeName], ask: impl Fn(Rpc) -> Asking) -> Result<T, String>
+    /// Returns the first successful response of any node, or the last error. Tries `first` before the others, which may
+    /// be cut off and accept a transaction that never propagates.
+    async fn request_any<T, Asking>(&self, first: &[&NodeName], request: impl Fn(Rpc) -> Asking) -> Result<T, String>
     where
         Asking: Future<Output = Result<T, RpcError>>,
     {
-        let mut seen = "there is no node to ask".to_owned();
+        let mut observed = "no node is available".to_owned();
         let mut all: Vec<_> = self.rpc.iter().collect();
         all.sort_by_key(|(node, _)| !first.contains(node));
         for (node, rpc) in all {
-            match ask(rpc.clone()).await {
+            match request(rpc.clone()).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) => seen = format!("{node}: {error}"),
+                Err(error) => observed = format!("{node}: {error}"),
             }
         }
-        Err(seen)
+        Err(observed)
     }
 
-    /// Has the chain pass a plan for which nobody has the program, and waits until all nodes stand still.
-    pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), Failure> {
+    /// Passes an upgrade plan that no node's binary supports, and waits until all nodes have halted.
+    pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
         let nodes = fault.targets.nodes();
-        self.pass(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
-        let stop = Stop {
+        self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
+        let stop = ExpectedHalt {
             height: proposal.height,
-            within: self.until_height(proposal.height).await,
-            ends: false,
+            within: self.height_timeout(proposal.height).await,
+            exits: false,
         };
-        let missed = join_all(nodes.iter().map(|node| stop.missed(&self.desk, node))).await;
-        let missed: Vec<_> = missed.into_iter().flatten().collect();
-        if !missed.is_empty() {
-            return Err(failed(missed, None));
+        let failures = join_all(nodes.iter().map(|node| stop.check(&self.engine, node))).await;
+        let failures: Vec<_> = failures.into_iter().flatten().collect();
+        if !failures.is_empty() {
+            return Err(batch_failure(failures, None));
         }
         let detail = format!(
-            "{} nodes stand at height {}, run and answer",
+            "{} nodes have halted at height {} and still respond",
             nodes.len(),
             proposal.height
         );
         for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
-            self.desk.record(Record::Fault {
+            self.engine.record(Record::Fault {
                 id: fault.id.clone(),
                 state,
                 targets: nodes.to_vec(),

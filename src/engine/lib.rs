@@ -1,87 +1,87 @@
-//! The engine: brings a plan's network up, carries out its steps, and puts the world back.
+//! The engine: starts a plan's network, runs its steps, and tears it down.
 //!
-//! One dispatcher owns the run. It takes every record in, stamps it, feeds the judge, hands it to the reporters, and answers those who
-//! wait for the judge. The steps run in a task of their own and the faults in another; both only send records and ask. Neither prints, and
-//! neither judges.
+//! One dispatcher owns the run. It timestamps every record, feeds it to the judge and the reporters, and answers
+//! queries about the judge's state. The steps and the faults each run in their own task and only send records and
+//! queries; they never print or judge.
 
 pub mod backend;
 mod backlog;
-mod by_hand;
+mod chaos;
 mod corrupt;
 mod faults;
 mod governance;
 mod load;
 mod logs;
+mod manual_heal;
 mod membership;
 mod probe;
-mod rehearsal;
 mod repeat;
+mod session;
 mod snapshots;
 mod state_sync;
-mod stay;
 mod steps;
 mod upgrade;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use backlog::{Backlog, Input};
-pub use by_hand::{Asked, Healer, by_hand};
-pub use faults::{Held, HeldFault, all_links};
+pub use faults::{FaultSet, StoredFault, all_links};
 use futures::FutureExt;
-pub use probe::until;
-pub use stay::{Hand, Made};
-pub use steps::{observer, wanted};
+pub use manual_heal::{HealRequests, Healer, heal_channel};
+pub use probe::poll_until;
+pub use session::{RenderInputs, SessionClient};
+pub use steps::{node_requests, observer};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::ChainAdapter;
 use trialnet_chain::clock::Clock;
-use trialnet_chain::observe::line::Told;
-use trialnet_judge::{Answer, GateSeen, Judge};
-use trialnet_model::record::{Event, Record, Stamped};
+use trialnet_chain::observe::stream::StreamEvent;
+use trialnet_judge::{GateStatus, Judge, StepOutcome};
+use trialnet_model::record::{Event, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Report, Verdict};
 use trialnet_model::{FORMAT, Ms, Plan};
-pub use upgrade::later;
+pub use upgrade::render_upgrades;
 
 use crate::backend::{Deployer, Teardown};
 
-/// What a run needs.
+/// The inputs of a run.
 pub struct Setup<'a> {
-    /// What to do.
+    /// The plan to run.
     pub plan: Arc<Plan>,
-    /// Unique among all runs.
+    /// The run's unique ID.
     pub run: String,
-    /// Makes the nodes.
+    /// The backend.
     pub deployer: Arc<dyn Deployer>,
-    /// Where the backend reports what happens by itself: processes that started and ended, trouble. What the engine does goes the same way, so
-    /// that a cause is heard before its effect, whichever of the two reports first what follows from the other.
+    /// The channel for records from the backend (process starts and exits, errors) and from the engine. Sharing one
+    /// channel keeps a cause ahead of its effect, whichever side reports each.
     pub records: mpsc::UnboundedSender<Record>,
-    /// The other end of it.
+    /// The receiver of `records`.
     pub events: mpsc::UnboundedReceiver<Record>,
     /// The chain.
     pub adapter: &'static dyn ChainAdapter,
     /// Ends the run early.
     pub cancel: Cancel,
-    /// Ends faults of it before their time.
-    pub asked: Asked,
-    /// Told of everything, in order.
+    /// Requests to heal faults manually.
+    pub heal_requests: HealRequests,
+    /// Receives every event, in order.
     pub sink: &'a mut (dyn FnMut(Event) + Send),
-    /// Whether node homes stay after the run.
+    /// Whether to keep the node homes after the run.
     pub keep: Keep,
 }
 
-/// Whether node homes stay after the run.
+/// Whether to keep the node homes after the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keep {
-    /// They go.
+    /// Remove them.
     #[default]
     Never,
-    /// They stay unless the scenario passed, or was interrupted.
+    /// Keep them unless the scenario passed or was interrupted.
     OnFailure,
-    /// They stay.
+    /// Keep them.
     Always,
 }
 
-/// Ends a run early; copies end the same run.
+/// A handle that cancels a run. Clones cancel the same run.
 #[derive(Clone, Debug, Default)]
 pub struct Cancel {
     /// Revert faults and tear down.
@@ -92,13 +92,13 @@ pub struct Cancel {
 }
 
 impl Cancel {
-    /// Asks the run to end; `signal` goes into the records.
+    /// Requests a graceful stop; `signal` is recorded as the reason.
     pub fn stop(&self, signal: &str) {
         self.reason.get_or_init(|| signal.to_owned());
         self.stop.cancel();
     }
 
-    /// Ends with this one, but can be ended before it.
+    /// Returns a handle that is cancelled with this one, and can also be cancelled on its own.
     #[must_use]
     pub fn child(&self) -> Self {
         Self {
@@ -113,27 +113,27 @@ impl Cancel {
     }
 }
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Finished {
-    /// The verdict and all that led to it.
+    /// The verdict and its evidence.
     pub report: Report,
-    /// What teardown could not remove, in words.
+    /// Descriptions of the resources that teardown could not remove.
     pub leftovers: Vec<String>,
 }
 
-/// Carries a plan out, from nothing to nothing.
+/// Runs a plan from deployment to teardown.
 pub async fn run(setup: Setup<'_>) -> Finished {
-    carry(setup, false).await.0
+    execute(setup, false).await.0
 }
 
-/// Brings a plan's network up, and leaves it when it is ready: its steps are not carried out. Where it does not become ready, everything is
-/// removed as after a run, and nothing but the report is given back.
-pub async fn up(setup: Setup<'_>) -> (Finished, Option<Made>) {
-    carry(setup, true).await
+/// Starts a plan's network and leaves it running, without executing the steps. If it does not become ready, it is torn
+/// down and only the report is returned.
+pub async fn up(setup: Setup<'_>) -> (Finished, Option<RenderInputs>) {
+    execute(setup, true).await
 }
 
-async fn carry(setup: Setup<'_>, stay: bool) -> (Finished, Option<Made>) {
+async fn execute(setup: Setup<'_>, detach: bool) -> (Finished, Option<RenderInputs>) {
     let Setup {
         plan,
         run,
@@ -142,15 +142,15 @@ async fn carry(setup: Setup<'_>, stay: bool) -> (Finished, Option<Made>) {
         mut events,
         adapter,
         cancel,
-        asked,
+        heal_requests,
         sink,
         keep,
     } = setup;
     let clock = Clock::start();
     let (messages, mut inbox) = mpsc::unbounded_channel();
     let (samples, mut observed) = mpsc::channel(1024);
-    let (line, mut told) = mpsc::channel(1024);
-    let desk = Desk { records, messages };
+    let (observer_sender, mut observer_events) = mpsc::channel(1024);
+    let engine = EngineHandle { records, messages };
     let abort = CancellationToken::new();
     let over = CancellationToken::new();
     let mut dispatcher = Dispatcher {
@@ -163,7 +163,7 @@ async fn carry(setup: Setup<'_>, stay: bool) -> (Finished, Option<Made>) {
         leftovers: Vec::new(),
         backlog: Backlog::default(),
     };
-    dispatcher.now(Record::Begin {
+    dispatcher.process_now(Record::Begin {
         format: FORMAT,
         trialnet: env!("CARGO_PKG_VERSION").to_owned(),
         run,
@@ -172,30 +172,30 @@ async fn carry(setup: Setup<'_>, stay: bool) -> (Finished, Option<Made>) {
         backend: plan.backend,
         wall: wall_clock(),
     });
-    let lead = steps::Lead {
+    let driver = steps::RunDriver {
         plan,
         deployer: Arc::clone(&deployer),
         adapter,
-        desk: desk.clone(),
+        engine: engine.clone(),
         clock,
         cancel,
-        asked: Mutex::new(Some(asked)),
+        heal_requests: Mutex::new(Some(heal_requests)),
         abort,
         over: over.clone(),
         samples,
-        line,
+        observer_events: observer_sender,
         keep,
-        stay,
-        made: std::sync::OnceLock::new(),
-        later: std::sync::OnceLock::new(),
+        detach,
+        render_inputs: std::sync::OnceLock::new(),
+        upgrade_specs: std::sync::OnceLock::new(),
     };
-    let leading = tokio::spawn(async move {
-        let led = tokio::spawn(Box::pin(lead.run())).await;
-        match led {
-            Ok(made) => made,
+    let driver_task = tokio::spawn(async move {
+        let result = tokio::spawn(Box::pin(driver.run())).await;
+        match result {
+            Ok(network) => network,
             Err(panic) => {
                 over.cancel();
-                remove_all_the_same(deployer, &desk, &panic).await;
+                teardown_after_panic(deployer, &engine, &panic).await;
                 None
             }
         }
@@ -204,175 +204,179 @@ async fn carry(setup: Setup<'_>, stay: bool) -> (Finished, Option<Made>) {
         inbox: &mut inbox,
         events: &mut events,
         observed: &mut observed,
-        told: &mut told,
+        observer_events: &mut observer_events,
     };
     dispatcher.dispatch(&mut sources).await;
-    let made = leading.await.unwrap_or_default();
+    let network = driver_task.await.unwrap_or_default();
     let report = dispatcher.judge.report();
     (dispatcher.sink)(Event::Done(report.clone()));
     let finished = Finished {
         report,
         leftovers: dispatcher.leftovers,
     };
-    (finished, made)
+    (finished, network)
 }
 
-/// The lead catches what its steps do wrong; where it fails itself, the network is removed without it, and the run ends with that as a finding.
-async fn remove_all_the_same(deployer: Arc<dyn Deployer>, desk: &Desk, panic: &tokio::task::JoinError) {
-    desk.record(internal("trialnet takes the network down", panic));
+/// Tears the network down and records a finding after the run driver itself has panicked. The driver handles panics in
+/// its steps.
+async fn teardown_after_panic(deployer: Arc<dyn Deployer>, engine: &EngineHandle, panic: &tokio::task::JoinError) {
+    engine.record(internal_error("trialnet tears the network down", panic));
     let at_once = Teardown {
         grace: Ms(0),
         keep_homes: false,
     };
-    // It may have been this that failed.
+    // The teardown itself may be what panicked.
     let removing = tokio::spawn(async move { deployer.destroy(at_once).await });
     let leftovers = removing.await.unwrap_or_else(|error| {
         vec![format!(
-            "the teardown did not finish: {error}; what is left goes with this process"
+            "teardown did not finish: {error}; the remaining resources are removed when this process exits"
         )]
     });
-    desk.ask(|heard| Message::Leftovers(leftovers, heard)).await;
-    desk.record(Record::End);
+    engine.query(|reply| Message::Leftovers(leftovers, reply)).await;
+    engine.record(Record::End);
 }
 
-/// What the dispatcher can be asked.
+/// A query to the dispatcher.
 #[derive(Debug)]
 enum Message {
     /// Reply when the network is ready.
     Ready(oneshot::Sender<()>),
-    /// Reply when every node that was started is with the others.
-    Together(oneshot::Sender<()>),
-    /// Reply when Q is at least this.
+    /// Reply when every started node has caught up.
+    CaughtUp(oneshot::Sender<()>),
+    /// Reply when the quorum height is at least this.
     Height(u64, oneshot::Sender<()>),
-    /// Reply when the judge's answer to a step is final.
-    Answer(usize, oneshot::Sender<Answer>),
-    /// Reply when the network has recovered from everything.
+    /// Reply when the judge's result for a step is final.
+    StepResult(usize, oneshot::Sender<StepOutcome>),
+    /// Reply when the network has recovered from all faults.
     Settled(oneshot::Sender<()>),
-    /// Reply when no fault of the rehearsal is on.
-    AtRest(oneshot::Sender<()>),
-    /// Reply when a fault is over, as far as anybody can see.
-    Over(String, oneshot::Sender<()>),
-    /// Reply when the batch of an upgrade with this fault has passed its gate, for which Q has to be at least this; or when it cannot any more.
-    Gate(String, u64, oneshot::Sender<GateSeen>),
-    /// Reply at once with what that waits for.
-    GateNow(String, u64, oneshot::Sender<GateSeen>),
-    /// Reply when so many nodes of an upgrade have passed their gates.
-    Moved(String, usize, oneshot::Sender<()>),
-    /// Reply when the validator set that counts has this power for this node: the height that it belongs to.
+    /// Reply when no chaos fault is active.
+    ChaosIdle(oneshot::Sender<()>),
+    /// Reply when a fault is observed to have ended.
+    FaultEnded(String, oneshot::Sender<()>),
+    /// Reply when the upgrade batch with this fault has passed its gate, which requires this quorum height, or can no
+    /// longer pass it.
+    Gate(String, u64, oneshot::Sender<GateStatus>),
+    /// Reply immediately with the status of that gate.
+    GateNow(String, u64, oneshot::Sender<GateStatus>),
+    /// Reply when this many nodes of an upgrade have passed their gates.
+    Upgraded(String, usize, oneshot::Sender<()>),
+    /// Reply with the height at which the effective validator set gives this node this power.
     Power(trialnet_model::NodeName, u64, oneshot::Sender<u64>),
-    /// Reply when none of these nodes is down for a fault.
-    Free(Vec<trialnet_model::NodeName>, oneshot::Sender<()>),
-    /// Reply when this node has ended: whether it did so by itself and at this height, and what it did instead.
-    Halted(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
-    /// Reply when this node stands still at this height, or cannot any more: what it did instead.
-    Stands(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
-    /// Reply when the process of this node is known to be gone.
-    Ended(trialnet_model::NodeName, oneshot::Sender<()>),
-    /// Reply when this node has ended by itself, from now on and without an excuse.
+    /// Reply when no fault keeps any of these nodes down.
+    Unaffected(Vec<trialnet_model::NodeName>, oneshot::Sender<()>),
+    /// Reply when this node has exited; an error describes what happened unless it exited on its own at this height.
+    ExitedAt(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
+    /// Reply when this node has halted at this height; an error describes why it no longer can.
+    HaltedAt(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
+    /// Reply when this node's process is known to be gone.
+    Exited(trialnet_model::NodeName, oneshot::Sender<()>),
+    /// Reply at this node's next unexpected exit.
     Crashed(trialnet_model::NodeName, oneshot::Sender<()>),
-    /// Reply when it is known what becomes of this node, which left a request unanswered: its silence is a finding, or it answers others.
-    Unheard(trialnet_model::NodeName, oneshot::Sender<()>),
-    /// Reply at once whether this fault of the rehearsal may strike now.
-    Room(String, oneshot::Sender<Result<(), String>>),
-    /// Reply at once with what is missing for *ready*, in words.
-    Missing(oneshot::Sender<Missing>),
-    /// Reply at once with the hash of this transaction, if this node has started since it said that it has it.
+    /// Reply when the state of this node, which did not respond to a request, is known: it has a finding, or responds
+    /// to other requests.
+    Reachability(trialnet_model::NodeName, oneshot::Sender<()>),
+    /// Reply immediately whether the fault budget allows this chaos fault now.
+    FaultBudget(String, oneshot::Sender<Result<(), String>>),
+    /// Reply immediately with a description of what is missing for *ready*.
+    Missing(oneshot::Sender<WaitStatus>),
+    /// Reply immediately with this transaction's hash, if this node has restarted since it reported the transaction.
     StaleTx(String, trialnet_model::NodeName, oneshot::Sender<Option<String>>),
-    /// Reply at once with the verdict so far.
+    /// Reply immediately with the verdict so far.
     Verdict(oneshot::Sender<Verdict>),
-    /// Reply when everything that came before is judged: at once, unless an observer elsewhere is behind.
+    /// Reply when all earlier records are judged: immediately, unless the in-cluster observer lags.
     Judged(oneshot::Sender<()>),
-    /// Wait no longer for an observer elsewhere.
-    LetGo,
-    /// What teardown could not remove.
+    /// Stop waiting for the in-cluster observer.
+    ReleaseObserver,
+    /// The resources that teardown could not remove.
     Leftovers(Vec<String>, oneshot::Sender<()>),
 }
 
-/// What the judge still waits for, in words, for messages about limits that ran out.
+/// The judge's current status, for timeout messages.
 #[derive(Debug, Default)]
-struct Missing {
+struct WaitStatus {
     ready: String,
     quorum_height: u64,
-    /// The validator set that counts.
+    /// The effective validator set.
     validators: String,
 }
 
-/// Where records go and questions are asked. Copies lead to the same dispatcher; messages of one task keep their order.
+/// A handle for sending records and queries to the dispatcher. Clones share the dispatcher; messages from one task stay
+/// in order.
 #[derive(Clone, Debug)]
-struct Desk {
+struct EngineHandle {
     records: mpsc::UnboundedSender<Record>,
     messages: mpsc::UnboundedSender<Message>,
 }
 
-/// That a part of trialnet itself failed.
-fn internal(expected: &str, panic: &tokio::task::JoinError) -> Record {
+/// Returns the record for a panic in trialnet.
+fn internal_error(expected: &str, panic: &tokio::task::JoinError) -> Record {
     Record::Trouble {
         code: "infra/internal".to_owned(),
         node: None,
         expected: expected.to_owned(),
-        seen: format!("{panic}; this is a bug of trialnet"),
+        seen: format!("{panic}; this is a bug in trialnet"),
     }
 }
 
-impl Desk {
+impl EngineHandle {
     /// Writes a record.
     fn record(&self, record: Record) {
-        // As below.
+        // The dispatcher is gone only after `End`, when records no longer matter.
         if self.records.send(record).is_err() {
-            tracing::debug!("a record came after the end of the run");
+            tracing::debug!("a record arrived after the end of the run");
         }
     }
 
-    fn tell(&self, message: Message) {
-        // The dispatcher outlives all who hold a desk, but for the moments after `End`, when nothing counts any more.
+    fn send(&self, message: Message) {
+        // The dispatcher is gone only after `End`, when messages no longer matter.
         if self.messages.send(message).is_err() {
-            tracing::debug!("a message came after the end of the run");
+            tracing::debug!("a message arrived after the end of the run");
         }
     }
 
-    async fn ask<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> T {
+    async fn query<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> T {
         let (reply, answer) = oneshot::channel();
-        self.tell(message(reply));
+        self.send(message(reply));
         match answer.await {
             Ok(answer) => answer,
-            // The run is over: whoever still waits is about to be dropped.
+            // The run is over, so the waiting task is about to be dropped.
             Err(_) => futures::future::pending().await,
         }
     }
 
-    /// The same, at most for a time; `None` when that is over. An answer that follows from what was observed in that time counts also when it
-    /// is late.
-    async fn ask_within<T>(&self, limit: Ms, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Option<T> {
-        let mut asking = std::pin::pin!(self.ask(message));
+    /// Sends a query and returns `None` on timeout. A late reply still counts if it follows from observations made
+    /// before the timeout.
+    async fn query_within<T>(&self, limit: Ms, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Option<T> {
+        let mut asking = std::pin::pin!(self.query(message));
         if let Ok(answer) = tokio::time::timeout(limit.duration(), &mut asking).await {
             return Some(answer);
         }
-        self.ask(Message::Judged).await;
+        self.query(Message::Judged).await;
         asking.now_or_never()
     }
 }
 
-/// Who waits for what.
+/// A pending query.
 #[derive(Debug)]
 enum Waiter {
     Ready(oneshot::Sender<()>),
-    Together(oneshot::Sender<()>),
+    CaughtUp(oneshot::Sender<()>),
     Height(u64, oneshot::Sender<()>),
-    Answer(usize, oneshot::Sender<Answer>),
+    StepResult(usize, oneshot::Sender<StepOutcome>),
     Settled(oneshot::Sender<()>),
-    AtRest(oneshot::Sender<()>),
-    Over(String, oneshot::Sender<()>),
-    Gate(String, u64, oneshot::Sender<GateSeen>),
-    Moved(String, usize, oneshot::Sender<()>),
+    ChaosIdle(oneshot::Sender<()>),
+    FaultEnded(String, oneshot::Sender<()>),
+    Gate(String, u64, oneshot::Sender<GateStatus>),
+    Upgraded(String, usize, oneshot::Sender<()>),
     Power(trialnet_model::NodeName, u64, oneshot::Sender<u64>),
-    Free(Vec<trialnet_model::NodeName>, oneshot::Sender<()>),
-    Halted(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
-    Stands(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
-    Ended(trialnet_model::NodeName, oneshot::Sender<()>),
-    /// With how often it had when that was asked.
+    Unaffected(Vec<trialnet_model::NodeName>, oneshot::Sender<()>),
+    ExitedAt(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
+    HaltedAt(trialnet_model::NodeName, u64, oneshot::Sender<Result<(), String>>),
+    Exited(trialnet_model::NodeName, oneshot::Sender<()>),
+    /// Includes the restart count at the time of the query.
     Crashed(trialnet_model::NodeName, Option<u64>, oneshot::Sender<()>),
-    /// With the moment when it was asked.
-    Unheard(trialnet_model::NodeName, Ms, oneshot::Sender<()>),
+    /// Includes the time of the query.
+    Reachability(trialnet_model::NodeName, Ms, oneshot::Sender<()>),
 }
 
 /// Owns the run's state.
@@ -387,12 +391,12 @@ struct Dispatcher<'a> {
     backlog: Backlog,
 }
 
-/// Where everything comes from.
+/// The dispatcher's input channels.
 struct Sources<'a> {
     inbox: &'a mut mpsc::UnboundedReceiver<Message>,
     events: &'a mut mpsc::UnboundedReceiver<Record>,
     observed: &'a mut mpsc::Receiver<Record>,
-    told: &'a mut mpsc::Receiver<Told>,
+    observer_events: &'a mut mpsc::Receiver<StreamEvent>,
 }
 
 impl Dispatcher<'_> {
@@ -402,24 +406,24 @@ impl Dispatcher<'_> {
             inbox,
             events,
             observed,
-            told,
+            observer_events,
         } = sources;
-        let (mut observer_open, mut line_open) = (true, true);
+        let (mut observer_open, mut events_open) = (true, true);
         loop {
-            let wake = self.wakes();
+            let wake = self.next_deadline();
             let over = tokio::select! {
                 biased;
-                Some(record) = events.recv() => self.came(Input::Record(record)),
-                message = inbox.recv() => self.asked(events, message),
+                Some(record) = events.recv() => self.on_input(Input::Record(record)),
+                message = inbox.recv() => self.on_message(events, message),
                 record = observed.recv(), if observer_open => match record {
-                    Some(record) => self.came(Input::Record(record)),
+                    Some(record) => self.on_input(Input::Record(record)),
                     None => { observer_open = false; false }
                 },
-                told = told.recv(), if line_open => match told {
-                    Some(told) => self.told(told),
-                    None => { line_open = false; false }
+                observer_events = observer_events.recv(), if events_open => match observer_events {
+                    Some(observer_events) => self.on_observer_event(observer_events),
+                    None => { events_open = false; false }
                 },
-                () = at(wake) => self.woken(),
+                () = sleep_until_opt(wake) => self.on_deadline(),
             };
             if over {
                 return;
@@ -427,47 +431,47 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Takes a question in, or that nobody is there any more who could ask. Both come after everything that was recorded before them, also
-    /// where that came only since the records were looked at.
-    fn asked(&mut self, events: &mut mpsc::UnboundedReceiver<Record>, message: Option<Message>) -> bool {
+    /// Handles a query or the closing of the query channel, after first draining the records that were sent before it.
+    /// Returns whether the run is over.
+    fn on_message(&mut self, events: &mut mpsc::UnboundedReceiver<Record>, message: Option<Message>) -> bool {
         while let Ok(record) = events.try_recv() {
-            if self.came(Input::Record(record)) {
+            if self.on_input(Input::Record(record)) {
                 return true;
             }
         }
-        message.is_none_or(|message| self.came(Input::Message(message)))
+        message.is_none_or(|message| self.on_input(Input::Message(message)))
     }
 
-    /// Handles a question.
-    fn hear(&mut self, message: Message) {
+    /// Answers a query or queues it.
+    fn handle_message(&mut self, message: Message) {
         match message {
             Message::Ready(reply) => self.waiting.push(Waiter::Ready(reply)),
-            Message::Together(reply) => self.waiting.push(Waiter::Together(reply)),
+            Message::CaughtUp(reply) => self.waiting.push(Waiter::CaughtUp(reply)),
             Message::Height(height, reply) => self.waiting.push(Waiter::Height(height, reply)),
-            Message::Answer(step, reply) => self.waiting.push(Waiter::Answer(step, reply)),
+            Message::StepResult(step, reply) => self.waiting.push(Waiter::StepResult(step, reply)),
             Message::Settled(reply) => self.waiting.push(Waiter::Settled(reply)),
-            Message::AtRest(reply) => self.waiting.push(Waiter::AtRest(reply)),
-            Message::Over(id, reply) => self.waiting.push(Waiter::Over(id, reply)),
+            Message::ChaosIdle(reply) => self.waiting.push(Waiter::ChaosIdle(reply)),
+            Message::FaultEnded(id, reply) => self.waiting.push(Waiter::FaultEnded(id, reply)),
             Message::Gate(id, goal, reply) => self.waiting.push(Waiter::Gate(id, goal, reply)),
-            Message::GateNow(id, goal, reply) => drop(reply.send(self.judge.gate(&id, goal))),
-            Message::Moved(of, nodes, reply) => self.waiting.push(Waiter::Moved(of, nodes, reply)),
+            Message::GateNow(id, goal, reply) => drop(reply.send(self.judge.gate_status(&id, goal))),
+            Message::Upgraded(of, nodes, reply) => self.waiting.push(Waiter::Upgraded(of, nodes, reply)),
             Message::Power(node, power, reply) => self.waiting.push(Waiter::Power(node, power, reply)),
-            Message::Free(nodes, reply) => self.waiting.push(Waiter::Free(nodes, reply)),
-            Message::Halted(node, height, reply) => self.waiting.push(Waiter::Halted(node, height, reply)),
-            Message::Stands(node, height, reply) => self.waiting.push(Waiter::Stands(node, height, reply)),
-            Message::Ended(node, reply) => self.waiting.push(Waiter::Ended(node, reply)),
+            Message::Unaffected(nodes, reply) => self.waiting.push(Waiter::Unaffected(nodes, reply)),
+            Message::ExitedAt(node, height, reply) => self.waiting.push(Waiter::ExitedAt(node, height, reply)),
+            Message::HaltedAt(node, height, reply) => self.waiting.push(Waiter::HaltedAt(node, height, reply)),
+            Message::Exited(node, reply) => self.waiting.push(Waiter::Exited(node, reply)),
             Message::Crashed(node, reply) => {
                 let before = self.judge.restarts(&node);
                 self.waiting.push(Waiter::Crashed(node, before, reply));
             }
-            Message::Unheard(node, reply) => self.waiting.push(Waiter::Unheard(node, self.last, reply)),
-            Message::Room(id, reply) => drop(reply.send(self.judge.room_for(&id))),
+            Message::Reachability(node, reply) => self.waiting.push(Waiter::Reachability(node, self.last, reply)),
+            Message::FaultBudget(id, reply) => drop(reply.send(self.judge.check_budget(&id))),
             Message::StaleTx(id, node, reply) => drop(reply.send(self.judge.stale_tx(&id, &node))),
-            Message::Missing(reply) => drop(reply.send(self.missing())),
+            Message::Missing(reply) => drop(reply.send(self.wait_status())),
             Message::Verdict(reply) => drop(reply.send(self.verdict_now())),
             Message::Judged(reply) => drop(reply.send(())),
-            // Whoever is let go is so before anything else.
-            Message::LetGo => {}
+            // Already handled on arrival, ahead of the backlog.
+            Message::ReleaseObserver => {}
             Message::Leftovers(leftovers, reply) => {
                 self.leftovers = leftovers;
                 let _: Result<(), ()> = reply.send(());
@@ -476,22 +480,22 @@ impl Dispatcher<'_> {
         self.answer_waiters();
     }
 
-    /// Takes one record in that has just come.
-    fn now(&mut self, record: Record) {
-        self.take(record, self.clock.now());
+    /// Processes a record with the current time.
+    fn process_now(&mut self, record: Record) {
+        self.process(record, self.clock.now());
     }
 
-    /// Takes one record in that came at a moment: stamps it, judges it, reports it.
-    fn take(&mut self, record: Record, at: Ms) {
+    /// Timestamps, judges and reports a record that arrived at `at`.
+    fn process(&mut self, record: Record, at: Ms) {
         self.last = self.backlog.stamp(self.last, at);
         if record == Record::Phase(trialnet_model::record::Phase::TearingDown) {
             self.backlog.end();
         }
-        let stamped = Stamped { at: self.last, record };
+        let stamped = TimedRecord { at: self.last, record };
         let findings = self.judge.feed(&stamped);
         (self.sink)(Event::Record(stamped));
         for finding in findings {
-            // What is proved or broken does not get better by waiting; a failed expectation ends its step by itself.
+            // Safety violations and infrastructure errors are final; a failed expectation ends its own step.
             if matches!(finding.class, Class::SafetyViolated | Class::Infrastructure) {
                 self.abort.cancel();
             }
@@ -500,11 +504,11 @@ impl Dispatcher<'_> {
         self.answer_waiters();
     }
 
-    /// The verdict that the run would have if it ended now.
+    /// Returns the verdict that the run would have if it ended now.
     fn verdict_now(&self) -> Verdict {
         let mut judge = self.judge.clone();
         for record in [Record::Phase(trialnet_model::record::Phase::TearingDown), Record::End] {
-            judge.feed(&Stamped { at: self.last, record });
+            judge.feed(&TimedRecord { at: self.last, record });
         }
         judge.report().verdict
     }
@@ -513,41 +517,43 @@ impl Dispatcher<'_> {
         for waiter in std::mem::take(&mut self.waiting) {
             match waiter {
                 Waiter::Ready(reply) if self.judge.is_ready() => drop(reply.send(())),
-                Waiter::Together(reply) if reply.is_closed() || self.judge.is_together() => drop(reply.send(())),
+                Waiter::CaughtUp(reply) if reply.is_closed() || self.judge.is_caught_up() => drop(reply.send(())),
                 Waiter::Height(height, reply) if self.judge.quorum_height() >= height => drop(reply.send(())),
-                Waiter::Settled(reply) if self.judge.settled().is_ok() || self.judge.is_settle_over() => {
+                Waiter::Settled(reply) if self.judge.check_settled().is_ok() || self.judge.is_settle_over() => {
                     let _gone = reply.send(());
                 }
-                Waiter::AtRest(reply) if self.judge.at_rest() => drop(reply.send(())),
-                Waiter::Over(id, reply) if self.judge.is_over(&id) => drop(reply.send(())),
-                Waiter::Moved(of, nodes, reply) if self.judge.moved_of(&of) >= nodes => drop(reply.send(())),
-                Waiter::Free(nodes, reply) if self.judge.are_free(&nodes) => drop(reply.send(())),
-                Waiter::Ended(node, reply) if self.judge.is_gone(&node) => drop(reply.send(())),
+                Waiter::ChaosIdle(reply) if self.judge.is_chaos_idle() => drop(reply.send(())),
+                Waiter::FaultEnded(id, reply) if self.judge.is_fault_over(&id) => drop(reply.send(())),
+                Waiter::Upgraded(of, nodes, reply) if self.judge.upgraded_count(&of) >= nodes => drop(reply.send(())),
+                Waiter::Unaffected(nodes, reply) if self.judge.are_free(&nodes) => drop(reply.send(())),
+                Waiter::Exited(node, reply) if self.judge.has_exited(&node) => drop(reply.send(())),
                 Waiter::Crashed(_, _, reply) if reply.is_closed() => {}
                 Waiter::Crashed(node, before, reply)
-                    if self.judge.restarts(&node) > before && self.judge.is_gone(&node) =>
+                    if self.judge.restarts(&node) > before && self.judge.has_exited(&node) =>
                 {
                     let _heard = reply.send(());
                 }
-                Waiter::Unheard(node, since, reply) if self.judge.knows_of(&node, since) => drop(reply.send(())),
-                Waiter::Power(node, power, reply) => match self.judge.power_in_force(&node, power) {
+                Waiter::Reachability(node, since, reply) if self.judge.is_failure_resolved(&node, since) => {
+                    drop(reply.send(()))
+                }
+                Waiter::Power(node, power, reply) => match self.judge.power_applied_at(&node, power) {
                     Some(height) => drop(reply.send(height)),
                     None => self.waiting.push(Waiter::Power(node, power, reply)),
                 },
-                Waiter::Halted(node, height, reply) => match self.judge.halted(&node, height) {
-                    Some(seen) => drop(reply.send(seen)),
-                    None => self.waiting.push(Waiter::Halted(node, height, reply)),
+                Waiter::ExitedAt(node, height, reply) => match self.judge.check_halt_exit(&node, height) {
+                    Some(outcome) => drop(reply.send(outcome)),
+                    None => self.waiting.push(Waiter::ExitedAt(node, height, reply)),
                 },
-                Waiter::Stands(node, height, reply) => match self.judge.stands(&node, height) {
-                    Some(seen) => drop(reply.send(seen)),
-                    None => self.waiting.push(Waiter::Stands(node, height, reply)),
+                Waiter::HaltedAt(node, height, reply) => match self.judge.check_plan_halt(&node, height) {
+                    Some(outcome) => drop(reply.send(outcome)),
+                    None => self.waiting.push(Waiter::HaltedAt(node, height, reply)),
                 },
-                Waiter::Gate(id, goal, reply) => match self.judge.gate(&id, goal) {
-                    GateSeen::Waits(..) => self.waiting.push(Waiter::Gate(id, goal, reply)),
-                    seen => drop(reply.send(seen)),
+                Waiter::Gate(id, goal, reply) => match self.judge.gate_status(&id, goal) {
+                    GateStatus::Waiting(..) => self.waiting.push(Waiter::Gate(id, goal, reply)),
+                    outcome => drop(reply.send(outcome)),
                 },
-                Waiter::Answer(step, reply) => match self.judge.answer(step) {
-                    Answer::Pending(_) => self.waiting.push(Waiter::Answer(step, reply)),
+                Waiter::StepResult(step, reply) => match self.judge.step_outcome(step) {
+                    StepOutcome::Pending(_) => self.waiting.push(Waiter::StepResult(step, reply)),
                     answer => drop(reply.send(answer)),
                 },
                 other => self.waiting.push(other),
@@ -555,34 +561,34 @@ impl Dispatcher<'_> {
         }
     }
 
-    fn missing(&self) -> Missing {
+    fn wait_status(&self) -> WaitStatus {
         let quorum_height = self.judge.quorum_height();
         let ready = match self.judge.startup_failures() {
-            None => format!("every node answers, but a quorum is at height {quorum_height}"),
-            Some(failures) => format!("{failures}; a quorum is at height {quorum_height}"),
+            None => format!("every node responds, but the quorum is at height {quorum_height}"),
+            Some(failures) => format!("{failures}; the quorum is at height {quorum_height}"),
         };
-        let unheard = self
+        let disconnected = self
             .backlog
-            .unheard()
-            .map(|why| format!("; the observer in the cluster was not heard: {why}"));
-        let ready = ready + &unheard.unwrap_or_default();
-        Missing {
+            .connect_error()
+            .map(|why| format!("; the in-cluster observer is unreachable: {why}"));
+        let ready = ready + &disconnected.unwrap_or_default();
+        WaitStatus {
             ready,
             quorum_height,
-            validators: self.judge.validator_words(),
+            validators: self.judge.describe_validators(),
         }
     }
 }
 
-/// Waits for a moment; for ever, if there is none.
-async fn at(moment: Option<tokio::time::Instant>) {
+/// Sleeps until `moment`, or forever if it is `None`.
+async fn sleep_until_opt(moment: Option<tokio::time::Instant>) {
     match moment {
         Some(moment) => tokio::time::sleep_until(moment).await,
         None => futures::future::pending().await,
     }
 }
 
-/// Unix time in milliseconds.
+/// Returns the Unix time in milliseconds.
 fn wall_clock() -> u64 {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
@@ -590,7 +596,7 @@ fn wall_clock() -> u64 {
     Ms::from(now).0
 }
 
-/// Locks, also after a panic elsewhere: what is kept under these locks is whole at any moment.
+/// Locks a mutex and ignores poisoning: the data under these locks is always consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -599,12 +605,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// What another thread may do between the look at the records and that at the messages.
+    /// Simulates a record that another thread sends between the polls of the two channels.
     #[test]
-    fn what_was_recorded_before_a_question_or_the_last_word_is_heard_before_it() {
+    fn earlier_records_are_processed_before_a_query_or_shutdown() {
         let plan = Arc::new(trialnet_chain::sample::plan(trialnet_model::ChainKind::Devnode, 4, 0));
-        let mut heard = 0;
-        let mut sink = |event| heard += usize::from(matches!(event, Event::Record(_)));
+        let mut received = 0;
+        let mut sink = |event| received += usize::from(matches!(event, Event::Record(_)));
         let mut dispatcher = Dispatcher {
             judge: Judge::new(&plan),
             clock: Clock::start(),
@@ -617,12 +623,12 @@ mod tests {
         };
         let (records, mut events) = mpsc::unbounded_channel();
         records.send(Record::Ready).unwrap();
-        assert!(!dispatcher.asked(&mut events, Some(Message::Judged(oneshot::channel().0))));
+        assert!(!dispatcher.on_message(&mut events, Some(Message::Judged(oneshot::channel().0))));
         assert!(events.is_empty());
         records.send(Record::End).unwrap();
-        assert!(dispatcher.asked(&mut events, None));
+        assert!(dispatcher.on_message(&mut events, None));
         let report = dispatcher.judge.report();
         assert!(report.findings.iter().all(|finding| finding.code != "run/cut-off"));
-        assert_eq!(heard, 2);
+        assert_eq!(received, 2);
     }
 }

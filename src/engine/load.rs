@@ -1,4 +1,4 @@
-//! Transactions: one that is followed to its commit, and many at a rate; and what all balances come to.
+//! Sends single transactions and loads, tracks their commits, and reads balances.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -11,63 +11,69 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::{Balances, ChainAdapter, SENDERS, tx_bytes};
-use trialnet_model::record::{BalancesTold, Record, TxEvent};
-use trialnet_model::{Expect, Load, Ms, NodeName, Plan, Tx, TxBody, What, effects};
+use trialnet_model::record::{BalancesResult, Record, TxEvent};
+use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Plan, Tx, TxBody, effects};
 
 use super::steps::Network;
-use super::{Desk, Message, lock};
+use super::{EngineHandle, Message, lock};
 
-/// How often a transaction that is not committed everywhere is asked for.
-const ASK: Ms = Ms(100);
-/// How often one that is committed everywhere is asked for again.
-const ASK_AGAIN: Ms = Ms::secs(2);
-/// How long a load may take beyond its time, to send what this machine was too slow for: no longer than steps take by themselves.
+/// The poll interval of a transaction that is not yet committed on every node.
+const POLL_INTERVAL: Ms = Ms(100);
+/// The poll interval once it is committed on every node.
+const RECHECK_INTERVAL: Ms = Ms::secs(2);
+/// How long a load may overrun to send transactions that the host was too slow for; no more than a step's usual
+/// overhead.
 const CATCH_UP: Ms = Ms::secs(2);
-/// Requests of a load that may be under way at once; more would measure trialnet.
+/// The maximum number of concurrent requests of a load; more would measure trialnet itself.
 const IN_FLIGHT: usize = 64;
-const _: () = assert!(IN_FLIGHT as u64 == SENDERS, "each under way has a place of its own");
+const _: () = assert!(IN_FLIGHT as u64 == SENDERS, "each request in flight has its own sender");
 
-/// So many transactions of a load in a second are followed to their commit, and so many at a time: to ask for all would be more than to send them.
-const FOLLOWED: (f64, u16) = (2.0, 256);
-/// For so long each of them, and until the first of its load is committed; then the next has its place.
-const FOLLOW: Ms = Ms::secs(60);
+/// How many of a load's transactions are tracked to their commit: per second, and concurrently. Polling all would cost
+/// more than sending them.
+const TRACKED: (f64, u16) = (2.0, 256);
+/// How long a transaction is tracked before its slot is freed, extended until the load's first commit.
+const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
-/// The transactions of a load that are followed.
+/// The tracking state of a load.
 #[derive(Clone)]
-pub(super) struct Following {
-    /// Each holds one.
-    places: Arc<Semaphore>,
-    /// Cancelled when the first is committed.
-    proven: CancellationToken,
+pub(super) struct LoadTracker {
+    /// One permit per tracked transaction.
+    slots: Arc<Semaphore>,
+    /// Cancelled at the first commit.
+    first_commit: CancellationToken,
 }
 
-/// Why a transaction is not on its way.
+/// The reason why a transaction was not submitted.
 #[derive(Debug)]
-pub(super) enum Untaken {
-    /// The node said that it does not take it.
+pub(super) enum SubmitError {
+    /// The node rejected it.
     Refused(String),
-    /// The node was not heard: nobody knows whether it has it.
-    Unheard(String),
+    /// The node did not respond, so it may or may not have the transaction.
+    NoResponse(String),
 }
 
 impl Network {
-    /// Sends a transaction; follows it on every node from then on.
-    pub(super) async fn tx(&self, tx: &Tx) -> Result<(), Untaken> {
+    /// Sends a transaction, and then tracks it on every node.
+    pub(super) async fn submit_tx(&self, tx: &Tx) -> Result<(), SubmitError> {
         let rpc = self
             .rpc
             .get(&tx.node)
-            .ok_or_else(|| Untaken::Unheard(format!("{} has no RPC address", tx.node)))?;
+            .ok_or_else(|| SubmitError::NoResponse(format!("{} has no RPC address", tx.node)))?;
         let version = self.version_of(&tx.node);
         let bytes = tx_bytes(self.adapter, &self.plan, &lock(&self.keys), tx, &version)
-            .map_err(|error| Untaken::Refused(error.to_string()))?;
+            .map_err(|error| SubmitError::Refused(error.to_string()))?;
         if let TxBody::Power { validator, power } = &tx.body {
-            self.confirmed(validator).await.map_err(Untaken::Refused)?;
+            self.wait_for_pending_power(validator)
+                .await
+                .map_err(SubmitError::Refused)?;
             if *power == 0 {
-                self.can_go(rpc, validator).await.map_err(Untaken::Refused)?;
+                self.check_removable(rpc, validator)
+                    .await
+                    .map_err(SubmitError::Refused)?;
             }
         }
         let record = |event| {
-            self.desk.record(Record::Tx {
+            self.engine.record(Record::Tx {
                 id: tx.id.clone(),
                 event,
             })
@@ -82,110 +88,117 @@ impl Network {
                     hash: hash.clone(),
                 });
                 let nodes = self.rpc.iter().map(|(node, rpc)| (node.clone(), rpc.clone())).collect();
-                let following = follow(
+                let following = track_tx(
                     tx.id.clone(),
                     hash,
                     nodes,
-                    effects::depth(&self.plan),
-                    self.desk.clone(),
+                    effects::finality_depth(&self.plan),
+                    self.engine.clone(),
                 );
                 let over = self.over.clone();
                 tokio::spawn(async move { over.run_until_cancelled(following).await });
                 Ok(())
             }
-            Err(error @ RpcError::Silent { .. }) => Err(Untaken::Unheard(error.to_string())),
+            Err(error @ RpcError::Failed { .. }) => Err(SubmitError::NoResponse(error.to_string())),
             Err(error) => {
                 record(TxEvent::Refused {
                     node: tx.node.clone(),
                     why: error.to_string(),
                 });
-                Err(Untaken::Refused(error.to_string()))
+                Err(SubmitError::Refused(error.to_string()))
             }
         }
     }
 
-    /// Asks the nodes for what an expectation has to know and nobody observes: a transaction of before their last start, and all balances, after the last block that counts as final when it begins. Each node is
-    /// asked until it says them. Does not end by itself, since the judge has the answer.
-    pub(super) async fn told(&self, step: usize, expect: &Expect) -> Infallible {
-        if matches!(expect.what, What::Balances) {
-            let depth = effects::depth(&self.plan);
-            // In the genesis nothing has happened yet.
-            self.desk.ask(|reply| Message::Height(depth + 1, reply)).await;
-            let highest = self.desk.ask(Message::Missing).await.quorum_height;
+    /// Polls the nodes for data that an expectation needs and the observer does not collect: a transaction from before
+    /// their last start, or the balances at the last block that is final when the step begins. Never resolves; the
+    /// judge decides the expectation.
+    pub(super) async fn poll_for_expectation(&self, step: usize, expect: &Expect) -> Infallible {
+        if matches!(expect.what, Condition::Balances) {
+            let depth = effects::finality_depth(&self.plan);
+            // Wait for a final block after the genesis.
+            self.engine.query(|reply| Message::Height(depth + 1, reply)).await;
+            let highest = self.engine.query(Message::Missing).await.quorum_height;
             let height = highest.saturating_sub(depth);
             let nodes = self.rpc.iter();
-            join_all(nodes.map(|(node, rpc)| self.balances(step, node, rpc, (height, depth)))).await;
+            join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, (height, depth)))).await;
         }
-        if let What::Tx { of } = &expect.what {
-            join_all(self.rpc.iter().map(|(node, rpc)| self.ask_anew(of, node, rpc))).await;
+        if let Condition::Tx { of } = &expect.what {
+            join_all(self.rpc.iter().map(|(node, rpc)| self.refresh_tx(of, node, rpc))).await;
         }
         std::future::pending().await
     }
 
-    /// Asks a node for a transaction whenever its last word of it is older than its last start. That it has lost it is for [`follow`] to say.
-    async fn ask_anew(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
+    /// Queries a transaction whenever the node has restarted since it last reported it. [`track_tx`] reports a lost
+    /// transaction.
+    async fn refresh_tx(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
         loop {
             let stale = |reply| Message::StaleTx(id.to_owned(), node.clone(), reply);
-            if let Some(hash) = self.desk.ask(stale).await
-                && let Ok(Some(Committed { height, code, above })) = rpc.tx(&hash).await
-                && above >= effects::depth(&self.plan)
+            if let Some(hash) = self.engine.query(stale).await
+                && let Ok(Some(Committed {
+                    height,
+                    code,
+                    confirmations: above,
+                })) = rpc.tx(&hash).await
+                && above >= effects::finality_depth(&self.plan)
             {
                 let (id, node) = (id.to_owned(), node.clone());
                 let event = TxEvent::Committed { node, height, code };
-                self.desk.record(Record::Tx { id, event });
+                self.engine.record(Record::Tx { id, event });
             }
-            tokio::time::sleep(ASK.duration()).await;
+            tokio::time::sleep(POLL_INTERVAL.duration()).await;
         }
     }
 
-    async fn balances(&self, step: usize, node: &NodeName, rpc: &Rpc, (height, depth): (u64, u64)) {
+    async fn record_balances(&self, step: usize, node: &NodeName, rpc: &Rpc, (height, depth): (u64, u64)) {
         let mut last = None;
         loop {
-            let told = match final_balances(self.adapter, &self.plan, rpc, height, depth).await {
-                Ok(Balances { sum, supply }) => BalancesTold::Known {
+            let result = match final_balances(self.adapter, &self.plan, rpc, height, depth).await {
+                Ok(Balances { sum, supply }) => BalancesResult::Known {
                     sum: sum.to_string(),
                     supply: supply.to_string(),
                 },
-                Err(error) => BalancesTold::Unknown { why: error.to_string() },
+                Err(error) => BalancesResult::Unknown { why: error.to_string() },
             };
-            let known = matches!(told, BalancesTold::Known { .. });
-            if last.as_ref() != Some(&told) {
-                last = Some(told.clone());
-                self.desk.record(Record::Balances {
+            let known = matches!(result, BalancesResult::Known { .. });
+            if last.as_ref() != Some(&result) {
+                last = Some(result.clone());
+                self.engine.record(Record::Balances {
                     step,
                     node: node.clone(),
                     height,
-                    told,
+                    told: result,
                 });
             }
             if known {
                 return;
             }
-            tokio::time::sleep(ASK.duration()).await;
+            tokio::time::sleep(POLL_INTERVAL.duration()).await;
         }
     }
 
-    /// Sends transactions at the rate, for the time and at most [`CATCH_UP`] more, or until everything else is over.
+    /// Sends transactions at the load's rate, for its duration plus at most [`CATCH_UP`], or until all other steps have
+    /// finished.
     pub(super) async fn load(&self, load: &Load) {
         let mut tick = tokio::time::interval(interval(load.rate));
         tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let mut end = load.lasts.map(|lasts| Instant::now() + lasts.duration());
         let mut counts = Counts::default();
         let mut sending = JoinSet::new();
-        let following = Following {
-            places: Arc::new(Semaphore::new(FOLLOWED.1.into())),
-            proven: CancellationToken::new(),
+        let following = LoadTracker {
+            slots: Arc::new(Semaphore::new(TRACKED.1.into())),
+            first_commit: CancellationToken::new(),
         };
         lock(&self.loads).push(following.clone());
-        let mut told = Instant::now();
+        let mut last_report = Instant::now();
         let targets: Vec<Rpc> = load
             .nodes
             .iter()
             .filter_map(|node| self.rpc.get(node))
             .cloned()
             .collect();
-        let mut turns = Turns::new(load.rate, targets.len());
-        while !targets.is_empty() && self.is_due(&mut tick, &mut end).await {
+        let mut turns = TxAssigner::new(load.rate, targets.len());
+        while !targets.is_empty() && self.wait_until_due(&mut tick, &mut end).await {
             while sending.len() >= IN_FLIGHT {
                 counts.add(sending.join_next().await);
             }
@@ -193,70 +206,75 @@ impl Network {
                 counts.add(Some(done));
             }
             let n = counts.sent;
-            let (target, followed) = turns.of(n);
+            let (target, followed) = turns.assign(n);
             let rpc = targets[target].clone();
             let (plan, of) = (Arc::clone(&self.plan), load.clone());
-            let Following { places, proven } = following.clone();
-            let (adapter, desk, over) = (self.adapter, self.desk.clone(), self.over.clone());
+            let LoadTracker { slots, first_commit } = following.clone();
+            let (adapter, engine, over) = (self.adapter, self.engine.clone(), self.over.clone());
             counts.sent += 1;
             sending.spawn(async move {
                 let begun = Instant::now();
                 let sent = adapter.send_load(&plan, &of, &rpc, n).await;
-                let place = places.try_acquire_owned().ok().filter(|_| followed);
-                if let (Ok(hash), Some(place)) = (&sent, place) {
-                    let seen = committed(
+                let slot = slots.try_acquire_owned().ok().filter(|_| followed);
+                if let (Ok(hash), Some(slot)) = (&sent, slot) {
+                    let tracking = track_load_tx(
                         of.id,
                         hash.clone(),
                         rpc,
-                        effects::depth(&plan),
-                        (begun, place),
-                        proven,
-                        desk,
+                        effects::finality_depth(&plan),
+                        (begun, slot),
+                        first_commit,
+                        engine,
                     );
                     // The load does not wait for it.
-                    tokio::spawn(async move { over.run_until_cancelled(seen).await });
+                    tokio::spawn(async move { over.run_until_cancelled(tracking).await });
                 }
                 sent.is_ok()
             });
-            if told.elapsed() >= Ms::secs(1).duration() {
-                told = Instant::now();
-                self.desk.record(counts.record(&load.id));
+            if last_report.elapsed() >= Ms::secs(1).duration() {
+                last_report = Instant::now();
+                self.engine.record(counts.record(&load.id));
             }
         }
         while let Some(done) = sending.join_next().await {
             counts.add(Some(done));
         }
-        self.desk.record(counts.record(&load.id));
+        self.engine.record(counts.record(&load.id));
     }
 }
 
 impl Network {
-    /// Waits until of each load a transaction is committed, or none is followed any more. What is missing after the limit is the judge's to say.
-    pub(super) async fn loads_known(&self, limit: Ms) {
+    /// Waits until each load has a committed transaction or no tracked ones. The judge reports what is missing after
+    /// the timeout.
+    pub(super) async fn wait_for_loads(&self, limit: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
-            for Following { places, proven } in loads {
-                drop(proven.run_until_cancelled(places.acquire_many(FOLLOWED.1.into())).await);
+            for LoadTracker { slots, first_commit } in loads {
+                drop(
+                    first_commit
+                        .run_until_cancelled(slots.acquire_many(TRACKED.1.into()))
+                        .await,
+                );
             }
         };
         let _known = tokio::time::timeout(limit.duration(), known).await;
     }
 
-    /// Waits until the next transaction of a load is due; `false`: the load is over by then. What is due before the end is sent, also where this machine was too
-    /// slow to do it in time.
-    async fn is_due(&self, tick: &mut Interval, end: &mut Option<Instant>) -> bool {
-        if end.is_none() && self.played.run_until_cancelled(tick.tick()).await.is_some() {
+    /// Waits until a load's next transaction is due; returns `false` if the load has ended. Transactions due before the
+    /// end are sent even if the host is late.
+    async fn wait_until_due(&self, tick: &mut Interval, end: &mut Option<Instant>) -> bool {
+        if end.is_none() && self.steps_done.run_until_cancelled(tick.tick()).await.is_some() {
             return true;
         }
         let end = *end.get_or_insert_with(Instant::now);
-        // What is overdue comes at once.
+        // Overdue ticks fire immediately.
         let due = tokio::time::timeout_at(end, tick.tick());
         let due = self.over.run_until_cancelled(due).await;
         due.is_some_and(|due| due.is_ok_and(|due| due < end)) && Instant::now() < end + CATCH_UP.duration()
     }
 }
 
-/// What a node says of all balances after a block that it does not replace any more.
+/// Returns a node's balances at a height, once that block is final on the node.
 async fn final_balances(
     adapter: &dyn ChainAdapter,
     plan: &Plan,
@@ -267,36 +285,36 @@ async fn final_balances(
     if rpc.status().await?.height < height + depth {
         return Err(RpcError::Refused {
             code: 0,
-            words: format!("it may still replace the block {height}"),
+            message: format!("block {height} is not final yet"),
         });
     }
     adapter.balances(plan, rpc, height).await
 }
 
-/// Which node gets each transaction of a load, and which of them are followed: the same share of each node's, and evenly whatever the chain does,
-/// so that a stall shows in what it makes slow.
-struct Turns {
-    /// One in so many is followed.
+/// Assigns a load's transactions to nodes and selects those to track. Each node gets the same share, evenly spaced
+/// regardless of the chain's progress, so that a stall shows in the latencies.
+struct TxAssigner {
+    /// One in this many transactions is tracked.
     every: usize,
-    /// By node: after how many more it is.
+    /// Per node, the number of transactions until the next tracked one.
     until: Vec<usize>,
 }
 
-impl Turns {
+impl TxAssigner {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a rate has a limit, and is not negative"
+        reason = "the rate is bounded and not negative"
     )]
     fn new(rate: f64, nodes: usize) -> Self {
-        let every = ((rate / FOLLOWED.0).ceil() as usize).max(1);
+        let every = ((rate / TRACKED.0).ceil() as usize).max(1);
         let until = (0..nodes).map(|node| node * every / nodes).collect();
         Self { every, until }
     }
 
-    /// The node of the `n`th transaction, and whether that is followed.
-    fn of(&mut self, n: u64) -> (usize, bool) {
-        // Whoever sends keeps to one node, which then knows what it has sent.
+    /// Returns the node of the `n`th transaction, and whether to track it.
+    fn assign(&mut self, n: u64) -> (usize, bool) {
+        // Each sender always uses the same node, which then knows its earlier transactions.
         let node = usize::try_from(n % SENDERS).unwrap_or(0) % self.until.len();
         let left = self.until[node].checked_sub(1);
         self.until[node] = left.unwrap_or(self.every - 1);
@@ -304,13 +322,13 @@ impl Turns {
     }
 }
 
-/// The time between two transactions.
+/// Returns the time between two transactions.
 fn interval(rate: f64) -> std::time::Duration {
     // No run lasts a year, and a longer interval could overflow the clock.
     std::time::Duration::try_from_secs_f64((1.0 / rate).min(365.0 * 86_400.0)).unwrap_or(Ms::secs(1).duration())
 }
 
-/// What became of the transactions of a load.
+/// The transaction counters of a load.
 #[derive(Default)]
 struct Counts {
     sent: u64,
@@ -342,58 +360,68 @@ impl Counts {
     }
 }
 
-/// Asks the node that took a transaction of a load for it until it is committed for good, and says how long that took.
-async fn committed(
+/// Polls the node that accepted a load transaction until the commit is final, and records the latency.
+async fn track_load_tx(
     id: String,
     hash: String,
     rpc: Rpc,
     depth: u64,
-    (begun, _place): (Instant, OwnedSemaphorePermit),
-    proven: CancellationToken,
-    desk: Desk,
+    (begun, _slot): (Instant, OwnedSemaphorePermit),
+    first_commit: CancellationToken,
+    engine: EngineHandle,
 ) {
     let mut counted = false;
     // A load may be sent into a halt of any length.
-    while begun.elapsed() < FOLLOW.duration() || counted && !proven.is_cancelled() {
+    while begun.elapsed() < TRACK_TIMEOUT.duration() || counted && !first_commit.is_cancelled() {
         let answer = rpc.tx(&hash).await;
-        // On a node that keeps no index of transactions none can be followed.
+        // Tracking is impossible on a node without a transaction index.
         if answer.is_ok() && !counted {
             counted = true;
-            desk.record(Record::Followed { id: id.clone() });
+            engine.record(Record::Followed { id: id.clone() });
         }
-        if let Ok(Some(Committed { above, code, .. })) = answer
+        if let Ok(Some(Committed {
+            confirmations: above,
+            code,
+            ..
+        })) = answer
             && above >= depth
         {
-            // One that the chain took and that failed has done nothing.
+            // A transaction that failed in execution does not count.
             if code != 0 {
                 return;
             }
             let after = Ms::from(begun.elapsed());
-            desk.record(Record::Committed { id, after });
-            return proven.cancel();
+            engine.record(Record::Committed { id, after });
+            return first_commit.cancel();
         }
-        // A tenth is close enough, and a chain that stands still is not asked for all of them again and again.
-        tokio::time::sleep(ASK.duration().max(begun.elapsed() / 10)).await;
+        // Back off: 10 % precision is enough, and a halted chain is not flooded with queries.
+        tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
     }
 }
 
-/// Asks every node for a transaction until it is committed there for good, and then again and again whether it still is.
-async fn follow(id: String, hash: String, nodes: Vec<(NodeName, Rpc)>, depth: u64, desk: Desk) {
+/// Polls every node until the transaction is final there, and then keeps checking that it still is.
+async fn track_tx(id: String, hash: String, nodes: Vec<(NodeName, Rpc)>, depth: u64, engine: EngineHandle) {
     let mut committed: BTreeSet<NodeName> = BTreeSet::new();
     let hash: Arc<str> = hash.into();
     loop {
-        let mut asking = JoinSet::new();
+        let mut requests = JoinSet::new();
         for (node, rpc) in &nodes {
             let (node, rpc, hash) = (node.clone(), rpc.clone(), Arc::clone(&hash));
-            asking.spawn(async move { (node, rpc.tx(&hash).await) });
+            requests.spawn(async move { (node, rpc.tx(&hash).await) });
         }
-        while let Some(answer) = asking.join_next().await {
+        while let Some(answer) = requests.join_next().await {
             let Ok((node, Ok(found))) = answer else { continue };
-            let record = |event| desk.record(Record::Tx { id: id.clone(), event });
+            let record = |event| engine.record(Record::Tx { id: id.clone(), event });
             match found {
                 // Its block may still be replaced.
-                Some(Committed { above, .. }) if above < depth => {}
-                Some(Committed { height, code, above: _ }) if committed.insert(node.clone()) => {
+                Some(Committed {
+                    confirmations: above, ..
+                }) if above < depth => {}
+                Some(Committed {
+                    height,
+                    code,
+                    confirmations: _,
+                }) if committed.insert(node.clone()) => {
                     record(TxEvent::Committed { node, height, code });
                 }
                 // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
@@ -401,7 +429,11 @@ async fn follow(id: String, hash: String, nodes: Vec<(NodeName, Rpc)>, depth: u6
                 _ => {}
             }
         }
-        let wait = if committed.len() == nodes.len() { ASK_AGAIN } else { ASK };
+        let wait = if committed.len() == nodes.len() {
+            RECHECK_INTERVAL
+        } else {
+            POLL_INTERVAL
+        };
         tokio::time::sleep(wait.duration()).await;
     }
 }
@@ -411,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_each_node_transactions_are_followed() {
+    fn transactions_are_tracked_evenly_across_nodes() {
         for (rate, nodes) in [
             (2_u32, 4),
             (8, 4),
@@ -422,15 +454,15 @@ mod tests {
             (12, 3),
             (100, 1),
         ] {
-            let mut turns = Turns::new(rate.into(), nodes);
+            let mut turns = TxAssigner::new(rate.into(), nodes);
             let mut followed = vec![0; nodes];
             for n in 0..u64::from(rate) * 10 {
-                let (node, follows) = turns.of(n);
+                let (node, follows) = turns.assign(n);
                 followed[node] += usize::from(follows);
             }
-            // Two a second, for ten seconds.
+            // Two per second, for ten seconds.
             let even = |count: &usize| count.abs_diff(20 / nodes) <= 1;
-            assert!(followed.iter().all(even), "{rate} a second: {followed:?}");
+            assert!(followed.iter().all(even), "{rate} per second: {followed:?}");
         }
     }
 }

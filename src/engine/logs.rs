@@ -14,10 +14,10 @@ use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::record::Record;
 use trialnet_model::spec::NodeSpec;
-use trialnet_model::{Action, Expect, Ms, NodeName, Plan, What, Window, exhaustion};
+use trialnet_model::{Action, Condition, Expect, Ms, NodeName, Plan, Window, exhaustion};
 
-use super::Desk;
-use super::upgrade::alarms;
+use super::EngineHandle;
+use super::upgrade::fatal_log_patterns;
 use crate::backend::NodeOps;
 
 /// The timeout for reading the logs to their end.
@@ -27,7 +27,7 @@ pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 pub(super) struct Logs {
     reader: Reader,
     ops: Arc<dyn NodeOps>,
-    desk: Desk,
+    engine: EngineHandle,
     /// The nodes whose logs an expectation or a fatal log pattern applies to.
     nodes: BTreeSet<NodeName>,
     /// Whether the plan has an `expect.log`.
@@ -38,7 +38,7 @@ pub(super) struct Logs {
 fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a str> {
     plan.steps.iter().filter_map(move |step| match &step.action {
         Action::Expect(Expect {
-            what: What::Log { contains },
+            what: Condition::Log { contains },
             nodes,
             ..
         }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(contains.as_str()),
@@ -52,13 +52,13 @@ impl Logs {
         (plan, adapter): (&Plan, &dyn ChainAdapter),
         specs: &[NodeSpec],
         ops: Arc<dyn NodeOps>,
-        (desk, clock): (Desk, Clock),
+        (engine, clock): (EngineHandle, Clock),
         over: &CancellationToken,
     ) -> Self {
         let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
         for spec in specs {
             let mut patterns: BTreeSet<&str> = expected_texts(plan, &spec.name).collect();
-            patterns.extend(alarms(plan, adapter));
+            patterns.extend(fatal_log_patterns(plan, adapter));
             if !patterns.is_empty() {
                 nodes.insert(spec.name.clone());
             }
@@ -72,12 +72,12 @@ impl Logs {
         }
         let expected = nodes.iter().any(|node| expected_texts(plan, node).next().is_some());
         if expected {
-            desk.record(Record::LogsFollowed);
+            engine.record(Record::LogsFollowed);
         }
         Self {
-            reader: Reader::spawn(sources, clock, desk.records.clone(), over),
+            reader: Reader::spawn(sources, clock, engine.records.clone(), over),
             ops,
-            desk,
+            engine,
             nodes,
             expected,
         }
@@ -85,7 +85,7 @@ impl Logs {
 
     /// Reads the logs to their end at the deadline of an `expect.log`. Never resolves.
     pub(super) async fn read_at_deadline(&self, step: usize, expect: &Expect) -> Infallible {
-        if let (What::Log { .. }, Window::Within(within)) = (&expect.what, expect.window) {
+        if let (Condition::Log { .. }, Window::Within(within)) = (&expect.what, expect.window) {
             tokio::time::sleep(within.duration()).await;
             self.read_to_end(Some(step), READ_TIMEOUT).await;
         }
@@ -105,7 +105,7 @@ impl Logs {
         let late = |node: &NodeName| (node.clone(), format!("reading did not finish within {timeout}"));
         let gaps: Gaps = gaps.unwrap_or_else(|| self.nodes.iter().map(late).collect());
         if self.expected {
-            self.desk.record(Record::LogsRead { step, gaps });
+            self.engine.record(Record::LogsRead { step, gaps });
         }
     }
 }

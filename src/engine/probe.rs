@@ -1,4 +1,4 @@
-//! Probes: whether a fault has its effect, seen from outside the injector.
+//! Probes that verify a fault's effect independently of the injector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -6,108 +6,110 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
-use trialnet_chain::Knocks;
+use trialnet_chain::Handshakes;
 use trialnet_chain::rpc::Rpc;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::link::{
-    DATAGRAM_HEADERS, FULL_PACKET, LinkEvidence, LinkId, LinkLook, PROBER, PacketEvidence, PacketShape, Volley,
-    rate_burst, rate_queue,
+    DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, PROBER, PacketEvidence, PacketShape, ProbeBurst,
+    TYPICAL_MTU, rate_burst, rate_queue,
 };
-use trialnet_model::process::{ComponentState, Incarnation, NodeState, RunState, StressEvidence, Stressed};
-use trialnet_model::record::{FaultState, Silence};
+use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, RunState, StressEvidence, StressUsage};
+use trialnet_model::record::{FaultState, RpcFailure};
 use trialnet_model::volume::{VolumeEvidence, Writable};
-use trialnet_model::{Ms, NodeName, Stress, bits, mebibytes};
+use trialnet_model::{Ms, NodeName, Stress, format_rate, format_size};
 
 use super::lock;
-use crate::backend::{MACHINE_MISMATCH, NodeOps};
+use crate::backend::{KUBE_NODE_MISMATCH, NodeOps};
 
-/// How often a condition is looked at.
-const EVERY: Ms = Ms(20);
-/// How long a new connection over a link has to bring its first byte.
-const FIRST_BYTE: Ms = Ms(250);
-/// The same where it has to bring one and did not at first: a proxy may wait for a processor, while over a cut link none comes however long one waits.
-const LATE_BYTE: Ms = Ms(1000);
-/// How long a node's RPC is silent before a probe takes it for silent.
-const RPC: Ms = Ms(400);
-/// How long it has to answer, or to refuse, where that is waited for: a connection through a cluster's API server may be slow to open.
-const PATIENT: Ms = Ms(2000);
-/// In how many looks in a row at links that are delayed all have to be slow. The connections of one look tell no more than one of them: a
-/// proxy that waits for a processor holds them all. So long, all in all, no machine holds it look after look, and lets nodes and prober go on.
-const SLOW: Ms = Ms(500);
-/// And in how many at least, and at most.
-const LOOKS: (usize, usize) = (3, 5);
-/// How many times as long a connection over a link may take as one past it, on a busy machine and without a delay: each waits for a
-/// processor whenever a process has its turn, and over a link these are the proxy (the connection, what comes back), the node and the
-/// prober, past it the node and the prober.
-const TURNS: u64 = 4;
-/// A shorter delay cannot be told from none.
-const SHORT: Ms = Ms(10);
-/// What a connection may take beside half as much again as its delay explains, and in how many looks at least it has to have been slower than that, and
-/// never quicker, until the delay counts as stronger than asked.
-const UNEXPLAINED: Ms = Ms(50);
-const TOO_SLOW: u32 = 4;
-/// After so many there is nothing to wait for.
-const CERTAINLY: u32 = 25;
-/// At most this many links are probed; which ones is a fixed stride through all of them.
-const MOST_LINKS: usize = 48;
+/// The interval between attempts.
+const POLL_INTERVAL: Ms = Ms(20);
+/// The timeout for the first byte of a new connection over a link.
+const FIRST_BYTE_TIMEOUT: Ms = Ms(250);
+/// The first-byte timeout when retrying a link that should be open. A proxy may be waiting for CPU, whereas a cut link
+/// never delivers.
+const RETRY_BYTE_TIMEOUT: Ms = Ms(1000);
+/// The time without a response after which a node's RPC counts as unresponsive.
+const SHORT_RPC_TIMEOUT: Ms = Ms(400);
+/// The RPC timeout when a response or refusal is expected: a connection through the API server may be slow to open.
+const LONG_RPC_TIMEOUT: Ms = Ms(2000);
+/// The total delay that consecutive slow attempts must add up to. Connections within one attempt are not independent,
+/// because a proxy that waits for CPU delays them all; but a busy host does not stall only the proxy for this long
+/// across attempts.
+const DELAY_SAMPLE_TIME: Ms = Ms(500);
+/// The minimum and maximum number of those attempts.
+const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
+/// How many times slower than its baseline a connection over an undelayed link may be on a busy host. Each hop waits
+/// for CPU: over a link, the proxy (twice), the node and the prober; for the baseline, only the node and the prober.
+const BASELINE_FACTOR: u64 = 4;
+/// The shortest delay that can be measured.
+const MIN_MEASURABLE_DELAY: Ms = Ms(10);
+/// The slack added to 1.5 times the expected delay, and the number of attempts that must exceed that bound, with none
+/// below it, before the delay counts as stronger than requested.
+const DELAY_SLACK: Ms = Ms(50);
+const MIN_SLOW_ATTEMPTS: u32 = 4;
+/// The number of too-slow attempts after which the probe fails without waiting for its timeout.
+const MAX_SLOW_ATTEMPTS: u32 = 25;
+/// The maximum number of links to probe, sampled at a fixed stride.
+const MAX_LINKS: usize = 48;
 
-/// How many datagrams are sent over a pair of nodes at least, and at most.
+/// The minimum and maximum number of datagrams per pair of nodes.
 const DATAGRAMS: (u32, u32) = (1000, 4000);
-/// How many at a glance.
-const GLANCE: u32 = 200;
-/// At most so many pairs of nodes are sent over.
-const MOST_PAIRS: usize = 24;
-/// Over which time datagrams are sent that could not be counted when they came faster.
-const SLOWER: Ms = Ms(2000);
-/// At most so many where a rate is looked for, which takes many and larger datagrams.
-const MOST_BOUND: usize = 4;
-/// Over which time these are sent, and how many times as much as may pass.
-const FLOOD: Ms = Ms(1000);
-const OVER: u64 = 6;
+/// The number of datagrams in a quick sample.
+const QUICK_DATAGRAMS: u32 = 200;
+/// The maximum number of pairs to probe for packet loss.
+const MAX_LOSS_PAIRS: usize = 24;
+/// The duration of a burst that is retried because a faster one could not be counted.
+const SLOW_BURST_TIME: Ms = Ms(2000);
+/// The maximum number of pairs to probe for a rate limit, which needs more and larger datagrams.
+const MAX_RATE_PAIRS: usize = 4;
+/// The duration of a rate probe, and its volume as a multiple of what the limit allows.
+const FLOOD_TIME: Ms = Ms(1000);
+const FLOOD_FACTOR: u64 = 6;
 
-/// How many datagrams a look takes.
+/// The sample size of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Samples {
-    /// As many as the claim needs.
-    Claim,
-    /// Few: what cannot be told with them is not looked at.
-    Glance,
+pub(super) enum SampleSize {
+    /// Enough samples to verify the effect.
+    Full,
+    /// Few samples; effects that are too small for them are not checked.
+    Quick,
 }
 
-/// So many looks have to have seen that something is not so.
-const ENOUGH: u32 = 3;
+/// The number of failed attempts that make a failure conclusive.
+const CONCLUSIVE_ATTEMPTS: u32 = 3;
 
-/// What a probe looked for was not seen.
+/// A probe that did not observe the expected state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Miss {
-    /// What it saw last, in words.
-    pub(super) seen: String,
-    /// In how many looks in a row it saw that it is not so. None: nobody could look, which says nothing of what was looked for.
-    pub(super) looks: u32,
-    /// Whom a fault strikes that it does not name, the one that is struck most first. Nobody: it has not the effect that was asked.
-    pub(super) besides: Vec<NodeName>,
+pub(super) struct ProbeFailure {
+    /// The last observation.
+    pub(super) observed: String,
+    /// The number of consecutive attempts that contradicted the expected state; 0 if the probe was inconclusive.
+    pub(super) mismatches: u32,
+    /// The nodes that the fault affects beyond its scope, most affected first. Empty if the requested effect is
+    /// missing.
+    pub(super) collateral: Vec<NodeName>,
 }
 
-impl Miss {
-    /// Nobody could look, or what was seen can have other reasons.
-    pub(super) fn blind(seen: impl Into<String>) -> Self {
+impl ProbeFailure {
+    /// Creates a failure for a probe that could not run, or whose result may have other causes.
+    pub(super) fn inconclusive(observed: impl Into<String>) -> Self {
         Self {
-            looks: 0,
-            ..Self::from(seen.into())
+            mismatches: 0,
+            ..Self::from(observed.into())
         }
     }
 
-    /// The evidence is conclusive without further probes.
-    pub(super) fn certain(seen: String) -> Self {
+    /// Creates a failure that is conclusive without further attempts.
+    pub(super) fn certain(observed: String) -> Self {
         Self {
-            looks: ENOUGH,
-            ..Self::from(seen)
+            mismatches: CONCLUSIVE_ATTEMPTS,
+            ..Self::from(observed)
         }
     }
 
-    /// What this makes of a fault; `None`: nothing is known of it.
+    /// Returns the fault state that this implies; `None` if inconclusive.
     pub(super) fn state(&self) -> Option<FaultState> {
-        match (self.looks, self.besides.is_empty()) {
+        match (self.mismatches, self.collateral.is_empty()) {
             (0, _) => None,
             (_, true) => Some(FaultState::NoEffect),
             (_, false) => Some(FaultState::Stronger),
@@ -115,86 +117,88 @@ impl Miss {
     }
 }
 
-/// It was looked once, and seen that it is not so.
-impl From<String> for Miss {
-    fn from(seen: String) -> Self {
+/// One attempt that contradicted the expected state.
+impl From<String> for ProbeFailure {
+    fn from(observed: String) -> Self {
         Self {
-            seen,
-            looks: 1,
-            besides: Vec::new(),
+            observed,
+            mismatches: 1,
+            collateral: Vec::new(),
         }
     }
 }
 
-impl From<Trouble> for Miss {
-    fn from(trouble: Trouble) -> Self {
-        Self::blind(trouble.to_string())
+impl From<InfraError> for ProbeFailure {
+    fn from(error: InfraError) -> Self {
+        Self::inconclusive(error.to_string())
     }
 }
 
-/// A link that is delayed, and by how much each way.
+/// A delayed link, with the bounds of its one-way delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Delayed {
+pub(super) struct DelayedLink {
     pub(super) link: LinkId,
-    pub(super) least: Ms,
-    pub(super) most: Ms,
+    pub(super) min: Ms,
+    pub(super) max: Ms,
 }
 
-/// What has to become of the packets from one node to another.
+/// The expected loss and rate of packets from one node to another.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Pair {
+pub(super) struct ExpectedFlow {
     pub(super) from: NodeName,
     pub(super) to: NodeName,
-    /// What share is lost, from 0 to 1.
+    /// The loss probability, from 0 to 1.
     pub(super) loss: f64,
-    /// Bits a second that pass at most.
+    /// The rate limit in bits per second.
     pub(super) rate: Option<u64>,
 }
 
-/// What becomes of packets at this moment, for looks during which that may change. Copies are the same.
+/// The packet rules that may be in force, for probes that overlap a change. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Force(Arc<Mutex<Vec<Vec<PacketShape>>>>);
+pub(super) struct ActiveRules(Arc<Mutex<Vec<Vec<PacketShape>>>>);
 
-impl Force {
-    /// This is about to be so; until it has arrived, either may be.
-    pub(super) fn coming(&self, shapes: Vec<PacketShape>) {
+impl ActiveRules {
+    /// Registers new rules. Until the update is committed, either the old or the new rules may apply.
+    pub(super) fn begin_update(&self, shapes: Vec<PacketShape>) {
         lock(&self.0).push(shapes);
     }
 
-    /// What came last is so.
-    pub(super) fn arrived(&self) {
+    /// Marks the latest rules as the only ones in force.
+    pub(super) fn commit_update(&self) {
         let mut all = lock(&self.0);
         let before = all.len().saturating_sub(1);
         all.drain(..before);
     }
 
-    /// All that may be so.
-    fn now(&self) -> Vec<Vec<PacketShape>> {
+    /// Returns all rule sets that may be in force.
+    fn candidates(&self) -> Vec<Vec<PacketShape>> {
         lock(&self.0).clone()
     }
 }
 
-/// What may have become of the packets from one node to the other: the least and the greatest share that is lost, the least and the greatest rate
-/// (`None`: there was none).
+/// The minimum and maximum loss and rate limit (`None`: unlimited) that may have applied from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Range {
+struct FlowRange {
     loss: (f64, f64),
     rate: (Option<u64>, Option<u64>),
 }
 
-fn range<'a>(states: impl IntoIterator<Item = &'a Vec<PacketShape>>, Pair { from, to, .. }: &Pair) -> Range {
+fn flow_range<'a>(
+    states: impl IntoIterator<Item = &'a Vec<PacketShape>>,
+    ExpectedFlow { from, to, .. }: &ExpectedFlow,
+) -> FlowRange {
     let of = |shapes: &Vec<PacketShape>| {
         let shape = shapes.iter().find(|shape| (&shape.from, &shape.to) == (from, to));
         let (loss, rate) = shape.map_or((0.0, None), |shape| (shape.loss, shape.rate));
-        Range {
+        FlowRange {
             loss: (loss, loss),
             rate: (rate, rate),
         }
     };
-    // No bound is more than any.
+    // Unlimited ranks above any limit.
     let most = |rate: &Option<u64>| rate.unwrap_or(u64::MAX);
     let all = states.into_iter().map(of);
-    all.reduce(|one, other| Range {
+    all.reduce(|one, other| FlowRange {
         loss: (one.loss.0.min(other.loss.0), one.loss.1.max(other.loss.1)),
         rate: (
             std::cmp::min_by_key(one.rate.0, other.rate.0, most),
@@ -204,16 +208,17 @@ fn range<'a>(states: impl IntoIterator<Item = &'a Vec<PacketShape>>, Pair { from
     .unwrap_or_default()
 }
 
-/// How far the share that is seen lost may be from the one that is asked. Of n packets, each lost with the probability p, the share that is lost
-/// has the standard deviation √(p(1−p)/n); it is further off than 4.5 of these once in 150,000 looks. One packet more is granted for what the
-/// machines themselves lose.
+/// Returns the allowed difference between observed and requested loss. For n packets with loss probability p, the
+/// observed share has the standard deviation √(p(1−p)/n), and deviates by more than 4.5 of those once in 150,000
+/// attempts. One more packet is allowed for loss on the hosts.
 fn tolerance(loss: f64, count: u32) -> f64 {
     let count = f64::from(count);
     4.5 * (loss * (1.0 - loss) / count).sqrt() + 1.0 / count
 }
 
-/// How many packets tell a loss from none: with n = 40/p the tolerance is 0.74 p and less.
-fn datagrams(loss: f64) -> u32 {
+/// Returns the number of packets needed to distinguish this loss from none: with n = 40/p the tolerance is at most 0.74
+/// p.
+fn datagram_count(loss: f64) -> u32 {
     let wanted = (DATAGRAMS.0..=DATAGRAMS.1).find(|count| f64::from(*count) * loss >= 40.0);
     if loss > 0.0 {
         wanted.unwrap_or(DATAGRAMS.1)
@@ -222,53 +227,55 @@ fn datagrams(loss: f64) -> u32 {
     }
 }
 
-/// Datagrams that are several times as much as may pass at this rate, waits in the queue or passes at once. None is so large that it is sent in parts.
-fn flood(rate: u64) -> Volley {
+/// Returns a burst several times larger than the rate, queue and burst size of this limit allow. Its datagrams are
+/// small enough not to be fragmented.
+fn flood(rate: u64) -> ProbeBurst {
     let size = if rate < 1_000_000 { 300 } else { 1200 };
-    let passes = rate_burst(rate) + rate_queue(rate) * FULL_PACKET + rate / 8 * FLOOD.0 / 1000;
-    let count = OVER * passes / u64::from(size + DATAGRAM_HEADERS);
-    Volley {
+    let passes = rate_burst(rate) + rate_queue(rate) * TYPICAL_MTU + rate / 8 * FLOOD_TIME.0 / 1000;
+    let count = FLOOD_FACTOR * passes / u64::from(size + DATAGRAM_HEADERS);
+    ProbeBurst {
         count: u32::try_from(count).unwrap_or(u32::MAX),
         size,
-        spread: Some(FLOOD),
+        spread: Some(FLOOD_TIME),
     }
 }
 
-/// The bits a second that arrived.
+/// Returns the measured throughput in bits per second.
 ///
 /// # Errors
-/// It was more than may be, or less than an eighth; or too little was sent in the time that it took, which tells nothing.
-fn rate_seen(evidence: &PacketEvidence, volley: Volley, may: &Range) -> Result<u64, Miss> {
+/// It exceeds the limit or is below an eighth of it; or too little was sent to be conclusive.
+fn check_rate(evidence: &PacketEvidence, burst: ProbeBurst, range: &FlowRange) -> Result<u64, ProbeFailure> {
     let PacketEvidence { from, to, .. } = evidence;
-    let bytes = |count: u32| u64::from(count) * u64::from(volley.size + DATAGRAM_HEADERS);
+    let bytes = |count: u32| u64::from(count) * u64::from(burst.size + DATAGRAM_HEADERS);
     let (sent, received) = (bytes(evidence.sent), bytes(evidence.received));
     let passed = received * 8 * 1000 / evidence.took.0.max(1);
-    if let Some(most) = may.rate.1 {
-        // Until they were counted more came.
+    if let Some(most) = range.rate.1 {
+        // More may have arrived until they were counted.
         let passes = rate_burst(most) + most / 8 * evidence.counted.0 / 1000;
         if sent * 2 < passes * 3 {
-            return Err(Miss::blind(format!(
-                "no more than {sent} bytes left from {from} to {to} in {}, of which {passes} may pass: this machine is too busy",
+            return Err(ProbeFailure::inconclusive(format!(
+                "only {sent} bytes were sent from {from} to {to} in {}, and the limit allows {passes}: the host is \
+                 too busy",
                 evidence.counted
             )));
         }
         if received * 10 > passes * 11 {
             return Err(format!(
-                "{received} of {sent} bytes from {from} to {to} arrived within {}, of which {passes} may pass at {}",
+                "{received} of {sent} bytes from {from} to {to} arrived within {}, but only {passes} may pass at {}",
                 evidence.counted,
-                bits(most)
+                format_rate(most)
             )
             .into());
         }
     }
-    let least = may
+    let least = range
         .rate
         .0
         .map_or(sent, |rate| sent.min(rate / 8 * evidence.took.0 / 1000));
-    // As long as other packets are lost as well, nothing is said of how few may pass.
-    if may.loss.1 == 0.0 && received * 8 < least {
+    // With packet loss as well, there is no lower bound.
+    if range.loss.1 == 0.0 && received * 8 < least {
         return Err(format!(
-            "{received} of {sent} bytes from {from} to {to} arrived within {}, at least {} should have",
+            "{received} of {sent} bytes from {from} to {to} arrived within {}, but at least {} should have",
             evidence.counted,
             least / 8
         )
@@ -277,86 +284,90 @@ fn rate_seen(evidence: &PacketEvidence, volley: Volley, may: &Range) -> Result<u
     Ok(passed)
 }
 
-/// The bits a second that arrived.
+/// Returns the measured throughput in bits per second.
 ///
 /// # Errors
-/// It was no more than could have at this rate; or the machine took so long that there was nothing left to send.
-fn more_than(was: u64, evidence: &PacketEvidence, volley: Volley) -> Result<u64, Miss> {
+/// It does not exceed the former limit `was`; or the host was too slow for a conclusive result.
+fn check_rate_exceeds(was: u64, evidence: &PacketEvidence, burst: ProbeBurst) -> Result<u64, ProbeFailure> {
     let PacketEvidence { from, to, .. } = evidence;
-    let bytes = |count: u32| u64::from(count) * u64::from(volley.size + DATAGRAM_HEADERS);
+    let bytes = |count: u32| u64::from(count) * u64::from(burst.size + DATAGRAM_HEADERS);
     let (sent, received) = (bytes(evidence.sent), bytes(evidence.received));
     let passes = rate_burst(was) + was / 8 * evidence.counted.0 / 1000;
     if received * 10 > passes * 11 {
         return Ok(received * 8 * 1000 / evidence.counted.0.max(1));
     }
-    let seen = format!(
-        "{received} of {sent} bytes from {from} to {to} arrived within {}, of which {passes} may have passed at {}",
+    let observed = format!(
+        "{received} of {sent} bytes from {from} to {to} arrived within {}, no more than the {passes} allowed at {}",
         evidence.counted,
-        bits(was)
+        format_rate(was)
     );
     Err(if sent * 2 < passes * 3 {
-        Miss::blind(format!("{seen}: this machine is too busy"))
+        ProbeFailure::inconclusive(format!("{observed}: the host is too busy"))
     } else {
-        seen.into()
+        observed.into()
     })
 }
 
-/// Looks again and again until `look` gives `Ok`, at most for `limit`.
+/// Polls until an attempt returns `Ok` or the timeout expires.
 ///
 /// # Errors
-/// What `look` saw last when the limit ran out.
-pub async fn until<T, Look, Looking>(limit: Ms, mut look: Look) -> Result<T, String>
+/// The error of the last attempt.
+pub async fn poll_until<T, Attempt, Fut>(timeout: Ms, mut attempt: Attempt) -> Result<T, String>
 where
-    Look: FnMut() -> Looking,
-    Looking: Future<Output = Result<T, String>>,
+    Attempt: FnMut() -> Fut,
+    Fut: Future<Output = Result<T, String>>,
 {
-    let looking = || {
-        let looking = look();
-        async move { looking.await.map_err(Miss::from) }
+    let pending = || {
+        let pending = attempt();
+        async move { pending.await.map_err(ProbeFailure::from) }
     };
-    looked(limit, looking).await.map_err(|miss| miss.seen)
+    poll_probe(timeout, pending).await.map_err(|failure| failure.observed)
 }
 
-/// The same, where a look that could not be taken is told from one that saw that it is not so. What such looks took does not count, up to twice the
-/// limit: who waited for a busy machine has seen nothing yet. Nor is one look believed because the machine stood still after it: it takes
-/// [`ENOUGH`], unless they take three times the limit.
-async fn looked<T, Look, Looking>(limit: Ms, mut look: Look) -> Result<T, Miss>
+/// Polls like [`poll_until`], but distinguishes inconclusive attempts from mismatches. Time spent in inconclusive
+/// attempts extends the deadline by up to twice the timeout. So that a stalled host cannot make a single mismatch
+/// final, a failure needs [`CONCLUSIVE_ATTEMPTS`] mismatches, unless those take three times the timeout.
+async fn poll_probe<T, Attempt, Fut>(timeout: Ms, mut attempt: Attempt) -> Result<T, ProbeFailure>
 where
-    Look: FnMut() -> Looking,
-    Looking: Future<Output = Result<T, Miss>>,
+    Attempt: FnMut() -> Fut,
+    Fut: Future<Output = Result<T, ProbeFailure>>,
 {
     let begun = Instant::now();
-    let mut blind = std::time::Duration::ZERO;
-    let mut looks: u32 = 0;
+    let mut inconclusive_time = std::time::Duration::ZERO;
+    let mut attempts: u32 = 0;
     loop {
-        let look_begun = Instant::now();
-        let miss = match look().await {
+        let attempt_start = Instant::now();
+        let failure = match attempt().await {
             Ok(value) => return Ok(value),
-            Err(miss) => miss,
+            Err(failure) => failure,
         };
-        if miss.looks == 0 {
-            looks = 0;
-            blind += look_begun.elapsed();
+        if failure.mismatches == 0 {
+            attempts = 0;
+            inconclusive_time += attempt_start.elapsed();
         } else {
-            looks = looks.saturating_add(miss.looks);
+            attempts = attempts.saturating_add(failure.mismatches);
         }
-        let deadline = begun + limit.duration() + blind.min(2 * limit.duration());
-        let told = looks == 0 || looks >= ENOUGH || begun.elapsed() >= 3 * limit.duration();
-        if told && Instant::now() + EVERY.duration() > deadline {
-            let seen = format!("{} (after {limit})", miss.seen);
-            return Err(Miss { seen, looks, ..miss });
+        let deadline = begun + timeout.duration() + inconclusive_time.min(2 * timeout.duration());
+        let decided = attempts == 0 || attempts >= CONCLUSIVE_ATTEMPTS || begun.elapsed() >= 3 * timeout.duration();
+        if decided && Instant::now() + POLL_INTERVAL.duration() > deadline {
+            let observed = format!("{} (after {timeout})", failure.observed);
+            return Err(ProbeFailure {
+                observed,
+                mismatches: attempts,
+                ..failure
+            });
         }
-        tokio::time::sleep(EVERY.duration()).await;
+        tokio::time::sleep(POLL_INTERVAL.duration()).await;
     }
 }
 
-/// Why a node that was replaced is not there.
+/// The reason why an upgraded node is not up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Away {
-    /// Its process has ended by itself.
-    Ended(String),
-    /// It did not answer in time.
-    Silent(String),
+pub(super) enum StartFailure {
+    /// Its process exited.
+    Exited(String),
+    /// It did not respond in time.
+    Unreachable(String),
 }
 
 /// Probes the nodes and links of a run.
@@ -364,97 +375,107 @@ pub(super) enum Away {
 pub(super) struct Prober {
     pub(super) ops: std::sync::Arc<dyn NodeOps>,
     pub(super) rpc: BTreeMap<NodeName, Rpc>,
-    /// What has to be said to nodes before they answer.
-    pub(super) knocks: Knocks,
+    /// The handshake bytes that a probe sends to each node's P2P port to get a response.
+    pub(super) handshakes: Handshakes,
 }
 
 impl Prober {
-    /// The processes of a node are gone and nobody listens at its RPC port; or the process of one component is gone.
-    pub(super) async fn gone(&self, node: &str, component: Option<&str>, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
+    /// Verifies that a node's processes are gone and its RPC port is closed, or that the process of one component is
+    /// gone.
+    pub(super) async fn verify_gone(
+        &self,
+        node: &str,
+        component: Option<&str>,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
             let mut state = self.ops.state(node).await?;
-            only(&mut state, node, component)?;
+            select_component(&mut state, node, component)?;
             if let Some(alive) = state
                 .components
                 .iter()
                 .find(|component| component.run != RunState::Gone)
             {
-                return Err(format!("{} of {node} is still there, pid {:?}", alive.name, alive.pid).into());
+                return Err(format!("{} of {node} is still running, pid {:?}", alive.name, alive.pid).into());
             }
             if let Some(component) = component {
                 return Ok(format!("{component} of {node} ({}) gone", pids(&state)));
             }
-            match self.answers(node, PATIENT).await {
-                Err((Silence::Refused, _)) => Ok(format!("{} gone, RPC port closed", pids(&state))),
-                // A busy machine, or a way that is broken.
-                Err((_, seen)) => Err(Miss::blind(format!("its RPC port is not closed: {seen}"))),
-                Ok(()) => Err("its RPC still answers".to_owned().into()),
+            match self.check_rpc(node, LONG_RPC_TIMEOUT).await {
+                Err((RpcFailure::Refused, _)) => Ok(format!("{} gone, RPC port closed", pids(&state))),
+                // A busy host or a broken port-forward.
+                Err((_, observed)) => Err(ProbeFailure::inconclusive(format!(
+                    "its RPC port is not closed: {observed}"
+                ))),
+                Ok(()) => Err("its RPC still responds".to_owned().into()),
             }
         })
         .await
     }
 
-    /// The platform has ended what it was asked to end, since `before`: of a removal the pod is another one or gone, else each component
-    /// (or the one that is named) is in another container, or gone.
-    pub(super) async fn replaced(
+    /// Verifies a replacement since `before`. For a pod removal, the pod must be new or gone; otherwise each component
+    /// (or the named one) must be in a new container or gone.
+    pub(super) async fn verify_replaced(
         &self,
         node: &str,
         before: &NodeState,
         how: (bool, Option<&str>),
-        limit: Ms,
-    ) -> Result<String, Miss> {
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
         let (removed, component) = how;
-        looked(limit, || async {
+        poll_probe(timeout, || async {
             let mut state = self.ops.state(node).await?;
-            only(&mut state, node, component)?;
-            let mut seen = Vec::new();
+            select_component(&mut state, node, component)?;
+            let mut observed = Vec::new();
             for now in &state.components {
                 let Some(old) = before.components.iter().find(|old| old.name == now.name) else {
                     continue;
                 };
-                match another(old, now, removed) {
-                    Some(evidence) if !seen.contains(&evidence) => seen.push(evidence),
+                match replacement_evidence(old, now, removed) {
+                    Some(evidence) if !observed.contains(&evidence) => observed.push(evidence),
                     Some(_) => {}
-                    None => return Err(format!("{} of {node} is still {}", now.name, incarnation(now)).into()),
+                    None => return Err(format!("{} of {node} is still {}", now.name, describe_location(now)).into()),
                 }
             }
-            match seen.as_slice() {
-                [] => Err(Miss::blind(format!("nothing is known of the containers of {node}"))),
-                _ => Ok(format!("{node}: {}", seen.join(", "))),
+            match observed.as_slice() {
+                [] => Err(ProbeFailure::inconclusive(format!(
+                    "the state of the containers of {node} is unknown"
+                ))),
+                _ => Ok(format!("{node}: {}", observed.join(", "))),
             }
         })
         .await
     }
 
-    /// The machines that a fault has struck are as it says.
-    pub(super) async fn machines(&self, fault: &str, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
-            let seen = self.ops.struck_machines(fault).await;
-            seen.map_err(|trouble| {
-                if MACHINE_MISMATCH.contains(&trouble.code.as_str()) {
-                    trouble.to_string().into()
+    /// Verifies the state of a fault's cluster nodes.
+    pub(super) async fn verify_kube_nodes(&self, fault: &str, timeout: Ms) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
+            let observed = self.ops.probe_kube_nodes(fault).await;
+            observed.map_err(|error| {
+                if KUBE_NODE_MISMATCH.contains(&error.code.as_str()) {
+                    error.to_string().into()
                 } else {
-                    trouble.into()
+                    error.into()
                 }
             })
         })
         .await
     }
 
-    /// A node does not answer, whatever the reason.
-    pub(super) async fn silent(&self, node: &str, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
-            match self.answers(node, RPC).await {
-                Err((_, seen)) => Ok(format!("{node} is silent: {seen}")),
-                Ok(()) => Err(format!("{node} still answers").into()),
+    /// Verifies that a node does not respond, for any reason.
+    pub(super) async fn verify_unreachable(&self, node: &str, timeout: Ms) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
+            match self.check_rpc(node, SHORT_RPC_TIMEOUT).await {
+                Err((_, observed)) => Ok(format!("{node} is unreachable: {observed}")),
+                Ok(()) => Err(format!("{node} still responds").into()),
             }
         })
         .await
     }
 
-    /// The processes of a node are halted and its RPC is silent.
-    pub(super) async fn paused(&self, node: &str, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
+    /// Verifies that a node's processes are paused and its RPC does not respond.
+    pub(super) async fn verify_paused(&self, node: &str, timeout: Ms) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
             let state = self.ops.state(node).await?;
             if let Some(other) = state
                 .components
@@ -463,70 +484,92 @@ impl Prober {
             {
                 return Err(format!("{} of {node} is {:?}", other.name, other.run).into());
             }
-            match self.answers(node, RPC).await {
-                Err((Silence::Timeout, _)) => Ok(format!("{} halted, RPC silent for {RPC}", pids(&state))),
-                // It was halted before it listened.
-                Err((Silence::Refused, _)) => Ok(format!("{} halted, nobody listens at its RPC", pids(&state))),
-                Err((_, seen)) => Err(Miss::blind(format!("its RPC is not just silent: {seen}"))),
-                Ok(()) => Err("its RPC still answers".to_owned().into()),
+            match self.check_rpc(node, SHORT_RPC_TIMEOUT).await {
+                Err((RpcFailure::Timeout, _)) => Ok(format!(
+                    "{} paused, no RPC response for {SHORT_RPC_TIMEOUT}",
+                    pids(&state)
+                )),
+                // It was paused before it began to listen.
+                Err((RpcFailure::Refused, _)) => Ok(format!("{} paused, RPC port closed", pids(&state))),
+                Err((_, observed)) => Err(ProbeFailure::inconclusive(format!(
+                    "its RPC failed with an error other than a timeout: {observed}"
+                ))),
+                Ok(()) => Err("its RPC still responds".to_owned().into()),
             }
         })
         .await
     }
 
-    /// So much is used beside each program of a node for a fault. Taking memory or room is work, for which a container may have little of a
-    /// processor: `limit` begins anew for as long as more of what was asked is taken within it.
-    pub(super) async fn stressed(&self, node: &str, fault: &str, asked: Stress, limit: Ms) -> Result<String, Miss> {
+    /// Verifies a fault's stressor in each component of a node. A CPU-limited container may allocate memory or disk
+    /// space slowly, so the timeout restarts as long as usage keeps growing.
+    pub(super) async fn verify_stress(
+        &self,
+        node: &str,
+        fault: &str,
+        requested: Stress,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
         let (most, more) = (Mutex::new(None), AtomicBool::new(false));
         loop {
-            let looking = looked(limit, || async {
-                let seen = self.ops.stressed(node, fault).await?;
-                let (now, mut most) = (taken(&seen, asked), lock(&most));
+            let pending = poll_probe(timeout, || async {
+                let observed = self.ops.probe_stress(node, fault).await?;
+                let (now, mut most) = (stress_progress(&observed, requested), lock(&most));
                 more.fetch_or(most.is_some_and(|most| now > most), Ordering::Relaxed);
                 *most = Some(now).max(*most);
-                let words = seen.iter().map(|evidence| stress_seen(node, evidence, asked));
-                Ok(words.collect::<Result<Vec<_>, _>>()?.join(", "))
+                let text = observed.iter().map(|evidence| check_stress(node, evidence, requested));
+                Ok(text.collect::<Result<Vec<_>, _>>()?.join(", "))
             });
-            let seen = looking.await;
-            if seen.is_ok() || !more.swap(false, Ordering::Relaxed) {
-                return seen;
+            let observed = pending.await;
+            if observed.is_ok() || !more.swap(false, Ordering::Relaxed) {
+                return observed;
             }
         }
     }
 
-    /// Nobody can write to the volume of a node (or, not `locked`, everybody can): its mount says so, and a file cannot be made.
-    pub(super) async fn locked(&self, node: &str, locked: bool, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
-            let seen = self.ops.volume(node).await?;
-            let words = seen.iter().map(|VolumeEvidence { component, seen }| match seen {
-                Writable {
-                    read_only: true,
-                    refused: Some(why),
-                } if locked => Ok(format!(
-                    "read-only mount, no file can be made ({why}) beside {component} of {node}"
-                )),
-                Writable {
-                    read_only: false,
-                    refused: None,
-                } if !locked => Ok(format!("a file can be made beside {component} of {node}")),
-                Writable { read_only, refused } => Err(format!(
-                    "the volume beside {component} of {node} is mounted {}, and {}",
-                    if *read_only { "read-only" } else { "writable" },
-                    refused.as_deref().unwrap_or("a file can be made"),
-                )),
-            });
-            Ok(words.collect::<Result<Vec<_>, _>>()?.join(", "))
+    /// Verifies that a node's volume is read-only (or writable, if not `locked`), by its mount flags and by creating a
+    /// file.
+    pub(super) async fn verify_read_only(&self, node: &str, locked: bool, timeout: Ms) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
+            let observed = self.ops.probe_volume(node).await?;
+            let text = observed.iter().map(
+                |VolumeEvidence {
+                     component,
+                     seen: observed,
+                 }| match observed {
+                    Writable {
+                        read_only: true,
+                        refused: Some(why),
+                    } if locked => Ok(format!(
+                        "read-only mount in {component} of {node}, cannot create a file ({why})"
+                    )),
+                    Writable {
+                        read_only: false,
+                        refused: None,
+                    } if !locked => Ok(format!("a file can be created in {component} of {node}")),
+                    Writable { read_only, refused } => Err(format!(
+                        "the volume in {component} of {node} is mounted {}, and {}",
+                        if *read_only { "read-only" } else { "writable" },
+                        refused.as_deref().unwrap_or("a file can be created"),
+                    )),
+                },
+            );
+            Ok(text.collect::<Result<Vec<_>, _>>()?.join(", "))
         })
         .await
     }
 
-    /// Nothing is used beside the programs of a node for a fault.
-    pub(super) async fn relieved(&self, node: &str, fault: &str, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
-            let seen = self.ops.stressed(node, fault).await?;
-            match seen.iter().find(|evidence| evidence.seen.is_some()) {
+    /// Verifies that a fault's stressors in a node have stopped.
+    pub(super) async fn verify_stress_stopped(
+        &self,
+        node: &str,
+        fault: &str,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
+            let observed = self.ops.probe_stress(node, fault).await?;
+            match observed.iter().find(|evidence| evidence.observed.is_some()) {
                 Some(StressEvidence { component, .. }) => {
-                    Err(format!("what uses its resources is still beside {component} of {node}").into())
+                    Err(format!("the stressor is still running in {component} of {node}").into())
                 }
                 None => Ok(String::new()),
             }
@@ -534,21 +577,21 @@ impl Prober {
         .await
     }
 
-    /// No process of a node is halted.
-    pub(super) async fn awake(&self, node: &str, limit: Ms) -> Result<String, Miss> {
-        looked(limit, || async {
+    /// Verifies that no process of a node is paused.
+    pub(super) async fn verify_resumed(&self, node: &str, timeout: Ms) -> Result<String, ProbeFailure> {
+        poll_probe(timeout, || async {
             let state = self.ops.state(node).await?;
             match (state.components.iter()).find(|component| component.run == RunState::Paused) {
-                Some(halted) => Err(format!("{} of {node} is still halted, pid {:?}", halted.name, halted.pid).into()),
-                None => Ok(format!("{} not halted", pids(&state))),
+                Some(paused) => Err(format!("{} of {node} is still paused, pid {:?}", paused.name, paused.pid).into()),
+                None => Ok(format!("{} not paused", pids(&state))),
             }
         })
         .await
     }
 
-    /// A node runs and answers over RPC, in a later generation than `after` where that is given.
-    pub(super) async fn answering(&self, node: &str, after: Option<u32>, limit: Ms) -> Result<String, String> {
-        until(limit, || async {
+    /// Waits until a node runs and responds over RPC, in a later generation than `after` if that is set.
+    pub(super) async fn wait_for_rpc(&self, node: &str, after: Option<u32>, timeout: Ms) -> Result<String, String> {
+        poll_until(timeout, || async {
             let state = self.state(node).await?;
             if let Some(other) = state
                 .components
@@ -564,57 +607,72 @@ impl Prober {
             {
                 return Err(format!("{} of {node} is still generation {}", old.name, old.generation));
             }
-            self.answers(node, PATIENT).await.map_err(describe_rpc_failure)?;
-            Ok(format!("{} runs, RPC answers", pids(&state)))
+            self.check_rpc(node, LONG_RPC_TIMEOUT)
+                .await
+                .map_err(describe_rpc_failure)?;
+            Ok(format!("{} running, RPC responds", pids(&state)))
         })
         .await
     }
 
-    /// A node runs in a later generation than `before` and answers over RPC: the evidence, and what it calls itself.
-    pub(super) async fn risen(&self, node: &str, before: &NodeState, limit: Ms) -> Result<(String, String), Away> {
+    /// Waits until a node runs in a later generation than `before` and responds over RPC. Returns the evidence and its
+    /// reported version.
+    pub(super) async fn wait_for_restart(
+        &self,
+        node: &str,
+        before: &NodeState,
+        timeout: Ms,
+    ) -> Result<(String, String), StartFailure> {
         let Some(rpc) = self.rpc.get(node) else {
-            return Err(Away::Silent(format!("{node} has no RPC address")));
+            return Err(StartFailure::Unreachable(format!("{node} has no RPC address")));
         };
         let older = |component: &ComponentState| {
             let old = before.components.iter().find(|old| old.name == component.name);
             old.is_some_and(|old| component.generation <= old.generation)
         };
-        let seen = until(limit, || async {
+        let observed = poll_until(timeout, || async {
             let state = self.state(node).await?;
             if let Some(old) = state.components.iter().find(|component| older(component)) {
                 return Err(format!("{} of {node} is still generation {}", old.name, old.generation));
             }
-            // It was started, so nothing but itself can have ended it.
+            // It was started, so it must have exited on its own.
             if let Some(ended) = (state.components.iter()).find(|component| component.run == RunState::Gone) {
-                return Ok(Err(format!("{} of {node} ended by itself", ended.name)));
+                return Ok(Err(format!("{} of {node} exited", ended.name)));
             }
-            match rpc.anew(PATIENT).status().await {
-                Ok(status) => Ok(Ok((format!("{} runs, RPC answers", pids(&state)), status.version))),
-                Err(error) => Err(describe_rpc_failure(error.silence())),
+            match rpc.with_fresh_connections(LONG_RPC_TIMEOUT).status().await {
+                Ok(status) => Ok(Ok((format!("{} running, RPC responds", pids(&state)), status.version))),
+                Err(error) => Err(describe_rpc_failure(error.to_failure())),
             }
         });
-        match seen.await {
-            Ok(seen) => seen.map_err(Away::Ended),
-            Err(seen) => Err(Away::Silent(seen)),
+        match observed.await {
+            Ok(observed) => observed.map_err(StartFailure::Exited),
+            Err(observed) => Err(StartFailure::Unreachable(observed)),
         }
     }
 
-    /// The platform has brought back the component of a node that was struck. What ended with it left its container, which is all that the platform sees, to the
-    /// supervisor: `raise` is to have it started.
-    pub(super) async fn returned(&self, node: &str, limit: Ms, raise: impl Fn(&str)) -> Result<String, String> {
-        until(limit, || async {
+    /// Waits until all components of a node run and it responds. The kubelet restarts only dead containers, so the
+    /// callback asks the supervisor to start components that exited inside a live one.
+    pub(super) async fn wait_for_components(
+        &self,
+        node: &str,
+        timeout: Ms,
+        restart_node: impl Fn(&str),
+    ) -> Result<String, String> {
+        poll_until(timeout, || async {
             let state = self.state(node).await?;
             if let Some(down) = (state.components.iter()).find(|component| component.run == RunState::Gone) {
-                raise(node);
+                restart_node(node);
                 return Err(format!("{} of {node} is down", down.name));
             }
-            self.answers(node, PATIENT).await.map_err(describe_rpc_failure)?;
-            Ok(format!("{} runs, RPC answers", pids(&state)))
+            self.check_rpc(node, LONG_RPC_TIMEOUT)
+                .await
+                .map_err(describe_rpc_failure)?;
+            Ok(format!("{} running, RPC responds", pids(&state)))
         })
         .await
     }
 
-    /// The highest generation of a node's components.
+    /// Returns the highest generation of a node's components.
     pub(super) async fn generation(&self, node: &str) -> Result<u32, String> {
         let state = self.state(node).await?;
         Ok(state
@@ -625,97 +683,114 @@ impl Prober {
             .unwrap_or(0))
     }
 
-    /// No byte passes over `cut`, on new and on open connections, while every link of `open` brings bytes.
-    pub(super) async fn cut(&self, cut: &[LinkId], open: &[LinkId], limit: Ms) -> Result<String, Miss> {
-        let (cut, open) = (strided(cut), strided(open));
+    /// Verifies that no bytes pass over `cut`, on new or open connections, while every link of `open` carries bytes.
+    pub(super) async fn verify_cut(
+        &self,
+        cut: &[LinkId],
+        open: &[LinkId],
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        let (cut, open) = (sample_links(cut), sample_links(open));
         let before = Mutex::new(None);
-        // Bytes that were under way when the cut came may still arrive, so more looks are given until the limit.
-        let now = looked(limit, || async {
+        // Bytes in flight at the time of the cut may still arrive, so retry until the timeout.
+        let now = poll_probe(timeout, || async {
             let known = lock(&before).take();
             let earlier = match known {
                 Some(earlier) => earlier,
-                None => self.links(&cut).await?,
+                None => self.probe_links(&cut).await?,
             };
-            let now = self.links(&cut).await?;
-            match still(&earlier, &now) {
+            let now = self.probe_links(&cut).await?;
+            match check_no_traffic(&earlier, &now) {
                 Ok(()) => Ok(now),
-                Err(seen) => {
+                Err(observed) => {
                     *lock(&before) = Some(now);
-                    Err(Miss::from(seen))
+                    Err(ProbeFailure::from(observed))
                 }
             }
         })
         .await?;
         let connections: usize = now.iter().map(|link| link.open.as_ref().map_or(0, BTreeMap::len)).sum();
-        let (others, but) = match self.carrying(&open, &BTreeMap::new(), limit).await {
+        let (others, caveat) = match self.count_open_links(&open, &BTreeMap::new(), timeout).await {
             Ok(others) => others,
-            Err(miss) if miss.looks == 0 => (0, format!("; of {} nobody can tell: {}", open.len(), miss.seen)),
-            Err(miss) => {
-                let seen = format!("more was cut than asked: {}", miss.seen);
-                return Err(Miss { seen, ..miss });
+            Err(failure) if failure.mismatches == 0 => (
+                0,
+                format!("; {} could not be checked: {}", open.len(), failure.observed),
+            ),
+            Err(failure) => {
+                let observed = format!("more links were cut than requested: {}", failure.observed);
+                return Err(ProbeFailure { observed, ..failure });
             }
         };
         Ok(format!(
-            "no byte on {} new and {connections} open connections in {FIRST_BYTE}; {others} other links carry bytes{but}",
+            "no bytes on {} new and {connections} open connections in {FIRST_BYTE_TIMEOUT}; {others} other links \
+             carry bytes{caveat}",
             now.len(),
         ))
     }
 
-    /// A new connection over each link brings bytes. Where a node does not answer past its link either, that is no matter of the link, as long as
-    /// there are others.
-    pub(super) async fn open(&self, links: &[LinkId], limit: Ms) -> Result<String, Miss> {
-        self.quick(&links.iter().map(|link| (link.clone(), Ms(0))).collect(), limit)
+    /// Verifies that a new connection over each link delivers bytes. Links whose baseline connection also fails are
+    /// ignored, unless all do.
+    pub(super) async fn verify_open(&self, links: &[LinkId], timeout: Ms) -> Result<String, ProbeFailure> {
+        self.verify_latency_below(&links.iter().map(|link| (link.clone(), Ms(0))).collect(), timeout)
             .await
     }
 
-    /// The same, over each link the first byte sooner than its time, unless that is less than [`SHORT`].
-    pub(super) async fn quick(&self, below: &BTreeMap<LinkId, Ms>, limit: Ms) -> Result<String, Miss> {
+    /// Verifies that each link delivers its first byte in less than its time in `below`. Times under
+    /// [`MIN_MEASURABLE_DELAY`] are not enforced.
+    pub(super) async fn verify_latency_below(
+        &self,
+        below: &BTreeMap<LinkId, Ms>,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
         let links: Vec<LinkId> = below.keys().cloned().collect();
-        let (links, but) = self.carrying(&links, below, limit).await?;
-        Ok(format!("bytes on {links} new connections{but}"))
+        let (links, caveat) = self.count_open_links(&links, below, timeout).await?;
+        Ok(format!("bytes on {links} new connections{caveat}"))
     }
 
-    /// The same: over how many links they came, and what else is to be said.
-    async fn carrying(
+    /// Probes links until they carry bytes. Returns how many did, and a note on those that could not be checked.
+    async fn count_open_links(
         &self,
         links: &[LinkId],
         below: &BTreeMap<LinkId, Ms>,
-        limit: Ms,
-    ) -> Result<(usize, String), Miss> {
-        let links = strided(links);
+        timeout: Ms,
+    ) -> Result<(usize, String), ProbeFailure> {
+        let links = sample_links(links);
         let missing = Mutex::new(links.clone());
-        // A busy machine gets more time; but a link that is slow to the end was not seen to be healed.
+        // A busy host gets more time, but a link that stays slow does not count as healed.
         let late = Mutex::new(false);
-        let patience = Mutex::new(FIRST_BYTE);
-        let opened = looked(limit, || async {
-            let asked = lock(&missing).clone();
-            let look = LinkLook {
+        let byte_timeout = Mutex::new(FIRST_BYTE_TIMEOUT);
+        let opened = poll_probe(timeout, || async {
+            let requested = lock(&missing).clone();
+            let attempt = LinkProbeOptions {
                 past: true,
-                ..self.look(&asked, std::mem::replace(&mut lock(&patience), LATE_BYTE))
+                ..self.link_probe(
+                    &requested,
+                    std::mem::replace(&mut lock(&byte_timeout), RETRY_BYTE_TIMEOUT),
+                )
             };
             let slow = |evidence: &LinkEvidence| match (evidence.first_byte, below.get(&evidence.link).copied()) {
                 (None, _) => true,
-                (Some(time), Some(below)) => time >= below && below >= SHORT,
+                (Some(time), Some(below)) => time >= below && below >= MIN_MEASURABLE_DELAY,
                 (Some(_), None) => false,
             };
-            let seen = self.ops.probe_links(&asked, look).await?;
-            let left: Vec<LinkEvidence> = seen.into_iter().filter(slow).collect();
+            let observed = self.ops.probe_links(&requested, attempt).await?;
+            let left: Vec<LinkEvidence> = observed.into_iter().filter(slow).collect();
             *lock(&missing) = left.iter().map(|evidence| evidence.link.clone()).collect();
             *lock(&late) = left.iter().any(|evidence| evidence.first_byte.is_some());
-            let of_links = || left.iter().filter(|evidence| is_the_links(evidence));
-            let words = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
-                None => format!("no byte from {} to {}", link.to, link.from),
-                Some(time) => format!("still {time} from {} to {}", link.to, link.from),
+            let of_links = || left.iter().filter(|evidence| is_caused_by_link(evidence));
+            let text = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
+                None => format!("no bytes from {} to {}", link.to, link.from),
+                Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
             };
             match (of_links().next(), left.first()) {
                 (_, None) => Ok(()),
-                (Some(first), _) => Err(Miss {
-                    besides: ends(of_links().map(|evidence| &evidence.link)),
-                    ..Miss::from(words(first))
+                (Some(first), _) => Err(ProbeFailure {
+                    collateral: endpoints_by_count(of_links().map(|evidence| &evidence.link)),
+                    ..ProbeFailure::from(text(first))
                 }),
-                (None, Some(first)) => Err(Miss::blind(format!(
-                    "{}, and little better past the link",
-                    words(first)
+                (None, Some(first)) => Err(ProbeFailure::inconclusive(format!(
+                    "{}, but the baseline connection is barely better",
+                    text(first)
                 ))),
             }
         });
@@ -723,26 +798,27 @@ impl Prober {
         let silent = lock(&missing).len();
         match opened {
             Ok(()) => Ok((links.len(), String::new())),
-            Err(miss) if miss.looks > 0 || silent == links.len() || *lock(&late) => Err(miss),
-            Err(miss) => Ok((
+            Err(failure) if failure.mismatches > 0 || silent == links.len() || *lock(&late) => Err(failure),
+            Err(failure) => Ok((
                 links.len() - silent,
-                format!("; of {silent} nobody can tell: {}", miss.seen),
+                format!("; {silent} could not be checked: {}", failure.observed),
             )),
         }
     }
 
-    /// A devnode misbehaves: from the height on that its order names, and visibly where that can be seen from outside at once.
-    pub(super) async fn misbehaving(&self, node: &str, how: &str, limit: Ms) -> Result<String, Miss> {
+    /// Waits for the height at which a devnode's misbehavior begins, and verifies it if it is immediately visible from
+    /// outside.
+    pub(super) async fn verify_misbehavior(&self, node: &str, how: &str, timeout: Ms) -> Result<String, ProbeFailure> {
         let (word, height) = match how.split_once('@') {
             Some((word, height)) => (word, height.parse::<u64>().unwrap_or(0)),
             None => (how, 0),
         };
-        // The others say how high the chain is: the node itself may lie.
-        let begun = until(limit, || async {
+        // Get the height from the other nodes, because this one may lie.
+        let begun = poll_until(timeout, || async {
             let mut highest = 0;
             for (name, rpc) in &self.rpc {
                 if name != node
-                    && let Ok(Ok(status)) = tokio::time::timeout(RPC.duration(), rpc.status()).await
+                    && let Ok(Ok(status)) = tokio::time::timeout(SHORT_RPC_TIMEOUT.duration(), rpc.status()).await
                 {
                     highest = highest.max(status.height);
                 }
@@ -750,141 +826,156 @@ impl Prober {
             if highest >= height {
                 Ok(highest)
             } else {
-                Err(format!("the chain is at {highest}, it begins at {height}"))
+                Err(format!(
+                    "the chain is at height {highest}, and the misbehavior begins at {height}"
+                ))
             }
         })
         .await?;
         match word {
-            "crash" => self.gone(node, None, Ms::secs(10)).await,
+            "crash" => self.verify_gone(node, None, Ms::secs(10)).await,
             "hang" => {
-                looked(Ms::secs(10), || async {
-                    match self.answers(node, RPC).await {
-                        Err((Silence::Timeout, seen)) => Ok(format!("at height {begun}: {seen}")),
-                        Err((_, seen)) => Err(Miss::blind(seen)),
-                        Ok(()) => Err("its RPC still answers".to_owned().into()),
+                poll_probe(Ms::secs(10), || async {
+                    match self.check_rpc(node, SHORT_RPC_TIMEOUT).await {
+                        Err((RpcFailure::Timeout, observed)) => Ok(format!("at height {begun}: {observed}")),
+                        Err((_, observed)) => Err(ProbeFailure::inconclusive(observed)),
+                        Ok(()) => Err("its RPC still responds".to_owned().into()),
                     }
                 })
                 .await
             }
-            // What it says and leaves unsaid is for the judge to find; that it took the order is all that a probe can add.
-            _ => Ok(format!("{node} took the order {how}, the chain is at {begun}")),
+            // The judge detects the other misbehaviors; a probe can only confirm that the command was accepted.
+            _ => Ok(format!(
+                "{node} accepted the command {how}, the chain is at height {begun}"
+            )),
         }
     }
 
-    /// The first byte of a new connection takes as long as it has to over each delayed link, and over the `spared` ones it is quick.
+    /// Verifies the time to first byte: as requested on the delayed links, and short on the `spared` ones.
     ///
-    /// A busy machine makes connections slow as well, so only those count beside which the same connection past the links was quick; and that one is
-    /// slower than asked is believed only when it was so in every look. A single one that is too quick begins the count anew. At a glance only that counts.
-    pub(super) async fn slow(
+    /// A busy host also slows connections, so a slow sample counts only if its baseline was fast, and an excessive
+    /// delay only if every attempt shows it. One sample that is too fast resets the count. A quick check looks only for
+    /// those.
+    pub(super) async fn verify_delay(
         &self,
-        delays: &[Delayed],
+        delays: &[DelayedLink],
         spared: &[LinkId],
-        samples: Samples,
-        limit: Ms,
-    ) -> Result<String, Miss> {
-        let pace = Pace::new(strided(delays), strided(spared), |link| {
-            self.knocks.contains_key(&link.to)
+        samples: SampleSize,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        let tracker = DelayTracker::new(sample_links(delays), sample_links(spared), |link| {
+            self.handshakes.contains_key(&link.to)
         });
-        let Some((shortest, longest, most)) = pace.range() else {
-            return Ok("there is no link to look at".to_owned());
+        let Some((shortest, longest, most)) = tracker.range() else {
+            return Ok("no links to probe".to_owned());
         };
-        let glance = samples == Samples::Glance;
-        let enough = if glance { 1 } else { looks_at(longest) };
-        // There and back, where the node has to be told something first.
-        let patience = Ms(2 * most.0) + Ms::secs(1);
-        let limit = limit + Ms(most.0 * enough as u64);
-        let pace = Mutex::new(pace);
-        let paced = looked(limit, || async {
-            let links = lock(&pace).links();
-            let look = LinkLook {
+        let quick_sample = samples == SampleSize::Quick;
+        let enough = if quick_sample { 1 } else { delay_attempts(longest) };
+        // A round trip, in case the node needs a handshake first.
+        let byte_timeout = Ms(2 * most.0) + Ms::secs(1);
+        let timeout = timeout + Ms(most.0 * enough as u64);
+        let tracker = Mutex::new(tracker);
+        let paced = poll_probe(timeout, || async {
+            let links = lock(&tracker).links();
+            let attempt = LinkProbeOptions {
                 past: true,
-                ..self.look(&links, patience)
+                ..self.link_probe(&links, byte_timeout)
             };
-            let now = match self.ops.probe_links(&links, look).await {
-                Err(_) if glance => return Ok(Ok(())),
+            let now = match self.ops.probe_links(&links, attempt).await {
+                Err(_) if quick_sample => return Ok(Ok(())),
                 now => now?,
             };
-            match lock(&pace).take(&now, enough) {
+            match lock(&tracker).add_attempt(&now, enough) {
                 Ok(()) => Ok(Ok(())),
-                // Whatever a busy machine does, it makes nothing quicker.
-                Err(miss) if glance && (miss.looks == 0 || !miss.besides.is_empty()) => Ok(Ok(())),
-                Err(miss) if miss.looks >= CERTAINLY && !miss.besides.is_empty() => Ok(Err(miss)),
-                Err(miss) => Err(miss),
+                // A busy host can make connections slower, but never faster.
+                Err(failure) if quick_sample && (failure.mismatches == 0 || !failure.collateral.is_empty()) => {
+                    Ok(Ok(()))
+                }
+                Err(failure) if failure.mismatches >= MAX_SLOW_ATTEMPTS && !failure.collateral.is_empty() => {
+                    Ok(Err(failure))
+                }
+                Err(failure) => Err(failure),
             }
         });
         let paced = paced.await;
-        let mut pace = lock(&pace);
+        let mut tracker = lock(&tracker);
         match paced {
-            Ok(Err(miss)) => Err(miss),
-            Err(miss) if miss.looks > 0 || pace.slow < enough => Err(miss),
-            Ok(Ok(())) | Err(_) => Ok(format!("{}; {shortest} to {most} asked)", pace.words())),
+            Ok(Err(failure)) => Err(failure),
+            Err(failure) if failure.mismatches > 0 || tracker.slow < enough => Err(failure),
+            Ok(Ok(())) | Err(_) => Ok(format!("{}; {shortest} to {most} requested)", tracker.summary())),
         }
     }
 
-    /// What arrives of packets that are sent from node to node, each with what may have become of them.
-    async fn sent(
+    /// Sends a burst over each pair, and returns the results with the range of rules that may have applied.
+    async fn send_burst(
         &self,
-        pairs: &[&Pair],
-        volley: Volley,
-        force: &Force,
-    ) -> Result<Vec<(Range, PacketEvidence)>, Trouble> {
+        pairs: &[&ExpectedFlow],
+        burst: ProbeBurst,
+        rules: &ActiveRules,
+    ) -> Result<Vec<(FlowRange, PacketEvidence)>, InfraError> {
         let names: Vec<_> = pairs.iter().map(|pair| (pair.from.clone(), pair.to.clone())).collect();
-        let mut states = force.now();
-        let seen = self.ops.probe_packets(&names, volley).await;
-        states.extend(force.now());
-        let ranges = pairs.iter().map(|pair| range(&states, pair));
-        Ok(ranges.zip(seen?).collect())
+        let mut states = rules.candidates();
+        let observed = self.ops.probe_packets(&names, burst).await;
+        states.extend(rules.candidates());
+        let ranges = pairs.iter().map(|pair| flow_range(&states, pair));
+        Ok(ranges.zip(observed?).collect())
     }
 
-    /// The share of datagrams that is lost from node to node is what it has to be, in each direction by itself.
-    /// Meanwhile other faults may begin and end: what was in force before and after counts.
-    pub(super) async fn lost(
+    /// Verifies the packet loss in each direction. Other faults may start or end meanwhile, so the rules from both
+    /// before and after the probe are allowed.
+    pub(super) async fn verify_loss(
         &self,
-        pairs: &[Pair],
-        force: &Force,
-        samples: Samples,
-        limit: Ms,
-    ) -> Result<String, Miss> {
+        pairs: &[ExpectedFlow],
+        rules: &ActiveRules,
+        samples: SampleSize,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
         let count = match samples {
-            Samples::Claim => (pairs.iter())
-                .map(|pair| datagrams(pair.loss))
+            SampleSize::Full => (pairs.iter())
+                .map(|pair| datagram_count(pair.loss))
                 .max()
                 .unwrap_or_default(),
-            Samples::Glance => GLANCE,
+            SampleSize::Quick => QUICK_DATAGRAMS,
         };
-        let told =
-            |pair: &&Pair| samples == Samples::Claim || pair.loss == 0.0 || pair.loss > tolerance(pair.loss, count);
-        // What a fault does comes first, what it leaves alone after it.
-        let told = |pair: &&Pair| pair.rate.is_none() && told(pair);
-        let (hit, spared): (Vec<&Pair>, Vec<&Pair>) = pairs.iter().filter(told).partition(|pair| pair.loss > 0.0);
-        let chosen = [strided_to(&hit, MOST_PAIRS / 2), strided_to(&spared, MOST_PAIRS / 2)].concat();
+        let measurable = |pair: &&ExpectedFlow| {
+            samples == SampleSize::Full || pair.loss == 0.0 || pair.loss > tolerance(pair.loss, count)
+        };
+        // Affected pairs come first, then unaffected ones.
+        let measurable = |pair: &&ExpectedFlow| pair.rate.is_none() && measurable(pair);
+        let (hit, spared): (Vec<&ExpectedFlow>, Vec<&ExpectedFlow>) =
+            pairs.iter().filter(measurable).partition(|pair| pair.loss > 0.0);
+        let chosen = [
+            sample_evenly(&hit, MAX_LOSS_PAIRS / 2),
+            sample_evenly(&spared, MAX_LOSS_PAIRS / 2),
+        ]
+        .concat();
         if chosen.is_empty() {
-            return Ok("no packets to look for".to_owned());
+            return Ok("no pairs to probe".to_owned());
         }
         let slower = AtomicBool::new(false);
-        looked(limit, || async {
-            let volley = Volley {
+        poll_probe(timeout, || async {
+            let burst = ProbeBurst {
                 count,
                 size: 0,
-                spread: slower.load(Ordering::Relaxed).then_some(SLOWER),
+                spread: slower.load(Ordering::Relaxed).then_some(SLOW_BURST_TIME),
             };
-            let seen = self.sent(&chosen, volley, force).await.inspect_err(|trouble| {
-                if trouble.code == PROBER {
+            let observed = self.send_burst(&chosen, burst, rules).await.inspect_err(|error| {
+                if error.code == PROBER {
                     slower.store(true, Ordering::Relaxed);
                 }
             })?;
             let mut lost = BTreeMap::<String, Vec<f64>>::new();
-            for (pair, (range, evidence)) in chosen.iter().zip(&seen) {
+            for (pair, (range, evidence)) in chosen.iter().zip(&observed) {
                 let share = 1.0 - f64::from(evidence.received) / f64::from(evidence.sent.max(1));
-                let Range {
+                let FlowRange {
                     loss: (least, most),
                     rate: (bound, _),
                 } = *range;
-                // What passes at a rate is not told from what is lost by the way.
+                // Drops by a rate limit cannot be distinguished from packet loss.
                 if bound.is_some() {
                     continue;
                 }
-                let asked = if least < most {
+                let requested = if least < most {
                     format!("{:.1} to {:.1}", least * 100.0, most * 100.0)
                 } else {
                     format!("{:.1}", most * 100.0)
@@ -892,7 +983,7 @@ impl Prober {
                 let (below, above) = (tolerance(least, evidence.sent), tolerance(most, evidence.sent));
                 if share < least - below || share > most + above {
                     return Err(format!(
-                        "{:.1} % of {} packets from {} to {} were lost, {asked} % (± {:.1}) were asked",
+                        "{:.1} % of {} packets from {} to {} were lost, but {requested} % (± {:.1}) was requested",
                         share * 100.0,
                         evidence.sent,
                         pair.from,
@@ -901,67 +992,83 @@ impl Prober {
                     )
                     .into());
                 }
-                lost.entry(asked).or_default().push(share);
+                lost.entry(requested).or_default().push(share);
             }
-            let words = lost.iter().map(|(asked, shares)| {
+            let text = lost.iter().map(|(requested, shares)| {
                 let mean = shares.iter().sum::<f64>() / f64::from(u32::try_from(shares.len()).unwrap_or(u32::MAX));
                 let directions = if shares.len() == 1 { "direction" } else { "directions" };
                 format!(
-                    "{:.1} % lost in {} {directions} ({asked} % asked)",
+                    "{:.1} % lost in {} {directions} ({requested} % requested)",
                     mean * 100.0,
                     shares.len()
                 )
             });
-            let words: Vec<_> = words.collect();
-            Ok(format!("of {count} packets each: {}", words.join(", ")))
+            let text: Vec<_> = text.collect();
+            Ok(format!("of {count} packets each: {}", text.join(", ")))
         })
         .await
     }
 
-    /// Of what is sent from node to node where the rate is bound, no more arrives than may, and no less than an eighth of that: the chain has its share too.
-    /// Meanwhile other faults may begin and end: what was in force before and after counts.
-    pub(super) async fn bound(&self, pairs: &[Pair], force: &Force, limit: Ms) -> Result<String, Miss> {
-        let hit: Vec<&Pair> = pairs.iter().filter(|pair| pair.rate.is_some()).collect();
-        let chosen = strided_to(&hit, MOST_BOUND);
+    /// Verifies that throughput on rate-limited pairs is at most the limit and at least an eighth of it, since the
+    /// chain uses a share too. The rules from both before and after the probe are allowed.
+    pub(super) async fn verify_rate_limit(
+        &self,
+        pairs: &[ExpectedFlow],
+        rules: &ActiveRules,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        let hit: Vec<&ExpectedFlow> = pairs.iter().filter(|pair| pair.rate.is_some()).collect();
+        let chosen = sample_evenly(&hit, MAX_RATE_PAIRS);
         let Some(rate) = chosen.iter().filter_map(|pair| pair.rate).max() else {
             return Ok(String::new());
         };
-        let volley = flood(rate);
-        looked(limit, || async {
+        let burst = flood(rate);
+        poll_probe(timeout, || async {
             let mut passed = Vec::new();
-            for (range, evidence) in &self.sent(&chosen, volley, force).await? {
-                passed.push(rate_seen(evidence, volley, range)?);
+            for (range, evidence) in &self.send_burst(&chosen, burst, rules).await? {
+                passed.push(check_rate(evidence, burst, range)?);
             }
             Ok(format!(
-                "{}; {} asked, up to {OVER} times as much sent)",
-                median_words(passed, chosen.len()),
-                bits(rate)
+                "{}; {} requested, up to {FLOOD_FACTOR} times as much sent)",
+                format_median(passed, chosen.len()),
+                format_rate(rate)
             ))
         })
         .await
     }
 
-    /// More arrives than could have under a rate that was bound before, where none is any more; under another rate, as much as that says.
-    pub(super) async fn freed(&self, pairs: &[Pair], was: u64, force: &Force, limit: Ms) -> Result<String, Miss> {
-        let still = self.bound(pairs, force, limit).await?;
-        let free: Vec<&Pair> = pairs
+    /// Verifies that throughput exceeds the former limit `was` on unlimited pairs, and matches the remaining limit on
+    /// the others.
+    pub(super) async fn verify_unthrottled(
+        &self,
+        pairs: &[ExpectedFlow],
+        was: u64,
+        rules: &ActiveRules,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        let still = self.verify_rate_limit(pairs, rules, timeout).await?;
+        let free: Vec<&ExpectedFlow> = pairs
             .iter()
             .filter(|pair| pair.rate.is_none() && pair.loss <= 0.0)
             .collect();
-        let chosen = strided_to(&free, MOST_BOUND);
+        let chosen = sample_evenly(&free, MAX_RATE_PAIRS);
         if chosen.is_empty() {
             return Ok(still);
         }
-        let volley = flood(was);
-        let freed = looked(limit, || async {
+        let burst = flood(was);
+        let freed = poll_probe(timeout, || async {
             let mut passed = Vec::new();
-            for (range, evidence) in &self.sent(&chosen, volley, force).await? {
-                // Another fault may have bound it meanwhile, or lose what would pass.
+            for (range, evidence) in &self.send_burst(&chosen, burst, rules).await? {
+                // Another fault may have added a rate limit or packet loss meanwhile.
                 if range.rate.0.is_none() && range.loss.1 <= 0.0 {
-                    passed.push(more_than(was, evidence, volley)?);
+                    passed.push(check_rate_exceeds(was, evidence, burst)?);
                 }
             }
-            Ok(format!("{}; {} before)", median_words(passed, chosen.len()), bits(was)))
+            Ok(format!(
+                "{}; {} before)",
+                format_median(passed, chosen.len()),
+                format_rate(was)
+            ))
         });
         let freed = freed.await?;
         Ok(if still.is_empty() {
@@ -971,53 +1078,57 @@ impl Prober {
         })
     }
 
-    async fn links(&self, links: &[LinkId]) -> Result<Vec<LinkEvidence>, Trouble> {
-        self.ops.probe_links(links, self.look(links, FIRST_BYTE)).await
+    async fn probe_links(&self, links: &[LinkId]) -> Result<Vec<LinkEvidence>, InfraError> {
+        self.ops
+            .probe_links(links, self.link_probe(links, FIRST_BYTE_TIMEOUT))
+            .await
     }
 
-    fn look(&self, links: &[LinkId], limit: Ms) -> LinkLook {
-        let known = links.iter().filter_map(|link| self.knocks.get_key_value(&link.to));
-        LinkLook {
-            limit,
+    fn link_probe(&self, links: &[LinkId], timeout: Ms) -> LinkProbeOptions {
+        let known = links.iter().filter_map(|link| self.handshakes.get_key_value(&link.to));
+        LinkProbeOptions {
+            limit: timeout,
             past: false,
-            knocks: known.map(|(node, knock)| (node.clone(), knock.clone())).collect(),
+            knocks: known
+                .map(|(node, handshake)| (node.clone(), handshake.clone()))
+                .collect(),
         }
     }
 
-    /// What the platform says of a node's processes.
+    /// Returns the state of a node's processes, as the backend reports it.
     pub(super) async fn state(&self, node: &str) -> Result<NodeState, String> {
-        self.ops.state(node).await.map_err(|trouble| trouble.to_string())
+        self.ops.state(node).await.map_err(|error| error.to_string())
     }
 
-    /// Whether a node answers over a new connection.
-    async fn answers(&self, node: &str, patience: Ms) -> Result<(), (Silence, String)> {
+    /// Checks whether a node responds over a new RPC connection.
+    async fn check_rpc(&self, node: &str, rpc_timeout: Ms) -> Result<(), (RpcFailure, String)> {
         let Some(rpc) = self.rpc.get(node) else {
-            return Err((Silence::Garbage, format!("{node} has no RPC address")));
+            return Err((RpcFailure::Garbage, format!("{node} has no RPC address")));
         };
-        // Where a way leads to the node, the client knows whether that was open.
-        let answer = rpc.anew(patience).status().await;
-        answer.map(drop).map_err(|error| error.silence())
+        // If the node is behind a port-forward, the client knows whether that was open.
+        let answer = rpc.with_fresh_connections(rpc_timeout).status().await;
+        answer.map(drop).map_err(|error| error.to_failure())
     }
 }
 
 /// Describes a failed status request, distinguishing an invalid response from no response.
-fn describe_rpc_failure((cause, detail): (Silence, String)) -> String {
+fn describe_rpc_failure((cause, detail): (RpcFailure, String)) -> String {
     match cause {
-        Silence::Garbage => format!("its RPC response is invalid: {detail}"),
-        _ => format!("its RPC does not answer: {detail}"),
+        RpcFailure::Garbage => format!("its RPC response is invalid: {detail}"),
+        _ => format!("its RPC does not respond: {detail}"),
     }
 }
 
-/// The median of what passed in so many directions, in words; the bracket is open for what it is compared with.
-fn median_words(mut passed: Vec<u64>, directions: usize) -> String {
+/// Formats the median throughput. The caller appends the comparison and closes the parenthesis.
+fn format_median(mut passed: Vec<u64>, directions: usize) -> String {
     passed.sort_unstable();
     let median = passed.get(passed.len() / 2).copied().unwrap_or_default();
     let word = if directions == 1 { "direction" } else { "directions" };
-    format!("{} passed (median of {directions} {word}", bits(median))
+    format!("throughput {} (median of {directions} {word}", format_rate(median))
 }
 
-/// Leaves only the component that is meant.
-fn only(state: &mut NodeState, node: &str, component: Option<&str>) -> Result<(), String> {
+/// Removes all components but the named one, if there is one.
+fn select_component(state: &mut NodeState, node: &str, component: Option<&str>) -> Result<(), String> {
     let Some(name) = component else { return Ok(()) };
     state.components.retain(|component| component.name == name);
     if state.components.is_empty() {
@@ -1026,119 +1137,138 @@ fn only(state: &mut NodeState, node: &str, component: Option<&str>) -> Result<()
     Ok(())
 }
 
-/// How far a stress has come: a step for each mebibyte and each percent of a volume, up to what was asked.
-fn taken(seen: &[StressEvidence], asked: Stress) -> u64 {
-    let percent = asked.fill.map_or(0, |fill| fill.percent);
-    let steps = |seen: Stressed| (seen.memory.min(asked.memory) >> 20) + u64::from(seen.full.min(percent));
-    seen.iter().filter_map(|evidence| evidence.seen).map(steps).sum()
+/// Returns a stressor's progress: one unit per MiB and per percent of the volume, capped at the requested amounts.
+fn stress_progress(observed: &[StressEvidence], requested: Stress) -> u64 {
+    let percent = requested.fill.map_or(0, |fill| fill.percent);
+    let steps =
+        |observed: StressUsage| (observed.memory.min(requested.memory) >> 20) + u64::from(observed.full.min(percent));
+    observed
+        .iter()
+        .filter_map(|evidence| evidence.observed)
+        .map(steps)
+        .sum()
 }
 
-/// What is used beside a program, in words.
+/// Describes the measured usage of a stressor.
 ///
 /// # Errors
-/// It is less than what was asked, or that cannot be told.
-fn stress_seen(node: &str, StressEvidence { component, seen }: &StressEvidence, asked: Stress) -> Result<String, Miss> {
-    let beside = format!("beside {component} of {node}");
-    let Some(seen) = seen else {
-        return Err(format!("nothing runs {beside}").into());
+/// The usage is less than requested, or the measurement is inconclusive.
+fn check_stress(
+    node: &str,
+    StressEvidence { component, observed }: &StressEvidence,
+    requested: Stress,
+) -> Result<String, ProbeFailure> {
+    let location = format!("in {component} of {node}");
+    let Some(observed) = observed else {
+        return Err(format!("no stressor is running {location}").into());
     };
-    let Stressed {
+    let StressUsage {
         busy,
         used,
         took,
         memory,
         full,
-    } = *seen;
-    if busy < asked.cpu {
-        return Err(format!("{busy} of {} threads want a processor {beside}", asked.cpu).into());
+    } = *observed;
+    if busy < requested.cpu {
+        return Err(format!("{busy} of {} threads are runnable {location}", requested.cpu).into());
     }
-    if asked.cpu > 0 && used == Ms(0) {
-        return Err(Miss::blind(format!(
-            "{busy} threads had no processor for {took} {beside}"
+    if requested.cpu > 0 && used == Ms(0) {
+        return Err(ProbeFailure::inconclusive(format!(
+            "{busy} threads got no CPU time for {took} {location}"
         )));
     }
-    // The kernel counts each processor's part only now and then.
-    if memory + (512 << 10) < asked.memory {
-        return Err(format!("{} of {} are held {beside}", mebibytes(memory), mebibytes(asked.memory)).into());
+    // The kernel's per-CPU memory counters are updated lazily.
+    if memory + (512 << 10) < requested.memory {
+        return Err(format!(
+            "{} of {} allocated {location}",
+            format_size(memory),
+            format_size(requested.memory)
+        )
+        .into());
     }
-    if let Some(fill) = asked.fill
+    if let Some(fill) = requested.fill
         && full < fill.percent
     {
-        return Err(format!("the volume is {full} % full {beside}, {} % asked", fill.percent).into());
+        return Err(format!("the volume is {full} % full {location}, {} % requested", fill.percent).into());
     }
     let tenths = used.0 * 10 / took.0.max(1);
-    let threads = (asked.cpu > 0).then(|| format!("{busy} threads had {}.{} processors", tenths / 10, tenths % 10));
-    let held = (asked.memory > 0).then(|| format!("{} are held", mebibytes(memory)));
-    let filled = asked.fill.map(|_| format!("the volume is {full} % full"));
-    let words: Vec<_> = threads.into_iter().chain(held).chain(filled).collect();
-    Ok(format!("{} {beside}", words.join(" and ")))
+    let threads = (requested.cpu > 0).then(|| format!("{busy} threads used {}.{} CPUs", tenths / 10, tenths % 10));
+    let held = (requested.memory > 0).then(|| format!("{} allocated", format_size(memory)));
+    let filled = requested.fill.map(|_| format!("the volume is {full} % full"));
+    let text: Vec<_> = threads.into_iter().chain(held).chain(filled).collect();
+    Ok(format!("{} {location}", text.join(" and ")))
 }
 
-/// Evidence that a component is not where it was.
-fn another(old: &ComponentState, now: &ComponentState, removed: bool) -> Option<String> {
-    match (&old.place, &now.place) {
+/// Returns evidence that a component's pod or container was replaced, if it was.
+fn replacement_evidence(old: &ComponentState, now: &ComponentState, removed: bool) -> Option<String> {
+    match (&old.container, &now.container) {
         (Some(old), Some(now)) if old.pod_uid != now.pod_uid => {
             Some(format!("pod {} instead of {}", now.pod_uid, old.pod_uid))
         }
         (Some(old), None) => Some(format!("pod {} is gone", old.pod_uid)),
         _ if removed => None,
-        (Some(old), Some(now)) if old.container_id != now.container_id || old.restarts < now.restarts => {
-            Some(format!("{} started again (restart {})", container(now), now.restarts))
-        }
+        (Some(old), Some(now)) if old.container_id != now.container_id || old.restarts < now.restarts => Some(format!(
+            "{} restarted (restart {})",
+            format_container(now),
+            now.restarts
+        )),
         _ if now.run == RunState::Gone => Some(format!("{} gone", now.name)),
         _ => None,
     }
 }
 
-fn container(place: &Incarnation) -> String {
-    let id = place.container_id.rsplit('/').next().unwrap_or_default();
+fn format_container(identity: &ContainerIdentity) -> String {
+    let id = identity.container_id.rsplit('/').next().unwrap_or_default();
     format!("container {}", id.get(..12).unwrap_or(id))
 }
 
-/// Where a component is, in words.
-fn incarnation(component: &ComponentState) -> String {
-    match &component.place {
-        None => "in no pod".to_owned(),
-        Some(place) => format!(
+/// Describes a component's pod and container.
+fn describe_location(component: &ComponentState) -> String {
+    match &component.container {
+        None => "not in a pod".to_owned(),
+        Some(identity) => format!(
             "in pod {}, {}, {} restarts",
-            place.pod_uid,
-            container(place),
-            place.restarts
+            identity.pod_uid,
+            format_container(identity),
+            identity.restarts
         ),
     }
 }
 
-/// How many looks a delay needs of which the longest is this one.
-fn looks_at(longest: Ms) -> usize {
-    let looks = usize::try_from(SLOW.0 / longest.0.max(1)).unwrap_or(LOOKS.1);
-    looks.clamp(LOOKS.0, LOOKS.1)
+/// Returns the number of attempts needed to verify delays, given the longest of them.
+fn delay_attempts(longest: Ms) -> usize {
+    let attempts = usize::try_from(DELAY_SAMPLE_TIME.0 / longest.0.max(1)).unwrap_or(DELAY_ATTEMPTS.1);
+    attempts.clamp(DELAY_ATTEMPTS.0, DELAY_ATTEMPTS.1)
 }
 
-/// The times of the connections that tell whether their link is delayed, each given with the time that it takes at least.
+/// Returns the first-byte times that are conclusive evidence of a delay. Each sample comes with its minimum expected
+/// time.
 ///
 /// # Errors
-/// A connection was quicker than that.
-fn delayed<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> Result<Vec<Ms>, String> {
+/// A connection was faster than its minimum.
+fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> Result<Vec<Ms>, String> {
     let mut times = Vec::new();
     for (evidence, least) in now {
         let (from, to) = (&evidence.link.to, &evidence.link.from);
-        let tells = least < SHORT || evidence.past.is_some_and(|past| past.0 * TURNS < least.0);
+        let conclusive =
+            least < MIN_MEASURABLE_DELAY || evidence.past.is_some_and(|past| past.0 * BASELINE_FACTOR < least.0);
         match evidence.first_byte {
             Some(time) if time < least => return Err(format!("{time} from {from} to {to}, less than {least}")),
-            Some(time) if tells => times.push(time),
+            Some(time) if conclusive => times.push(time),
             Some(_) | None => {}
         }
     }
     Ok(times)
 }
 
-/// Whether it is the link's doing that a byte came late or not at all: past the link one came, and far sooner. Else it may be the node's, or a busy machine's.
-fn is_the_links(LinkEvidence { first_byte, past, .. }: &LinkEvidence) -> bool {
-    past.is_some_and(|past| first_byte.is_none_or(|time| past.0 * TURNS < time.0))
+/// Returns whether a late or missing byte is due to the link rather than the node or a busy host: the baseline was much
+/// faster.
+fn is_caused_by_link(LinkEvidence { first_byte, past, .. }: &LinkEvidence) -> bool {
+    past.is_some_and(|past| first_byte.is_none_or(|time| past.0 * BASELINE_FACTOR < time.0))
 }
 
-/// The nodes at the ends of links, the one with the most of them first.
-fn ends<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
+/// Returns the end nodes of these links, most frequent first.
+fn endpoints_by_count<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
     let mut counts = BTreeMap::<&NodeName, usize>::new();
     for LinkId { from, to, .. } in links {
         for end in [from, to] {
@@ -1150,154 +1280,156 @@ fn ends<'a>(links: impl Iterator<Item = &'a LinkId>) -> Vec<NodeName> {
     ends.into_iter().map(|(name, _)| name.clone()).collect()
 }
 
-/// What looks at links have told so far of how slow they are.
-struct Pace {
-    delays: Vec<Delayed>,
-    /// How long the first byte may take over each link: over the delayed ones as long as their delays explain, over others less than these take.
+/// The accumulated latency measurements of a delay probe.
+struct DelayTracker {
+    delays: Vec<DelayedLink>,
+    /// The maximum time to first byte of each link: as much as its delay explains or, for other links, the shortest
+    /// delay.
     bounds: BTreeMap<LinkId, Ms>,
-    /// Links over which it came in that time.
-    fits: BTreeSet<LinkId>,
-    /// Links over which it did not, although a connection past the link was quick: how often, and the last time in words.
+    /// The links that have met their bound.
+    within_bound: BTreeSet<LinkId>,
+    /// The links that exceeded their bound despite a fast baseline: the count and the last description.
     late: BTreeMap<LinkId, (u32, String)>,
-    /// In how many looks a connection was slow although one past its link was quick, and how long these took.
+    /// The number of attempts with a slow connection and a fast baseline, and the times of those connections.
     slow: usize,
     times: Vec<Ms>,
-    /// In how many looks in a row one was too quick.
-    quick: u32,
+    /// The number of consecutive attempts with a connection that was too fast.
+    too_fast: u32,
 }
 
-impl Pace {
-    fn new(delays: Vec<Delayed>, spared: Vec<LinkId>, speaks_second: impl Fn(&LinkId) -> bool) -> Self {
-        let explained = |delay: &Delayed| {
-            // There and back; and there once more with what the node wants to hear first.
-            let ways = if speaks_second(&delay.link) { 3 } else { 2 };
-            (delay.link.clone(), Ms(delay.most.0 * ways * 3 / 2) + UNEXPLAINED)
+impl DelayTracker {
+    fn new(delays: Vec<DelayedLink>, spared: Vec<LinkId>, speaks_second: impl Fn(&LinkId) -> bool) -> Self {
+        let explained = |delay: &DelayedLink| {
+            // A round trip, plus one more trip if the node needs a handshake.
+            let trips = if speaks_second(&delay.link) { 3 } else { 2 };
+            (delay.link.clone(), Ms(delay.max.0 * trips * 3 / 2) + DELAY_SLACK)
         };
-        let least = delays.iter().map(|delay| delay.least).min().unwrap_or_default();
-        let quick = |link| (link, least.max(Ms(2 * SHORT.0)));
+        let least = delays.iter().map(|delay| delay.min).min().unwrap_or_default();
+        let quick = |link| (link, least.max(Ms(2 * MIN_MEASURABLE_DELAY.0)));
         let bounds = spared.into_iter().map(quick).chain(delays.iter().map(explained));
         Self {
             bounds: bounds.collect(),
             delays,
-            fits: BTreeSet::new(),
+            within_bound: BTreeSet::new(),
             late: BTreeMap::new(),
             slow: 0,
             times: Vec::new(),
-            quick: 0,
+            too_fast: 0,
         }
     }
 
-    /// The least and the greatest delay, and the longest way there and back; `None`: there is none.
+    /// Returns the shortest and longest delay and the longest round trip; `None` if there are no delays.
     fn range(&self) -> Option<(Ms, Ms, Ms)> {
-        let least = || self.delays.iter().map(|delay| delay.least);
-        let most = self.delays.iter().map(|delay| delay.most).max()?;
+        let least = || self.delays.iter().map(|delay| delay.min);
+        let most = self.delays.iter().map(|delay| delay.max).max()?;
         Some((least().min()?, least().max()?, Ms(most.0 * 2)))
     }
 
-    /// What is to be looked at: the delayed links, and the others until they have shown that they are quick.
+    /// Returns the links to probe: the delayed ones, and the others until they have proved fast.
     fn links(&self) -> Vec<LinkId> {
         let delayed = self.delays.iter().map(|delay| &delay.link);
         let delayed: BTreeSet<&LinkId> = delayed.collect();
         let all = self.bounds.keys();
-        let left = all.filter(|link| delayed.contains(link) || !self.fits.contains(*link));
+        let left = all.filter(|link| delayed.contains(link) || !self.within_bound.contains(*link));
         left.cloned().collect()
     }
 
-    /// Takes a look in.
+    /// Adds the results of one attempt.
     ///
     /// # Errors
-    /// It does not show the delays yet, or shows something else.
-    fn take(&mut self, now: &[LinkEvidence], enough: usize) -> Result<(), Miss> {
+    /// The delays are not confirmed yet, or are contradicted.
+    fn add_attempt(&mut self, now: &[LinkEvidence], enough: usize) -> Result<(), ProbeFailure> {
         for LinkEvidence {
             link, first_byte, past, ..
         } in now
         {
             let Some(&bound) = self.bounds.get(link) else { continue };
             if first_byte.is_some_and(|time| time <= bound) {
-                self.fits.insert(link.clone());
-            } else if past.is_some_and(|past| past.0 * TURNS < bound.0) {
-                let time = first_byte.map_or_else(|| "no byte".to_owned(), |time| time.to_string());
-                let words = format!(
-                    "{time} from {} to {}, no more than {bound} is explained",
+                self.within_bound.insert(link.clone());
+            } else if past.is_some_and(|past| past.0 * BASELINE_FACTOR < bound.0) {
+                let time = first_byte.map_or_else(|| "no bytes".to_owned(), |time| time.to_string());
+                let text = format!(
+                    "{time} from {} to {}, but the delay explains at most {bound}",
                     link.to, link.from
                 );
                 let late = self.late.entry(link.clone()).or_default();
-                *late = (late.0 + 1, words);
+                *late = (late.0 + 1, text);
             }
         }
         let least = |link: &LinkId| {
             self.delays
                 .iter()
                 .find(|delay| delay.link == *link)
-                .map(|delay| delay.least)
+                .map(|delay| delay.min)
         };
-        let told = delayed(
+        let result = conclusive_delays(
             now.iter()
                 .filter_map(|evidence| Some((evidence, least(&evidence.link)?))),
         );
-        match told {
-            Err(seen) => {
+        match result {
+            Err(observed) => {
                 (self.slow, self.times) = (0, Vec::new());
-                self.quick += 1;
-                return Err(Miss {
-                    looks: self.quick,
-                    ..Miss::from(seen)
+                self.too_fast += 1;
+                return Err(ProbeFailure {
+                    mismatches: self.too_fast,
+                    ..ProbeFailure::from(observed)
                 });
             }
             Ok(more) => {
-                self.quick = 0;
+                self.too_fast = 0;
                 self.slow += usize::from(!more.is_empty());
                 self.times.extend(more);
             }
         }
         if self.slow < enough {
-            return Err(Miss::blind(format!(
-                "a busy machine: only in {} of {enough} looks a connection past a link took less than a quarter of its delay",
+            return Err(ProbeFailure::inconclusive(format!(
+                "the host is too busy: the baseline was under a quarter of the delay in only {} of {enough} attempts",
                 self.slow
             )));
         }
-        let late = || self.late.iter().filter(|(link, _)| !self.fits.contains(*link));
-        let Some((_, (_, seen))) = late().next() else {
+        let late = || self.late.iter().filter(|(link, _)| !self.within_bound.contains(*link));
+        let Some((_, (_, observed))) = late().next() else {
             return Ok(());
         };
-        let looks = late().map(|(_, (looks, _))| *looks).max().unwrap_or(0);
-        Err(Miss {
-            seen: seen.clone(),
-            looks: if looks < TOO_SLOW { 0 } else { looks },
-            besides: ends(late().map(|(link, _)| link)),
+        let attempts = late().map(|(_, (attempts, _))| *attempts).max().unwrap_or(0);
+        Err(ProbeFailure {
+            observed: observed.clone(),
+            mismatches: if attempts < MIN_SLOW_ATTEMPTS { 0 } else { attempts },
+            collateral: endpoints_by_count(late().map(|(link, _)| link)),
         })
     }
 
-    /// What was seen, in words that go on.
-    fn words(&mut self) -> String {
+    /// Summarizes the measurements. The caller closes the parenthesis.
+    fn summary(&mut self) -> String {
         self.times.sort_unstable();
         let median = self.times.get(self.times.len() / 2).copied().unwrap_or_default();
         format!(
-            "first byte after {median} (median of {} connections in {} looks",
+            "first byte after {median} (median of {} connections in {} attempts",
             self.times.len(),
             self.slow
         )
     }
 }
 
-/// Whether nothing moved between two looks at the same links.
-fn still(before: &[LinkEvidence], now: &[LinkEvidence]) -> Result<(), String> {
+/// Checks that no bytes were transferred between two probes of the same links.
+fn check_no_traffic(before: &[LinkEvidence], now: &[LinkEvidence]) -> Result<(), String> {
     for (before, now) in before.iter().zip(now) {
         let (from, to) = (&now.link.to, &now.link.from);
         if let Some(time) = now.first_byte {
             return Err(format!(
-                "a new connection brought a byte from {from} to {to} after {time}"
+                "a new connection delivered a byte from {from} to {to} after {time}"
             ));
         }
-        moved(&before.open, &now.open).map_err(|bytes| format!("{bytes} from {from} to {to} on an open connection"))?;
-        moved(&before.accepted, &now.accepted)
+        check_counters(&before.open, &now.open)
+            .map_err(|bytes| format!("{bytes} from {from} to {to} on an open connection"))?;
+        check_counters(&before.accepted, &now.accepted)
             .map_err(|bytes| format!("{bytes} from {to} to {from} on an open connection"))?;
     }
     Ok(())
 }
 
-/// Whether any open connection has received more than before, by what tells them apart; where either is not known, none has.
-fn moved(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) -> Result<(), String> {
+/// Checks that no connection, identified by its port, has received more bytes. Passes if either side is unknown.
+fn check_counters(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) -> Result<(), String> {
     let (Some(before), Some(now)) = (before, now) else {
         return Ok(());
     };
@@ -1310,13 +1442,13 @@ fn moved(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) 
     Ok(())
 }
 
-/// A bounded choice of links that always holds the first and reaches every part of the list.
-fn strided<T: Clone>(links: &[T]) -> Vec<T> {
-    strided_to(links, MOST_LINKS)
+/// Samples at most [`MAX_LINKS`] links at a fixed stride, starting with the first.
+fn sample_links<T: Clone>(links: &[T]) -> Vec<T> {
+    sample_evenly(links, MAX_LINKS)
 }
 
-/// The same of anything, at most so many.
-fn strided_to<T: Clone>(all: &[T], most: usize) -> Vec<T> {
+/// Samples at most `most` items at a fixed stride.
+fn sample_evenly<T: Clone>(all: &[T], most: usize) -> Vec<T> {
     let stride = all.len().div_ceil(most).max(1);
     all.iter().step_by(stride).cloned().collect()
 }
@@ -1324,12 +1456,12 @@ fn strided_to<T: Clone>(all: &[T], most: usize) -> Vec<T> {
 fn pids(state: &NodeState) -> String {
     let pids: BTreeSet<_> = state.components.iter().filter_map(|component| component.pid).collect();
     if pids.is_empty() {
-        // Of found nodes the cluster says only that they run.
+        // For attached pods, the cluster reports no PIDs.
         let names = state.components.iter().map(|component| component.name.as_str());
         return names.collect::<Vec<_>>().join(", ");
     }
-    let words: Vec<_> = pids.iter().map(u32::to_string).collect();
-    format!("pid {}", words.join(", "))
+    let text: Vec<_> = pids.iter().map(u32::to_string).collect();
+    format!("pid {}", text.join(", "))
 }
 
 #[cfg(test)]
@@ -1337,21 +1469,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_is_at_least_what_is_asked() {
-        let told = |seen| {
+    fn stress_must_reach_the_requested_usage() {
+        let check = |observed| {
             let evidence = StressEvidence {
                 component: "core".to_owned(),
-                seen,
+                observed,
             };
-            let asked = Stress {
+            let requested = Stress {
                 fill: None,
                 drops: false,
                 cpu: 2,
                 memory: 3 << 20,
             };
-            stress_seen("a", &evidence, asked)
+            check_stress("a", &evidence, requested)
         };
-        let good = Stressed {
+        let good = StressUsage {
             full: 0,
             busy: 2,
             used: Ms(390),
@@ -1359,31 +1491,31 @@ mod tests {
             memory: 5 << 20,
         };
         assert_eq!(
-            told(Some(good)).unwrap(),
-            "2 threads had 1.3 processors and 5 MiB are held beside core of a"
+            check(Some(good)).unwrap(),
+            "2 threads used 1.3 CPUs and 5 MiB allocated in core of a"
         );
-        assert_eq!(told(None).unwrap_err().seen, "nothing runs beside core of a");
-        let idle = told(Some(Stressed { busy: 1, ..good })).unwrap_err();
-        assert_eq!(idle.seen, "1 of 2 threads want a processor beside core of a");
-        let starved = told(Some(Stressed { used: Ms(0), ..good })).unwrap_err();
+        assert_eq!(check(None).unwrap_err().observed, "no stressor is running in core of a");
+        let idle = check(Some(StressUsage { busy: 1, ..good })).unwrap_err();
+        assert_eq!(idle.observed, "1 of 2 threads are runnable in core of a");
+        let starved = check(Some(StressUsage { used: Ms(0), ..good })).unwrap_err();
         assert!(
-            starved.seen.contains("no processor for 300ms") && starved.looks == 0,
+            starved.observed.contains("no CPU time for 300ms") && starved.mismatches == 0,
             "{starved:?}"
         );
-        let small = told(Some(Stressed {
+        let small = check(Some(StressUsage {
             memory: 2 << 20,
             ..good
         }));
-        assert_eq!(small.unwrap_err().seen, "2 MiB of 3 MiB are held beside core of a");
+        assert_eq!(small.unwrap_err().observed, "2 MiB of 3 MiB allocated in core of a");
     }
 
     #[test]
-    fn a_short_delay_needs_more_looks() {
-        let looks = [0, 40, 100, 300, 1000, 60_000].map(|longest| looks_at(Ms(longest)));
-        assert_eq!(looks, [5, 5, 5, 3, 3, 3]);
+    fn a_short_delay_needs_more_attempts() {
+        let attempts = [0, 40, 100, 300, 1000, 60_000].map(|longest| delay_attempts(Ms(longest)));
+        assert_eq!(attempts, [5, 5, 5, 3, 3, 3]);
     }
 
-    fn seen(first_byte: u64, past: u64) -> LinkEvidence {
+    fn link_evidence(first_byte: u64, past: u64) -> LinkEvidence {
         LinkEvidence {
             link: LinkId {
                 from: "a".to_owned(),
@@ -1398,41 +1530,51 @@ mod tests {
     }
 
     #[test]
-    fn bytes_at_either_end_are_no_cut() {
-        let look = |open: u64, accepted: u64| LinkEvidence {
+    fn bytes_at_either_end_disprove_a_cut() {
+        let attempt = |open: u64, accepted: u64| LinkEvidence {
             first_byte: None,
             open: Some(BTreeMap::from([(1, open)])),
             accepted: Some(BTreeMap::from([(2, accepted)])),
-            ..seen(0, 0)
+            ..link_evidence(0, 0)
         };
-        let before = [look(5, 7)];
-        assert_eq!(still(&before, &[look(5, 7)]), Ok(()));
-        assert_eq!(still(&before, &[look(4, 7)]), Ok(()), "another one at the same port");
-        let told = |open, accepted| still(&before, &[look(open, accepted)]).unwrap_err();
-        assert_eq!(told(6, 7), "1 bytes moved from b to a on an open connection");
-        assert_eq!(told(5, 10), "3 bytes moved from a to b on an open connection");
+        let before = [attempt(5, 7)];
+        assert_eq!(check_no_traffic(&before, &[attempt(5, 7)]), Ok(()));
+        assert_eq!(
+            check_no_traffic(&before, &[attempt(4, 7)]),
+            Ok(()),
+            "a new connection on the same port"
+        );
+        let result = |open, accepted| check_no_traffic(&before, &[attempt(open, accepted)]).unwrap_err();
+        assert_eq!(result(6, 7), "1 bytes moved from b to a on an open connection");
+        assert_eq!(result(5, 10), "3 bytes moved from a to b on an open connection");
     }
 
     #[test]
-    fn a_busy_machine_is_no_delay_that_has_stayed() {
-        assert!(is_the_links(&seen(90, 2)));
-        assert!(!is_the_links(&seen(90, 45)));
+    fn a_busy_host_is_not_a_remaining_delay() {
+        assert!(is_caused_by_link(&link_evidence(90, 2)));
+        assert!(!is_caused_by_link(&link_evidence(90, 45)));
     }
 
     #[test]
-    fn a_busy_machine_is_not_a_delay() {
-        let told = |all: &[LinkEvidence]| delayed(all.iter().map(|one| (one, Ms(40))));
-        assert_eq!(told(&[seen(41, 1), seen(90, 9)]), Ok(vec![Ms(41), Ms(90)]));
-        // Slow past the link as well: it says nothing, neither way.
-        assert_eq!(told(&[seen(41, 10), seen(300, 250)]), Ok(Vec::new()));
+    fn a_busy_host_is_not_a_delay() {
+        let result = |all: &[LinkEvidence]| conclusive_delays(all.iter().map(|one| (one, Ms(40))));
+        assert_eq!(
+            result(&[link_evidence(41, 1), link_evidence(90, 9)]),
+            Ok(vec![Ms(41), Ms(90)])
+        );
+        // A slow baseline makes the sample inconclusive.
+        assert_eq!(
+            result(&[link_evidence(41, 10), link_evidence(300, 250)]),
+            Ok(Vec::new())
+        );
         let unknown = LinkEvidence {
             past: None,
-            ..seen(41, 0)
+            ..link_evidence(41, 0)
         };
-        assert_eq!(told(&[unknown]), Ok(Vec::new()));
-        // One that is too quick refutes the delay, however busy the machine is.
+        assert_eq!(result(&[unknown]), Ok(Vec::new()));
+        // A sample that is too fast disproves the delay, however busy the host is.
         assert_eq!(
-            told(&[seen(90, 1), seen(39, 200)]).unwrap_err(),
+            result(&[link_evidence(90, 1), link_evidence(39, 200)]).unwrap_err(),
             "39ms from b to a, less than 40ms"
         );
     }
@@ -1445,188 +1587,205 @@ mod tests {
         }
     }
 
-    /// Looks at one link that is delayed by 100 ms each way and one that is not, until there are enough: the last result.
-    fn paced(looks: &[(u64, u64, u64)]) -> Result<(), Miss> {
-        let delay = Delayed {
+    /// Feeds attempts for one link with a 100 ms delay each way and one without, and returns the last result.
+    fn track_attempts(attempts: &[(u64, u64, u64)]) -> Result<(), ProbeFailure> {
+        let delay = DelayedLink {
             link: link("a", "b"),
-            least: Ms(100),
-            most: Ms(100),
+            min: Ms(100),
+            max: Ms(100),
         };
-        let mut pace = Pace::new(vec![delay], vec![link("b", "c")], |_| false);
-        let mut last = Err(Miss::blind(""));
-        for &(slow, spared, past) in looks {
+        let mut tracker = DelayTracker::new(vec![delay], vec![link("b", "c")], |_| false);
+        let mut last = Err(ProbeFailure::inconclusive(""));
+        for &(slow, spared, past) in attempts {
             let of = |link: LinkId, time| LinkEvidence {
                 link,
-                ..seen(time, past)
+                ..link_evidence(time, past)
             };
-            last = pace.take(&[of(link("a", "b"), slow), of(link("b", "c"), spared)], 3);
+            last = tracker.add_attempt(&[of(link("a", "b"), slow), of(link("b", "c"), spared)], 3);
         }
         last
     }
 
     #[test]
-    fn a_delay_is_neither_weaker_nor_stronger_than_asked() {
-        assert_eq!(paced(&[(205, 1, 1); 3]), Ok(()));
-        assert_eq!(paced(&[(205, 1, 1); 2]).unwrap_err().looks, 0, "not enough yet");
-        let weak = paced(&[(205, 1, 1), (205, 1, 1), (80, 1, 1), (80, 1, 1)]).unwrap_err();
-        assert_eq!((weak.looks, weak.state()), (2, Some(FaultState::NoEffect)));
-        // Twice as much, or links are slow that it leaves alone: in all looks.
-        for looks in [[(410, 1, 1); 4], [(205, 205, 1); 4]] {
-            assert_eq!(paced(&looks[..3]).unwrap_err().state(), None);
-            let strong = paced(&looks).unwrap_err();
+    fn a_delay_must_match_the_request() {
+        assert_eq!(track_attempts(&[(205, 1, 1); 3]), Ok(()));
+        assert_eq!(
+            track_attempts(&[(205, 1, 1); 2]).unwrap_err().mismatches,
+            0,
+            "not enough yet"
+        );
+        let weak = track_attempts(&[(205, 1, 1), (205, 1, 1), (80, 1, 1), (80, 1, 1)]).unwrap_err();
+        assert_eq!((weak.mismatches, weak.state()), (2, Some(FaultState::NoEffect)));
+        // Every attempt shows twice the delay, or a delay on an unaffected link.
+        for attempts in [[(410, 1, 1); 4], [(205, 205, 1); 4]] {
+            assert_eq!(track_attempts(&attempts[..3]).unwrap_err().state(), None);
+            let strong = track_attempts(&attempts).unwrap_err();
             assert_eq!(strong.state(), Some(FaultState::Stronger), "{strong:?}");
-            assert!(strong.besides.contains(&"b".to_owned()), "{strong:?}");
-            // One look in which they are not is enough.
-            let once = [&looks[..], &[(205, 1, 1)]].concat();
-            assert_eq!(paced(&once), Ok(()));
+            assert!(strong.collateral.contains(&"b".to_owned()), "{strong:?}");
+            // One attempt within bounds is enough to pass.
+            let once = [&attempts[..], &[(205, 1, 1)]].concat();
+            assert_eq!(track_attempts(&once), Ok(()));
         }
-        // Where connections past the links are slow too, it is the machine.
-        assert_eq!(paced(&[(205, 1, 1), (205, 1, 1), (205, 1, 1), (900, 900, 500)]), Ok(()));
+        // If the baseline is slow too, the host is the cause.
+        assert_eq!(
+            track_attempts(&[(205, 1, 1), (205, 1, 1), (205, 1, 1), (900, 900, 500)]),
+            Ok(())
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_look_that_nobody_could_take_says_nothing() {
-        let told = async |looks: &[Option<bool>]| {
-            let mut looks = looks.iter().copied();
-            let look = || {
-                let look = looks.next().unwrap_or(None);
+    async fn an_inconclusive_attempt_is_not_a_mismatch() {
+        let result = async |attempts: &[Option<bool>]| {
+            let mut attempts = attempts.iter().copied();
+            let attempt = || {
+                let attempt = attempts.next().unwrap_or(None);
                 async move {
-                    match look {
+                    match attempt {
                         Some(true) => Ok(()),
-                        Some(false) => Err(Miss::from("it is not so".to_owned())),
-                        None => Err(Miss::blind("nobody could look")),
+                        Some(false) => Err(ProbeFailure::from("mismatch".to_owned())),
+                        None => Err(ProbeFailure::inconclusive("inconclusive")),
                     }
                 }
             };
-            looked(Ms(2 * EVERY.0), look).await.map_err(|miss| miss.looks)
+            poll_probe(Ms(2 * POLL_INTERVAL.0), attempt)
+                .await
+                .map_err(|failure| failure.mismatches)
         };
-        assert_eq!(told(&[Some(false), Some(false), Some(true)]).await, Ok(()));
-        assert_eq!(told(&[Some(false); 3]).await, Err(3));
-        // One that was not so, after which nobody could look for long, shows too little.
+        assert_eq!(result(&[Some(false), Some(false), Some(true)]).await, Ok(()));
+        assert_eq!(result(&[Some(false); 3]).await, Err(3));
+        // An inconclusive attempt resets the mismatch count.
         assert_eq!(
-            told(&[Some(false), None, Some(false), Some(false), Some(false)]).await,
+            result(&[Some(false), None, Some(false), Some(false), Some(false)]).await,
             Err(3)
         );
-        assert_eq!(told(&[Some(false), Some(false), None]).await, Err(0));
-        assert_eq!(Miss::blind("").state(), None);
+        assert_eq!(result(&[Some(false), Some(false), None]).await, Err(0));
+        assert_eq!(ProbeFailure::inconclusive("").state(), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_look_that_took_all_the_time_and_saw_nothing_is_taken_again() {
-        let told = async |slow: usize| {
-            let mut looks = 0;
-            let look = || {
-                looks += 1;
-                let seen = looks > slow;
+    async fn a_slow_inconclusive_attempt_is_retried() {
+        let result = async |slow: usize| {
+            let mut attempts = 0;
+            let attempt = || {
+                attempts += 1;
+                let observed = attempts > slow;
                 async move {
-                    if seen {
+                    if observed {
                         return Ok(());
                     }
                     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-                    Err(Miss::blind("no answer within 5s"))
+                    Err(ProbeFailure::inconclusive("no answer within 5s"))
                 }
             };
-            looked(Ms::secs(5), look).await.map_err(|miss| miss.seen)
+            poll_probe(Ms::secs(5), attempt)
+                .await
+                .map_err(|failure| failure.observed)
         };
-        assert_eq!(told(2).await, Ok(()));
-        assert_eq!(told(9).await, Err("no answer within 5s (after 5s)".to_owned()));
+        assert_eq!(result(2).await, Ok(()));
+        assert_eq!(result(9).await, Err("no answer within 5s (after 5s)".to_owned()));
     }
 
     #[test]
-    fn while_something_changes_both_may_be_so() {
+    fn old_and_new_rules_are_allowed_during_an_update() {
         let shape = |loss| PacketShape {
             from: "a".to_owned(),
             to: "b".to_owned(),
             loss,
             rate: None,
         };
-        let pair = |from: &str, to: &str| Pair {
+        let pair = |from: &str, to: &str| ExpectedFlow {
             from: from.to_owned(),
             to: to.to_owned(),
             loss: 0.3,
             rate: None,
         };
-        let range = |states: &[Vec<PacketShape>], pair: &Pair| range(states, pair).loss;
-        let force = Force::default();
-        assert_eq!(range(&force.now(), &pair("a", "b")), (0.0, 0.0));
-        force.coming(vec![shape(0.3)]);
-        force.arrived();
-        assert_eq!(range(&force.now(), &pair("a", "b")), (0.3, 0.3));
-        let before = force.now();
-        force.coming(vec![shape(0.5)]);
-        assert_eq!(range(&force.now(), &pair("a", "b")), (0.3, 0.5));
-        force.arrived();
-        assert_eq!(range(&force.now(), &pair("a", "b")), (0.5, 0.5));
-        force.coming(Vec::new());
-        force.arrived();
+        let range = |states: &[Vec<PacketShape>], pair: &ExpectedFlow| flow_range(states, pair).loss;
+        let rules = ActiveRules::default();
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.0, 0.0));
+        rules.begin_update(vec![shape(0.3)]);
+        rules.commit_update();
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.3, 0.3));
+        let before = rules.candidates();
+        rules.begin_update(vec![shape(0.5)]);
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.3, 0.5));
+        rules.commit_update();
+        assert_eq!(range(&rules.candidates(), &pair("a", "b")), (0.5, 0.5));
+        rules.begin_update(Vec::new());
+        rules.commit_update();
         assert_eq!(
-            range(&[before.clone(), force.now()].concat(), &pair("a", "b")),
+            range(&[before.clone(), rules.candidates()].concat(), &pair("a", "b")),
             (0.0, 0.3)
         );
         assert_eq!(range(&before, &pair("b", "a")), (0.0, 0.0));
     }
 
     #[test]
-    fn a_rate_is_told_from_none_and_from_a_busy_machine() {
+    fn a_rate_limit_is_distinguished_from_none_and_from_a_busy_host() {
         let rate = 1_000_000;
-        let volley = flood(rate);
-        let whole = u64::from(volley.size + DATAGRAM_HEADERS);
-        let seen = |received: u64, counted: u64| PacketEvidence {
+        let burst = flood(rate);
+        let whole = u64::from(burst.size + DATAGRAM_HEADERS);
+        let observed = |received: u64, counted: u64| PacketEvidence {
             from: "a".to_owned(),
             to: "b".to_owned(),
-            sent: volley.count,
+            sent: burst.count,
             received: u32::try_from(received / whole).unwrap(),
-            took: FLOOD,
+            took: FLOOD_TIME,
             counted: Ms(counted),
         };
-        let may = Range {
+        let range = FlowRange {
             rate: (Some(rate), Some(rate)),
-            ..Range::default()
+            ..FlowRange::default()
         };
-        let told = |received, counted| rate_seen(&seen(received, counted), volley, &may);
-        let good = told(125_000, 1100).unwrap();
+        let result = |received, counted| check_rate(&observed(received, counted), burst, &range);
+        let good = result(125_000, 1100).unwrap();
         assert!((980_000..=1_000_000).contains(&good), "{good}");
-        let more = told(u64::from(volley.count) * whole, 1100).unwrap_err();
-        assert!(more.seen.contains("may pass at 1mbit") && more.looks == 1, "{more:?}");
-        assert!(told(10_000, 1100).unwrap_err().seen.contains("should have"));
-        let busy = told(125_000, 8000).unwrap_err();
-        assert!(busy.seen.contains("too busy") && busy.looks == 0, "{busy:?}");
-        // While it may have ended meanwhile, nothing is too much.
-        let ending = Range {
+        let more = result(u64::from(burst.count) * whole, 1100).unwrap_err();
+        assert!(
+            more.observed.contains("may pass at 1mbit") && more.mismatches == 1,
+            "{more:?}"
+        );
+        assert!(result(10_000, 1100).unwrap_err().observed.contains("should have"));
+        let busy = result(125_000, 8000).unwrap_err();
+        assert!(busy.observed.contains("too busy") && busy.mismatches == 0, "{busy:?}");
+        // If the limit may have ended meanwhile, there is no upper bound.
+        let ending = FlowRange {
             rate: (Some(rate), None),
-            ..may
+            ..range
         };
-        rate_seen(&seen(300_000, 1100), volley, &ending).unwrap();
-        let lossy = Range {
+        check_rate(&observed(300_000, 1100), burst, &ending).unwrap();
+        let lossy = FlowRange {
             loss: (0.0, 0.9),
-            ..may
+            ..range
         };
-        rate_seen(&seen(10_000, 1100), volley, &lossy).unwrap();
+        check_rate(&observed(10_000, 1100), burst, &lossy).unwrap();
     }
 
     #[test]
-    fn a_flood_is_more_than_passes_and_waits() {
+    fn a_flood_exceeds_the_rate_and_the_queue() {
         for rate in [100_000, 999_000, 1_000_000, 100_000_000] {
-            let Volley { count, size, .. } = flood(rate);
+            let ProbeBurst { count, size, .. } = flood(rate);
             let sent = u64::from(count) * u64::from(size + DATAGRAM_HEADERS);
-            assert!(sent > 2 * (rate / 8 + rate_queue(rate) * FULL_PACKET), "{rate}: {sent}");
+            assert!(sent > 2 * (rate / 8 + rate_queue(rate) * TYPICAL_MTU), "{rate}: {sent}");
             assert!(count > 200, "{rate}: {count}");
         }
     }
 
     #[test]
-    fn enough_packets_tell_every_loss_from_none() {
+    fn the_datagram_count_distinguishes_every_loss_from_none() {
         for percent in 1..=90 {
             let loss = f64::from(percent) / 100.0;
-            let count = datagrams(loss);
+            let count = datagram_count(loss);
             assert!((1000..=4000).contains(&count), "{percent}: {count}");
-            assert!(loss > tolerance(loss, count), "{percent} % of {count} might be nothing");
+            assert!(
+                loss > tolerance(loss, count),
+                "{percent} % of {count} is within the tolerance of no loss"
+            );
             assert!(
                 tolerance(0.0, count) < loss - tolerance(loss, count),
-                "{percent}: nothing might be it"
+                "{percent}: no loss could pass for this loss"
             );
         }
-        assert_eq!((datagrams(0.0), datagrams(1.0)), (1000, 1000));
+        assert_eq!((datagram_count(0.0), datagram_count(1.0)), (1000, 1000));
         assert!(tolerance(1.0, 1000) < 0.002);
     }
 }

@@ -1,4 +1,4 @@
-//! Faults that a step repeats (`every`, `times`): the second and all further times, beside the steps that follow.
+//! Injects the later occurrences of repeated faults (`every`, `times`), concurrently with the following steps.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,19 +12,19 @@ use super::faults::Request;
 use super::steps::Network;
 use super::{Message, lock};
 
-/// A series under way, for whoever heals it.
+/// A handle for healing a running series.
 #[derive(Clone, Debug)]
 pub(super) struct Series {
-    /// No further time begins.
+    /// Cancelled to prevent further occurrences.
     healed: CancellationToken,
-    /// It has ended: no time of it begins any more.
+    /// Cancelled when the series has stopped.
     over: CancellationToken,
-    /// The id of the last fault that began.
+    /// The ID of the latest occurrence.
     last: Arc<Mutex<String>>,
 }
 
 impl Series {
-    /// Ends the series; the fault of it that may still be on.
+    /// Stops the series, and returns the ID of the occurrence that may still be active.
     pub(super) async fn end(&self) -> String {
         self.healed.cancel();
         self.over.cancelled().await;
@@ -33,8 +33,8 @@ impl Series {
 }
 
 impl Network {
-    /// Strikes again after the fault of a step, whose effect has just been verified, as often as the plan says.
-    pub(super) fn repeat(self: &Arc<Self>, step: &Step, beside: &mut JoinSet<()>) {
+    /// Spawns the repetitions of a step's fault, whose effect has just been verified.
+    pub(super) fn repeat(self: &Arc<Self>, step: &Step, tasks: &mut JoinSet<()>) {
         let Action::Fault(first) = &step.action else { return };
         let of_step = self.plan.repeats.iter().filter(|repeat| repeat.step == step.index);
         let repeats: Vec<Repeat> = of_step.cloned().collect();
@@ -48,7 +48,7 @@ impl Network {
         };
         lock(&self.series).insert(first.id.clone(), series.clone());
         let (network, verified) = (Arc::clone(self), Instant::now());
-        beside.spawn(async move {
+        tasks.spawn(async move {
             let _over = series.over.clone().drop_guard();
             let mut left = repeats.into_iter();
             while let Some(repeat) = left.next() {
@@ -56,72 +56,77 @@ impl Network {
                     biased;
                     () = series.healed.cancelled() => {}
                     () = tokio::time::sleep_until(verified + repeat.after.duration()) => {
-                        if !network.strike_again(&repeat, &series).await {
+                        if !network.inject_repeat(&repeat, &series).await {
                             return;
                         }
                     }
                 }
                 if series.healed.is_cancelled() {
-                    let struck = *lock(&series.last) == repeat.fault.id;
-                    let rest = (!struck).then_some(repeat).into_iter().chain(left);
-                    return rest.for_each(|repeat| network.leave_out(&repeat));
+                    let injected = *lock(&series.last) == repeat.fault.id;
+                    let rest = (!injected).then_some(repeat).into_iter().chain(left);
+                    return rest.for_each(|repeat| network.skip_repeat(&repeat));
                 }
             }
         });
     }
 
-    /// One more time, once the one before is over; whether the series goes on.
-    async fn strike_again(&self, Repeat { fault, .. }: &Repeat, series: &Series) -> bool {
+    /// Injects the next occurrence once the previous one has ended. Returns whether the series continues.
+    async fn inject_repeat(&self, Repeat { fault, .. }: &Repeat, series: &Series) -> bool {
         let before = lock(&series.last).clone();
-        let slip = self.plan.repeat_slip(fault);
-        let over = self.desk.ask_within(slip, |reply| Message::Over(before.clone(), reply));
+        let max_delay = self.plan.max_repeat_delay(fault);
+        let over = self
+            .engine
+            .query_within(max_delay, |reply| Message::FaultEnded(before.clone(), reply));
         let over = tokio::select! {
             biased;
             () = series.healed.cancelled() => return true,
             over = over => over,
         };
         if over.is_none() {
-            self.desk.record(Record::Trouble {
+            self.engine.record(Record::Trouble {
                 code: "infra/repeat-late".to_owned(),
                 node: None,
-                expected: format!("\"{before}\" is over when \"{}\" begins, at most {slip} late", fault.id),
-                seen: "a probe did not see its end; let `every` be longer".to_owned(),
+                expected: format!(
+                    "\"{before}\" has ended at most {max_delay} after \"{}\" is due",
+                    fault.id
+                ),
+                seen: "its revert was not verified in time; increase `every`".to_owned(),
             });
             return false;
         }
-        let targets = match self.targets_now(fault).await {
+        let targets = match self.resolve_targets(fault).await {
             Ok(targets) => targets,
-            Err(seen) => {
-                self.desk.record(Record::Trouble {
+            Err(observed) => {
+                self.engine.record(Record::Trouble {
                     code: "infra/fault-failed".to_owned(),
                     node: None,
-                    expected: format!("a target for \"{}\" ({})", fault.id, fault.kind.word()),
-                    seen,
+                    expected: format!("a target for \"{}\" ({})", fault.id, fault.kind.keyword()),
+                    seen: observed,
                 });
                 return false;
             }
         };
         lock(&series.last).clone_from(&fault.id);
-        let struck = self
+        let injected = self
             .faults
-            .ask(|reply| Request::Inject(fault.clone(), targets, reply))
+            .request(|reply| Request::Inject(fault.clone(), targets, reply))
             .await;
-        // Why it had no effect, or could not be injected, is in the records, and the judge has heard it.
-        let struck = struck.and_then(|struck| struck);
-        struck.inspect_err(|seen| tracing::warn!("{seen}")).is_ok()
+        // Failures have already been recorded.
+        let injected = injected.and_then(|injected| injected);
+        injected.inspect_err(|observed| tracing::warn!("{observed}")).is_ok()
     }
 
-    /// What a `heal` has left of a series.
-    fn leave_out(&self, Repeat { fault, .. }: &Repeat) {
-        self.desk.record(Record::Fault {
+    /// Records an occurrence that a `heal` has cancelled.
+    fn skip_repeat(&self, Repeat { fault, .. }: &Repeat) {
+        self.engine.record(Record::Fault {
             id: fault.id.clone(),
             state: FaultState::Skipped,
             targets: fault.targets.nodes().to_vec(),
-            detail: "it was healed before its time".to_owned(),
+            detail: "the series was healed before this occurrence".to_owned(),
         });
     }
 
-    /// Ends the series among these faults, and then what is on.
+    /// Stops the series among these faults, and then heals the active ones.
     pub(super) async fn heal(&self, ids: &[String]) -> Result<(), String> {
         let mut on = Vec::new();
         for id in ids {
@@ -131,6 +136,6 @@ impl Network {
                 None => id.clone(),
             });
         }
-        self.faults.ask(|reply| Request::Heal(on, reply)).await?
+        self.faults.request(|reply| Request::Heal(on, reply)).await?
     }
 }

@@ -1,72 +1,72 @@
-//! Copies of nodes' data, made and put back while the nodes are held down.
+//! Saves and restores snapshots of the data of nodes that are down.
 
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
-use trialnet_model::volume::{Copying, Digest};
+use trialnet_model::volume::{Digest, SnapshotOp};
 use trialnet_model::{NodeName, Snapshot};
 
-use super::Desk;
-use super::steps::{Failure, Network};
+use super::EngineHandle;
+use super::steps::{Network, StepFailure};
 use crate::backend::NodeOps;
 
 impl Network {
-    /// Makes copies, or puts them back.
-    pub(super) async fn snapshot(&self, snapshot: &Snapshot) -> Result<(), Failure> {
-        let signed = self.adapter.signed().unwrap_or_default();
+    /// Saves or restores the step's snapshots.
+    pub(super) async fn snapshot(&self, snapshot: &Snapshot) -> Result<(), StepFailure> {
+        let signed = self.adapter.signing_state_files().unwrap_or_default();
         for node in &snapshot.nodes {
             let done = if snapshot.restore {
-                put_back((&*self.ops, &self.desk), node, &snapshot.id, signed).await
+                restore((&*self.ops, &self.engine), node, &snapshot.id, signed).await
             } else {
-                keep(&*self.ops, node, &snapshot.id).await
+                save(&*self.ops, node, &snapshot.id).await
             };
-            done.map_err(|seen| Failure::Step {
+            done.map_err(|observed| StepFailure::Step {
                 code: "infra/fault-failed",
                 class: Class::Infrastructure,
-                expected: format!("{node} is down, and its data are copied"),
-                seen,
+                expected: format!("{node} is down, and its data is copied"),
+                seen: observed,
             })?;
         }
         Ok(())
     }
 }
 
-/// Copies the data of a node that is down; an older copy of this name goes.
-pub(super) async fn keep(ops: &dyn NodeOps, node: &str, name: &str) -> Result<(), String> {
-    let copying = Copying::Keep { name: name.to_owned() };
-    let done = ops.copy(node, &copying).await;
-    done.map_err(|trouble| trouble.to_string())
+/// Saves a snapshot of a node that is down, replacing any older one of the same name.
+pub(super) async fn save(ops: &dyn NodeOps, node: &str, name: &str) -> Result<(), String> {
+    let operation = SnapshotOp::Keep { name: name.to_owned() };
+    let done = ops.copy(node, &operation).await;
+    done.map_err(|error| error.to_string())
 }
 
-/// Puts a copy back. Another than who does it sees that the node has not forgotten what it has signed, which stands in these files.
-pub(super) async fn put_back(
-    (ops, desk): (&dyn NodeOps, &Desk),
+/// Restores a snapshot, and verifies independently that the signing state in the `signed` files is unchanged.
+pub(super) async fn restore(
+    (ops, engine): (&dyn NodeOps, &EngineHandle),
     node: &NodeName,
     name: &str,
     signed: &[&str],
 ) -> Result<(), String> {
-    let before = remembered(ops, node, signed).await?;
-    let copying = Copying::PutBack {
+    let before = read_digests(ops, node, signed).await?;
+    let operation = SnapshotOp::PutBack {
         name: name.to_owned(),
         signed: signed.iter().map(|file| (*file).to_owned()).collect(),
     };
-    let done = ops.copy(node, &copying).await;
-    done.map_err(|trouble| trouble.to_string())?;
-    let after = remembered(ops, node, signed).await?;
+    let done = ops.copy(node, &operation).await;
+    done.map_err(|error| error.to_string())?;
+    let after = read_digests(ops, node, signed).await?;
     if !before.is_empty() && before != after {
-        return Err(format!("{} is not what it was before", signed.join(", ")));
+        return Err(format!("the restore changed {}", signed.join(", ")));
     }
-    desk.record(Record::Node {
+    engine.record(Record::Node {
         node: node.clone(),
         event: NodeEvent::Wiped,
     });
     Ok(())
 }
 
-async fn remembered(ops: &dyn NodeOps, node: &str, files: &[&str]) -> Result<Vec<Digest>, String> {
+async fn read_digests(ops: &dyn NodeOps, node: &str, files: &[&str]) -> Result<Vec<Digest>, String> {
     let mut all = Vec::new();
     for file in files {
         let found = ops.digests(node, file).await;
-        all.extend(found.map_err(|trouble| trouble.to_string())?);
+        all.extend(found.map_err(|error| error.to_string())?);
     }
     Ok(all)
 }

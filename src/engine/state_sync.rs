@@ -1,35 +1,37 @@
-//! Nodes that begin with the application's state of a late height, which they take from the others and check against a block that trialnet has seen most of them give.
+//! State sync: configures late nodes to fetch a recent application state, and to verify it against a block that most
+//! other nodes reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::{join, join_all};
 use trialnet_chain::rpc::Rpc;
-use trialnet_chain::{RPC, Trusted};
-use trialnet_model::error::Trouble;
+use trialnet_chain::{RPC, TrustOptions};
+use trialnet_model::error::InfraError;
 use trialnet_model::spec::NodeSpec;
-use trialnet_model::{Node, NodeName, SyncBy};
+use trialnet_model::{Node, NodeName, SyncMode};
 
 use super::faults::Request;
-use super::probe::until;
+use super::probe::poll_until;
 use super::steps::Network;
 
-/// By how many others a node checks what it is offered; CometBFT takes no fewer than two.
+/// The number of RPC servers for verification; CometBFT requires at least two.
 const SERVERS: usize = 2;
 
 impl Network {
-    /// What those of these nodes are made of that begin with a state, when they start now.
+    /// Returns the specs of those `starting` nodes that use state sync, with a currently trusted block.
     ///
     /// # Errors
-    /// When the others do not agree on a block.
-    pub(super) async fn synced(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, Trouble> {
+    /// The other nodes do not agree on a block.
+    pub(super) async fn state_sync_specs(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
         let chain = self.adapter;
-        let (Some(settings), Some(made)) = (chain.state_sync(), &self.made) else {
+        let (Some(settings), Some(setup)) = (chain.state_sync(), &self.render_inputs) else {
             return Ok(Vec::new());
         };
-        // Who ran before has a state of its own. Where nobody keeps the nodes any more, the start says so.
-        let present = (self.faults.ask(Request::Tell).await).map_or_else(|_| BTreeSet::new(), |held| held.present);
+        // A node that has run before keeps its own state. If the fault controller has stopped, the start reports that.
+        let present =
+            (self.faults.request(Request::GetState).await).map_or_else(|_| BTreeSet::new(), |faults| faults.present);
         let syncs = |node: &&mut Node| {
-            node.sync == SyncBy::State && starting.contains(&node.name) && !present.contains(&node.name)
+            node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name)
         };
         let mut plan = (*self.plan).clone();
         let mut joining: Vec<_> = plan.network.nodes.iter_mut().filter(syncs).collect();
@@ -37,15 +39,15 @@ impl Network {
             return Ok(Vec::new());
         }
         let others = || self.rpc.iter().filter(|(node, _)| present.contains(*node));
-        let (height, hash, nodes) = until(self.plan.limits.start, || agreed(others().collect()))
+        let (height, hash, nodes) = poll_until(self.plan.limits.start, || majority_block(others().collect()))
             .await
-            .map_err(|seen| Trouble {
+            .map_err(|observed| InfraError {
                 code: "infra/rpc".to_owned(),
                 node: Some(joining[0].name.clone()),
-                expected: "a block that most of the others have, for it to trust".to_owned(),
-                seen,
+                expected: "a trusted block that most other nodes agree on".to_owned(),
+                seen: observed,
             })?;
-        let addresses = made.addresses();
+        let addresses = setup.addresses();
         let server = |node: &NodeName| {
             let reserved = addresses.nodes.get(node)?;
             // In a cluster each node has a Service of its name.
@@ -55,8 +57,8 @@ impl Network {
             };
             Some(format!("{host}:{}", reserved.ports.get(RPC)?))
         };
-        // One alone has to do for both.
-        let trusted = Trusted {
+        // If only one server is available, it is listed twice.
+        let trusted = TrustOptions {
             height,
             hash,
             servers: nodes.iter().filter_map(server).cycle().take(SERVERS).collect(),
@@ -67,21 +69,21 @@ impl Network {
             }
         }
         let names: Vec<NodeName> = joining.iter().map(|node| node.name.clone()).collect();
-        let rendered = made.render(&plan, chain)?.nodes;
+        let rendered = setup.render(&plan, chain)?.nodes;
         let joining = rendered.into_iter().filter(|spec| names.contains(&spec.name));
         Ok(joining.map(|spec| NodeSpec { started: true, ..spec }).collect())
     }
 }
 
-/// The latest height that most nodes have, the hash that most of those give for its block, and who does.
-async fn agreed(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), String> {
+/// Returns the latest height that most nodes have, the majority's hash for it, and the nodes in that majority.
+async fn majority_block(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeName>), String> {
     let heights = join_all(nodes.iter().map(|(_, rpc)| rpc.status())).await;
     let mut heights: Vec<u64> = heights.into_iter().flatten().map(|status| status.height).collect();
     heights.sort_unstable();
-    // Of an even number the lower one in the middle.
+    // The lower median.
     let height = heights.len().checked_sub(1).map_or(0, |last| heights[last / 2]);
     if height == 0 {
-        return Err("none has a block yet".to_owned());
+        return Err("no node has a block yet".to_owned());
     }
     let mut given: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
     let answers = nodes
@@ -95,6 +97,6 @@ async fn agreed(nodes: Vec<(&NodeName, &Rpc)>) -> Result<(u64, String, Vec<NodeN
     let all: usize = given.values().map(Vec::len).sum();
     let most = given.into_iter().max_by_key(|(_, nodes)| nodes.len());
     let most = most.filter(|(_, nodes)| 2 * nodes.len() > all);
-    let (hash, nodes) = most.ok_or_else(|| format!("they give different blocks for height {height}, or none"))?;
+    let (hash, nodes) = most.ok_or_else(|| format!("no majority reports the same block at height {height}"))?;
     Ok((height, hash, nodes))
 }

@@ -1,4 +1,4 @@
-//! What a run does, in order: prepare, start, the steps, settle, tear down.
+//! The phases of a run: prepare, start, run the steps, settle, tear down.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,132 +12,132 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_chain::clock::Clock;
-use trialnet_chain::endpoint::{Dial, Endpoint};
-use trialnet_chain::observe::line;
-use trialnet_chain::observe::line::Told;
+use trialnet_chain::endpoint::{Dialer, Endpoint};
 use trialnet_chain::observe::pod::Settings;
+use trialnet_chain::observe::stream;
+use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_chain::rpc::{Client, Leader, Rpc};
-use trialnet_chain::{ChainAdapter, ForeignKeys, RPC, Rendered, observe, validator_key};
-use trialnet_judge::Answer;
-use trialnet_model::error::Trouble;
+use trialnet_chain::{ChainAdapter, ExternalKeys, RPC, Rendered, observe, validator_key};
+use trialnet_judge::StepOutcome;
+use trialnet_model::error::InfraError;
 use trialnet_model::record::{Phase, Record, StepState};
-use trialnet_model::spec::{Component, Job, JobOutput, NodeSpec, Place, Port, Program, Wanted};
+use trialnet_model::spec::{Component, Job, JobOutput, NodeRequest, NodeSpec, Placement, Port, Program};
 use trialnet_model::verdict::{Class, Verdict};
 use trialnet_model::{
-    Action, Attach, FIND_LEADER, Fault, FaultKind, Ms, NodeName, ObserveFrom, Plan, REFUSED, Removal, Step, SyncBy,
-    Targets, What, When, Window, effects,
+    Action, Attach, BLOCKED_DRAIN_TIME, Condition, Fault, FaultKind, LEADER_TIMEOUT, Ms, NodeName, ObserveFrom, Plan,
+    Removal, StartCondition, Step, SyncMode, Targets, Window, effects,
 };
 
-use super::faults::{Faults, Keeper, RELEASE, Request, all_links};
-use super::load::{Following, Untaken};
+use super::faults::{FaultController, FaultsHandle, RELEASE_TIMEOUT, Request, all_links};
+use super::load::{LoadTracker, SubmitError};
 use super::logs::{Logs, READ_TIMEOUT};
-use super::probe::{Prober, until};
+use super::probe::{Prober, poll_until};
 use super::repeat::Series;
-use super::upgrade::{Later, Revision, later};
-use super::{Asked, Cancel, Desk, Keep, Made, Message, internal, lock};
-use crate::backend::{Deployer, MachineStrike, NodeOps, Observer, Teardown};
+use super::upgrade::{Revision, UpgradeSpecs, render_upgrades};
+use super::{Cancel, EngineHandle, HealRequests, Keep, Message, RenderInputs, internal_error, lock};
+use crate::backend::{Deployer, KubeNodeDisruption, NodeOps, Observer, Teardown};
 
-/// How long processes have between SIGTERM and SIGKILL at the end.
+/// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
-/// How long an observer may be behind when somebody asked the run to end.
-const HURRY: Ms = Ms::secs(1);
-/// How long it may take to look at all faults before a network is removed in which something was found.
-const LOOK_LIMIT: Ms = Ms::secs(8);
+/// How long to wait for a lagging observer after the run is cancelled.
+const CANCEL_GRACE: Ms = Ms::secs(1);
+/// The timeout for rechecking all faults before tearing down a run with findings.
+const RECHECK_TIMEOUT: Ms = Ms::secs(8);
 /// The interval at which the host's resources are measured.
 const RESOURCE_POLL: Ms = Ms::secs(1);
 /// The timeout for reading the logs of a run that was aborted: its verdict no longer depends on them.
 const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
-/// How long a node may take to say who proposes: the next one does a moment later.
-const LEADER: Ms = Ms(500);
-/// How often leases are renewed; they run out after ten seconds.
-const RENEW: Ms = Ms::secs(2);
-/// How long the observer may take to find out whether a node that left a request of a step unanswered answers anybody: a node may be silent for three seconds, and
-/// each request that it leaves unanswered takes two.
-const UNHEARD: Ms = Ms::secs(10);
-/// How far the judge may be behind: records come to it one after the other.
-const BEHIND: Ms = Ms::secs(5);
-/// How long a request of the engine's own may take.
-pub(super) const RPC_LIMIT: Ms = Ms::secs(5);
+/// The timeout for querying a node for the proposer; short, because the proposer changes quickly.
+const PROPOSER_TIMEOUT: Ms = Ms(500);
+/// The interval between lease renewals; leases expire after ten seconds.
+const RENEW_INTERVAL: Ms = Ms::secs(2);
+/// How long the observer may take to determine whether a node that did not respond to a step is unreachable. A node may
+/// be unresponsive for three seconds, and each failed request takes two.
+const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
+/// How far the judge, which processes records sequentially, may lag.
+const JUDGE_LAG: Ms = Ms::secs(5);
+/// The timeout of the engine's own RPC requests.
+pub(super) const RPC_TIMEOUT: Ms = Ms::secs(5);
 
-/// Leads a run. Shared by the task of the steps, background steps and teardown.
-pub(super) struct Lead {
+/// The driver of a run, shared by the step task, background steps and teardown.
+pub(super) struct RunDriver {
     pub(super) plan: Arc<Plan>,
     pub(super) deployer: Arc<dyn Deployer>,
     pub(super) adapter: &'static dyn ChainAdapter,
-    pub(super) desk: Desk,
+    pub(super) engine: EngineHandle,
     pub(super) clock: Clock,
     pub(super) cancel: Cancel,
-    /// What is asked by hand, until the steps begin.
-    pub(super) asked: Mutex<Option<Asked>>,
-    /// Cancelled by the dispatcher when going on makes no sense.
+    /// Manual heal requests; taken when the steps begin.
+    pub(super) heal_requests: Mutex<Option<HealRequests>>,
+    /// Cancelled by the dispatcher on a safety violation or an infrastructure error.
     pub(super) abort: CancellationToken,
     /// Cancelled when the network is about to be removed.
     pub(super) over: CancellationToken,
-    /// Where the observer writes.
+    /// The channel for the in-process observer's records.
     pub(super) samples: mpsc::Sender<Record>,
-    /// Where the line to an observer beside the nodes tells what it hears.
-    pub(super) line: mpsc::Sender<Told>,
+    /// The channel for events from the in-cluster observer's connection.
+    pub(super) observer_events: mpsc::Sender<StreamEvent>,
     pub(super) keep: Keep,
-    /// Leave the network when it is ready.
-    pub(super) stay: bool,
-    /// What its files were made from, once they are.
-    pub(super) made: OnceLock<Made>,
-    /// What nodes become by upgrades, once it is made.
-    pub(super) later: OnceLock<Later>,
+    /// Whether to leave the network running once it is ready.
+    pub(super) detach: bool,
+    /// The inputs of rendering; set during preparation.
+    pub(super) render_inputs: OnceLock<RenderInputs>,
+    /// The node specs after each upgrade; set during preparation.
+    pub(super) upgrade_specs: OnceLock<UpgradeSpecs>,
 }
 
 /// A network that has been started.
 pub(super) struct Network {
     pub(super) plan: Arc<Plan>,
     pub(super) adapter: &'static dyn ChainAdapter,
-    pub(super) desk: Desk,
+    pub(super) engine: EngineHandle,
     pub(super) rpc: BTreeMap<NodeName, Rpc>,
-    /// The consensus keys of nodes that have others than the seed gives them.
-    pub(super) keys: Mutex<ForeignKeys>,
+    /// The consensus keys that are not derived from the seed.
+    pub(super) keys: Mutex<ExternalKeys>,
     pub(super) ops: Arc<dyn NodeOps>,
-    pub(super) faults: Faults,
+    pub(super) faults: FaultsHandle,
     /// The search of the nodes' logs; `None` in a session, which judges nothing.
     pub(super) logs: Option<Logs>,
     /// Cancelled when the network is about to be removed.
     pub(super) over: CancellationToken,
-    /// Cancelled when the steps and the rehearsal are over, but for the load of the whole run.
-    pub(super) played: CancellationToken,
+    /// Cancelled when the chaos schedule and all steps except the whole-run load have finished.
+    pub(super) steps_done: CancellationToken,
     /// The loads that have begun.
-    pub(super) loads: Mutex<Vec<Following>>,
-    /// The step that the steps have come to.
+    pub(super) loads: Mutex<Vec<LoadTracker>>,
+    /// The index of the current step.
     pub(super) current: AtomicUsize,
-    /// What steps repeat, by the id of the first fault.
+    /// The repeated faults, by the ID of the first occurrence.
     pub(super) series: Mutex<BTreeMap<String, Series>>,
-    /// What nodes become by upgrades.
-    pub(super) later: Later,
-    /// What the files of the nodes were made from; `None` where somebody else made them.
-    pub(super) made: Option<Made>,
-    /// What each node is.
+    /// The node specs after each upgrade.
+    pub(super) upgrade_specs: UpgradeSpecs,
+    /// The inputs of rendering; `None` for attached pods.
+    pub(super) render_inputs: Option<RenderInputs>,
+    /// The current revision of each node.
     pub(super) revisions: Mutex<BTreeMap<NodeName, Revision>>,
-    /// What each node that an upgrade has moved, by its id, was before; unless it went back when that failed.
-    pub(super) before: Mutex<BTreeMap<(String, NodeName), Revision>>,
-    /// The powers that `tx` steps have asked for, of which it is not known that they are in force.
+    /// Each upgraded node's previous revision, by upgrade ID; removed by an automatic rollback.
+    pub(super) previous_revisions: Mutex<BTreeMap<(String, NodeName), Revision>>,
+    /// The powers that `tx` steps have requested and that are not known to be in effect yet.
     pub(super) unconfirmed: Mutex<BTreeMap<NodeName, u64>>,
 }
 
-/// Why the steps end before their end. What it is about has been recorded.
+/// The reason why the steps end early: either already recorded, or an error to record.
 #[derive(Debug)]
-enum Stop {
+enum Abort {
     Recorded,
-    Trouble(Trouble),
+    InfraError(InfraError),
 }
 
-impl From<Trouble> for Stop {
-    fn from(trouble: Trouble) -> Self {
-        Self::Trouble(trouble)
+impl From<InfraError> for Abort {
+    fn from(error: InfraError) -> Self {
+        Self::InfraError(error)
     }
 }
 
-/// Why a step did not succeed.
-pub(super) enum Failure {
+/// The failure of a step.
+pub(super) enum StepFailure {
     /// The judge has a finding.
     Judged,
-    /// It could not be done.
+    /// The action could not be performed.
     Step {
         code: &'static str,
         class: Class,
@@ -146,42 +146,42 @@ pub(super) enum Failure {
     },
 }
 
-impl Lead {
-    /// Runs everything, and tears down whatever happens; but for a network that is ready and was asked to stay.
-    pub(super) async fn run(self) -> Option<Made> {
-        let lead = Arc::new(self);
+impl RunDriver {
+    /// Runs all phases and always tears down, unless the network is ready and is to be left running.
+    pub(super) async fn run(self) -> Option<RenderInputs> {
+        let driver = Arc::new(self);
         let network = Arc::new(OnceLock::new());
-        // A task of its own, so that a panic in it is an error here and the network is torn down like after any other.
-        let mut body = tokio::spawn(Box::pin(Arc::clone(&lead).body(Arc::clone(&network))));
-        let resources = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&lead).watch_resources()));
+        // A separate task turns a panic into an error, so that the network is still torn down.
+        let mut body = tokio::spawn(Box::pin(Arc::clone(&driver).run_phases(Arc::clone(&network))));
+        let resources = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&driver).watch_resources()));
         let ended = tokio::select! {
             biased;
-            () = lead.cancel.stop.cancelled() => None,
-            () = lead.abort.cancelled() => Some(Ok(Err(Stop::Recorded))),
+            () = driver.cancel.stop.cancelled() => None,
+            () = driver.abort.cancelled() => Some(Ok(Err(Abort::Recorded))),
             ended = &mut body => Some(ended),
         };
         body.abort();
         match ended {
-            None => lead.desk.record(Record::Interrupted {
-                signal: lead.cancel.reason(),
+            None => driver.engine.record(Record::Interrupted {
+                signal: driver.cancel.reason(),
             }),
-            Some(Ok(Err(Stop::Trouble(trouble)))) => lead.desk.record(trouble.into()),
-            Some(Err(panic)) => lead.desk.record(internal("trialnet carries the steps out", &panic)),
-            Some(Ok(Ok(()))) if lead.stay => {
+            Some(Ok(Err(Abort::InfraError(error)))) => driver.engine.record(error.into()),
+            Some(Err(panic)) => driver.engine.record(internal_error("trialnet runs the steps", &panic)),
+            Some(Ok(Ok(()))) if driver.detach => {
                 if let Some(network) = network.get() {
                     network.over.cancel();
                 }
-                lead.desk.record(Record::End);
-                return lead.made.get().cloned();
+                driver.engine.record(Record::End);
+                return driver.render_inputs.get().cloned();
             }
             Some(Ok(_)) => {}
         }
-        let collecting = lead.collect_evidence(network.get(), resources);
-        lead.cancel.stop.run_until_cancelled(Box::pin(collecting)).await;
+        let collecting = driver.collect_evidence(network.get(), resources);
+        driver.cancel.stop.run_until_cancelled(Box::pin(collecting)).await;
         if let Some(network) = network.get() {
-            lead.look_at_faults(network).await;
+            driver.recheck_faults(network).await;
         }
-        Box::pin(lead.tear_down(network.get())).await;
+        Box::pin(driver.tear_down(network.get())).await;
         None
     }
 
@@ -195,7 +195,7 @@ impl Lead {
     /// Measures the host's resources once. Returns whether one is exhausted.
     async fn record_exhaustion(&self) -> bool {
         let exhausted = self.deployer.exhausted_resource().await;
-        exhausted.map(|trouble| self.desk.record(trouble.into())).is_some()
+        exhausted.map(|error| self.engine.record(error.into())).is_some()
     }
 
     /// Reads the logs to their end and measures the resources a last time, before teardown frees them.
@@ -212,85 +212,87 @@ impl Lead {
         }
     }
 
-    /// Where something was found, the faults that are on are looked at once more: what follows from one that is not what it was is not to be held against
-    /// the chain.
-    async fn look_at_faults(&self, network: &Network) {
-        let looking = async {
-            if self.desk.ask(Message::Verdict).await < Verdict::Infrastructure {
-                network.faults.changes.quiet().await;
-                // The keeper is gone only where that is a finding itself.
-                drop(network.faults.ask(Request::Look).await);
+    /// Rechecks the active faults if the run has findings, so that the chain is not blamed for a fault whose effect has
+    /// changed.
+    async fn recheck_faults(&self, network: &Network) {
+        let checking = async {
+            if self.engine.query(Message::Verdict).await < Verdict::Infrastructure {
+                network.faults.changes.wait_until_idle().await;
+                // A stopped fault controller is already a finding.
+                drop(network.faults.request(Request::RecheckAll).await);
             }
         };
         tokio::select! {
             () = self.cancel.stop.cancelled() => {}
-            looked = tokio::time::timeout(LOOK_LIMIT.duration(), looking) => drop(looked),
+            result = tokio::time::timeout(RECHECK_TIMEOUT.duration(), checking) => drop(result),
         }
     }
 
-    async fn body(self: Arc<Self>, place: Arc<OnceLock<Arc<Network>>>) -> Result<(), Stop> {
+    async fn run_phases(self: Arc<Self>, slot: Arc<OnceLock<Arc<Network>>>) -> Result<(), Abort> {
         let limits = self.plan.limits.clone();
         self.phase(Phase::Preparing);
-        // Before the clock of the start: a cluster that is made for the run may take minutes, and whoever makes it has limits of its own.
-        self.deployer.place().await?;
+        // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
+        self.deployer.prepare_environment().await?;
         let rendered = match tokio::time::timeout(limits.start.duration(), self.prepare()).await {
             Ok(rendered) => rendered?,
-            Err(_) => return Err(start_timeout(limits.start, "it was not even prepared".to_owned()).into()),
+            Err(_) => return Err(start_timeout(limits.start, "preparation did not finish".to_owned()).into()),
         };
         self.phase(Phase::Starting);
         let started = self.clock.now();
         let starting = async {
-            // A network that stays is observed until it is ready; nobody would fetch anything later.
-            let beside = observer(&self.plan, self.adapter, &rendered).filter(|_| !self.stay);
-            let dial = beside.map(|beside| self.deployer.with_observer(&beside)).transpose()?;
+            // A session is observed only until it is ready; nothing would fetch later records.
+            let concurrent = observer(&self.plan, self.adapter, &rendered).filter(|_| !self.detach);
+            let dial = concurrent
+                .map(|concurrent| self.deployer.with_observer(&concurrent))
+                .transpose()?;
             self.deployer.apply(&rendered.nodes).await?;
-            let network = self.join(&rendered, dial)?;
-            drop(place.set(Arc::clone(&network)));
-            Ok::<_, Trouble>(network)
+            let network = self.connect(&rendered, dial)?;
+            drop(slot.set(Arc::clone(&network)));
+            Ok::<_, InfraError>(network)
         };
         let network = match tokio::time::timeout(limits.start.duration(), starting).await {
             Ok(network) => network?,
             Err(_) => {
-                let mut seen = "not every process could be started".to_owned();
-                let waits = self.deployer.waits_for();
+                let mut observed = "not every process could be started".to_owned();
+                let waits = self.deployer.pending_reason();
                 if !waits.is_empty() {
-                    seen = format!("{seen}: {waits}");
+                    observed = format!("{observed}: {waits}");
                 }
-                return Err(start_timeout(limits.start, seen).into());
+                return Err(start_timeout(limits.start, observed).into());
             }
         };
         let left = Ms(limits.start.0.saturating_sub(self.clock.now().since(started).0));
-        if self.desk.ask_within(left, Message::Ready).await.is_none() {
-            let missing = self.desk.ask(Message::Missing).await;
-            return Err(start_timeout(limits.start, missing.ready).into());
+        if self.engine.query_within(left, Message::Ready).await.is_none() {
+            let status = self.engine.query(Message::Missing).await;
+            return Err(start_timeout(limits.start, status.ready).into());
         }
-        // As long as a node has that a step starts. Who is still behind then is the chain's matter, and the judge names it.
-        self.desk.ask_within(limits.settle, Message::Together).await;
-        self.desk.record(Record::Ready);
-        if self.stay {
-            // A node may have ended while another was waited for, and nobody would judge that later.
-            let found = self.desk.ask(Message::Verdict).await < Verdict::Infrastructure;
-            return if found { Err(Stop::Recorded) } else { Ok(()) };
+        // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
+        self.engine.query_within(limits.settle, Message::CaughtUp).await;
+        self.engine.record(Record::Ready);
+        if self.detach {
+            // A node may have exited while another was starting, and a session has no judge to report that later.
+            let found = self.engine.query(Message::Verdict).await < Verdict::Infrastructure;
+            return if found { Err(Abort::Recorded) } else { Ok(()) };
         }
         self.phase(Phase::Running);
-        // Until the run is taken down.
-        let _by_hand = lock(&self.asked).take().map(|asked| {
-            let obeying = tokio::spawn(Box::pin(Arc::clone(&network).obey(asked)));
-            AbortOnDropHandle::new(obeying)
+        // Served until teardown.
+        let _manual_heals = lock(&self.heal_requests).take().map(|heal_requests| {
+            let serving = tokio::spawn(Box::pin(Arc::clone(&network).serve_heal_requests(heal_requests)));
+            AbortOnDropHandle::new(serving)
         });
-        // What ends the steps early ends the rehearsal with them; otherwise each is carried out to its end.
-        let beside = futures::future::try_join(Box::pin(network.steps()), async {
-            Box::pin(network.rehearse()).await;
+        // An early end of the steps also ends the chaos schedule; otherwise both run to completion.
+        let concurrent = futures::future::try_join(Box::pin(network.run_steps()), async {
+            Box::pin(network.run_chaos()).await;
             Ok(())
         });
-        let played = async {
-            beside.await?;
-            network.played.cancel();
+        let steps_done = async {
+            concurrent.await?;
+            network.steps_done.cancel();
             Ok(())
         };
-        let loaded = futures::future::try_join(played, async {
-            match network.plan.whole_load() {
-                Some(step) => Box::pin(network.step(step)).await,
+        let loaded = futures::future::try_join(steps_done, async {
+            match network.plan.whole_run_load() {
+                Some(step) => Box::pin(network.run_step(step)).await,
                 None => Ok(()),
             }
         });
@@ -304,73 +306,76 @@ impl Lead {
                     seen: "it did not; raise limits.run or shorten the steps".to_owned(),
                 };
                 let step = network.current.load(Ordering::Relaxed);
-                self.desk.record(Record::Step { step, state: failed });
-                return Err(Stop::Recorded);
+                self.engine.record(Record::Step { step, state: failed });
+                return Err(Abort::Recorded);
             }
         }
         self.phase(Phase::Settling);
-        if let Err(seen) = network.faults.ask(Request::EndAll).await.and_then(|ended| ended) {
-            tracing::warn!("{seen}");
+        if let Err(observed) = network.faults.request(Request::EndAll).await.and_then(|ended| ended) {
+            tracing::warn!("{observed}");
         }
-        network.loads_known(limits.settle).await;
-        // What is missing after the limit is the judge's to say, who answers then too: by its own clock, which may be behind ours.
-        let _settled = self.desk.ask_within(limits.settle + BEHIND, Message::Settled).await;
+        network.wait_for_loads(limits.settle).await;
+        // The judge reports what is missing at the timeout, by its own clock, which may lag.
+        let _settled = self
+            .engine
+            .query_within(limits.settle + JUDGE_LAG, Message::Settled)
+            .await;
         Ok(())
     }
 
-    /// Addresses, files and jobs; nothing runs yet.
-    async fn prepare(&self) -> Result<Rendered, Trouble> {
+    /// Reserves addresses, runs the setup jobs and renders the files; starts no node.
+    async fn prepare(&self) -> Result<Rendered, InfraError> {
         if let Some(attach) = &self.plan.network.attach {
-            return self.found(attach).await;
+            return self.attach(attach).await;
         }
-        let wanted = wanted(&self.plan, self.adapter);
-        let addresses = self.deployer.reserve(&wanted, &all_links(&self.plan)).await?;
-        let refused = |error: trialnet_chain::ChainError| Trouble {
+        let requests = node_requests(&self.plan, self.adapter);
+        let addresses = self.deployer.reserve(&requests, &all_links(&self.plan)).await?;
+        let refused = |error: trialnet_chain::ChainError| InfraError {
             code: "infra/render".to_owned(),
             node: None,
             expected: "the network can be rendered".to_owned(),
             seen: error.to_string(),
         };
         let jobs = self.adapter.prepare(&self.plan, &addresses).map_err(refused)?;
-        let outputs = self.jobs(&jobs).await?;
+        let outputs = self.run_jobs(&jobs).await?;
         // Prepared once.
-        drop(self.made.set(Made::new(&addresses, &outputs)));
+        drop(self.render_inputs.set(RenderInputs::new(&addresses, &outputs)));
         let render = |plan: &Plan| self.adapter.render(plan, &addresses, &outputs);
         let rendered = render(&self.plan).map_err(refused)?;
-        let later = later(&self.plan, &rendered, self.adapter.halt_key(), render).map_err(refused)?;
-        // What cannot be had is missed before anything runs. Whoever begins with a state gets other files when it starts.
+        let upgrade_specs = render_upgrades(&self.plan, &rendered, self.adapter.halt_key(), render).map_err(refused)?;
+        // Detect missing binaries before anything runs. State sync nodes get new files when they start.
         let nodes = self.plan.network.nodes.iter().zip(&rendered.nodes);
-        let anew = nodes
-            .filter(|(node, _)| node.sync == SyncBy::State)
+        let state_sync = nodes
+            .filter(|(node, _)| node.sync == SyncMode::State)
             .map(|(_, spec)| spec);
-        let provided: Vec<NodeSpec> = later.values().chain(anew).cloned().collect();
-        self.deployer.provide(&provided).await?;
-        drop(self.later.set(later));
+        let provided: Vec<NodeSpec> = upgrade_specs.values().chain(state_sync).cloned().collect();
+        self.deployer.prepare_replacements(&provided).await?;
+        drop(self.upgrade_specs.set(upgrade_specs));
         Ok(rendered)
     }
 
-    /// Runs jobs: those of one place in their order, the places side by side. What they printed, by name.
-    async fn jobs(&self, jobs: &[Job]) -> Result<BTreeMap<String, JobOutput>, Trouble> {
-        let mut places: BTreeMap<Option<&str>, Vec<&Job>> = BTreeMap::new();
+    /// Runs jobs, sequentially per node and concurrently across nodes. Returns their output by name.
+    async fn run_jobs(&self, jobs: &[Job]) -> Result<BTreeMap<String, JobOutput>, InfraError> {
+        let mut groups: BTreeMap<Option<&str>, Vec<&Job>> = BTreeMap::new();
         for job in jobs {
-            places.entry(job.node.as_deref()).or_default().push(job);
+            groups.entry(job.node.as_deref()).or_default().push(job);
         }
-        let one_after_the_other = |jobs: Vec<&'_ Job>| {
+        let run_in_order = |jobs: Vec<&'_ Job>| {
             let names: Vec<Job> = jobs.into_iter().cloned().collect();
             async move {
                 let mut outputs = Vec::new();
                 for job in names {
                     outputs.push((job.name.clone(), self.deployer.run_job(&job).await?));
                 }
-                Ok::<_, Trouble>(outputs)
+                Ok::<_, InfraError>(outputs)
             }
         };
-        let places = try_join_all(places.into_values().map(one_after_the_other)).await?;
-        Ok(places.into_iter().flatten().collect())
+        let groups = try_join_all(groups.into_values().map(run_in_order)).await?;
+        Ok(groups.into_iter().flatten().collect())
     }
 
-    /// Nodes that somebody else made: of them only the RPC is known.
-    async fn found(&self, attach: &Attach) -> Result<Rendered, Trouble> {
+    /// Builds the specs of attached pods, of which only the RPC port is known.
+    async fn attach(&self, attach: &Attach) -> Result<Rendered, InfraError> {
         let ports: Vec<_> = self
             .adapter
             .ports(&self.plan.network)
@@ -385,23 +390,23 @@ impl Lead {
             })
             .collect();
         let nodes = &self.plan.network.nodes;
-        let wanted: Vec<_> = (nodes.iter())
-            .map(|node| Wanted {
+        let requests: Vec<_> = (nodes.iter())
+            .map(|node| NodeRequest {
                 node: node.name.clone(),
                 ports: ports.clone(),
                 volumes: Vec::new(),
             })
             .collect();
-        self.deployer.reserve(&wanted, &[]).await?;
+        self.deployer.reserve(&requests, &[]).await?;
         let spec = |node: &trialnet_model::Node| NodeSpec {
             name: node.name.clone(),
-            place: Place {
+            placement: Placement {
                 context: self.plan.kubernetes.context.clone(),
                 namespace: Some(attach.namespace.clone()),
             },
             components: vec![Component {
                 name: "found".to_owned(),
-                program: Program::Found,
+                program: Program::Attached,
                 version: node.version.clone(),
                 args: Vec::new(),
                 env: BTreeMap::new(),
@@ -419,13 +424,13 @@ impl Lead {
         })
     }
 
-    /// Starts to observe, to keep leases and faults.
-    fn join(&self, rendered: &Rendered, dial: Option<Dial>) -> Result<Arc<Network>, Trouble> {
+    /// Starts the observer, the lease renewal and the fault controller.
+    fn connect(&self, rendered: &Rendered, dial: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
         let specs = &rendered.nodes;
         let keys = rendered.keys.clone();
         let ops = self.deployer.ops();
         let over = self.over.clone();
-        let client = http()?;
+        let client = http_client()?;
         let mut rpc = BTreeMap::new();
         let mut targets = Vec::new();
         for spec in specs {
@@ -433,7 +438,7 @@ impl Lead {
             let dialect = self.adapter.dialect(&self.plan.network);
             rpc.insert(
                 spec.name.clone(),
-                client.node(endpoint.clone(), dialect.clone(), RPC_LIMIT),
+                client.node(endpoint.clone(), dialect.clone(), RPC_TIMEOUT),
             );
             targets.push(observe::Target {
                 node: spec.name.clone(),
@@ -441,65 +446,70 @@ impl Lead {
                 dialect,
             });
         }
-        let recording = (self.desk.clone(), self.clock);
+        let recording = (self.engine.clone(), self.clock);
         let logs = Logs::start((&self.plan, self.adapter), specs, Arc::clone(&ops), recording, &over);
         if let Some(dial) = dial {
-            drop(line::follow(dial, self.clock, self.line.clone(), over.clone()));
+            drop(stream::follow(
+                dial,
+                self.clock,
+                self.observer_events.clone(),
+                over.clone(),
+            ));
         } else {
-            let config = observing(&self.plan, &keys, targets);
+            let config = observer_config(&self.plan, &keys, targets);
             drop(observe::observe(config, self.clock, self.samples.clone(), over.clone()));
         }
-        tokio::spawn(renew(Arc::clone(&ops), self.desk.clone(), over.clone()));
+        tokio::spawn(renew(Arc::clone(&ops), self.engine.clone(), over.clone()));
         let prober = Prober {
             ops: Arc::clone(&ops),
             rpc: rpc.clone(),
-            knocks: rendered.knocks.clone(),
+            handshakes: rendered.handshakes.clone(),
         };
-        let faults = Keeper::spawn(Arc::clone(&self.plan), prober, self.desk.clone());
-        let (plan, desk) = (Arc::clone(&self.plan), self.desk.clone());
+        let faults = FaultController::spawn(Arc::clone(&self.plan), prober, self.engine.clone());
+        let (plan, engine) = (Arc::clone(&self.plan), self.engine.clone());
         Ok(Arc::new(Network {
             plan,
-            desk,
+            engine,
             rpc,
             keys: Mutex::new(keys),
             ops,
             faults,
             logs: Some(logs),
             over,
-            played: CancellationToken::new(),
+            steps_done: CancellationToken::new(),
             loads: Mutex::default(),
             adapter: self.adapter,
             current: AtomicUsize::new(0),
             series: Mutex::default(),
-            later: self.later.get().cloned().unwrap_or_default(),
-            made: self.made.get().cloned(),
+            upgrade_specs: self.upgrade_specs.get().cloned().unwrap_or_default(),
+            render_inputs: self.render_inputs.get().cloned(),
             revisions: Mutex::new(revisions(&self.plan)),
-            before: Mutex::default(),
+            previous_revisions: Mutex::default(),
             unconfirmed: Mutex::default(),
         }))
     }
 
-    /// Puts the world back. Never changes the verdict.
+    /// Reverts the faults and removes the network. Never changes the verdict.
     async fn tear_down(&self, network: Option<&Arc<Network>>) {
         self.phase(Phase::TearingDown);
-        // An observer beside the nodes goes with them: what it saw until now has to be here before.
+        // The in-cluster observer is removed with the nodes, so fetch its records first.
         tokio::select! {
-            () = self.desk.ask(Message::Judged) => {}
-            () = self.hurry() => self.desk.tell(Message::LetGo),
+            () = self.engine.query(Message::Judged) => {}
+            () = self.wait_after_cancel() => self.engine.send(Message::ReleaseObserver),
         }
         let keep_homes = match self.keep {
             Keep::Never => false,
             Keep::Always => true,
             Keep::OnFailure => !matches!(
-                self.desk.ask(Message::Verdict).await,
+                self.engine.query(Message::Verdict).await,
                 Verdict::Passed | Verdict::Interrupted
             ),
         };
         if let Some(network) = network {
             network.over.cancel();
-            let release = network.faults.ask(Request::Release);
-            // The keeper may be in the middle of something else.
-            let release = tokio::time::timeout((RELEASE + TEARDOWN_GRACE).duration(), release);
+            let release = network.faults.request(Request::Release);
+            // The fault controller may be busy.
+            let release = tokio::time::timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), release);
             drop(self.cancel.kill.run_until_cancelled(release).await);
         }
         let at_once = Teardown {
@@ -514,25 +524,25 @@ impl Lead {
                 () = self.cancel.kill.cancelled() => self.deployer.destroy(at_once).await,
             }
         };
-        // Heard before the end, which comes by another way.
-        self.desk.ask(|heard| Message::Leftovers(leftovers, heard)).await;
-        self.desk.record(Record::End);
+        // Wait for the reply, because `End` uses a different channel.
+        self.engine.query(|reply| Message::Leftovers(leftovers, reply)).await;
+        self.engine.record(Record::End);
     }
 
-    /// Ends shortly after somebody asked the run to end.
-    async fn hurry(&self) {
+    /// Resolves shortly after the run is cancelled.
+    async fn wait_after_cancel(&self) {
         self.cancel.stop.cancelled().await;
-        drop(tokio::time::timeout(HURRY.duration(), self.cancel.kill.cancelled()).await);
+        drop(tokio::time::timeout(CANCEL_GRACE.duration(), self.cancel.kill.cancelled()).await);
     }
 
     fn phase(&self, phase: Phase) {
-        self.desk.record(Record::Phase(phase));
+        self.engine.record(Record::Phase(phase));
     }
 }
 
-/// The HTTP client of all nodes.
-pub(super) fn http() -> Result<Client, Trouble> {
-    Client::new().map_err(|error| Trouble {
+/// Creates the HTTP client for all nodes.
+pub(super) fn http_client() -> Result<Client, InfraError> {
+    Client::new().map_err(|error| InfraError {
         code: "infra/rpc".to_owned(),
         node: None,
         expected: "an HTTP client".to_owned(),
@@ -540,10 +550,10 @@ pub(super) fn http() -> Result<Client, Trouble> {
     })
 }
 
-/// Where the RPC of a node is reached.
-pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoint, Trouble> {
+/// Returns the RPC endpoint of a node.
+pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoint, InfraError> {
     let serves = |component: &&Component| component.ports.iter().any(|port| port == RPC);
-    let component = spec.components.iter().find(serves).ok_or_else(|| Trouble {
+    let component = spec.components.iter().find(serves).ok_or_else(|| InfraError {
         code: "infra/render".to_owned(),
         node: Some(spec.name.clone()),
         expected: "a component of the node serves RPC".to_owned(),
@@ -552,51 +562,51 @@ pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoin
     ops.endpoint(&spec.name, &component.name, RPC)
 }
 
-/// What each node needs reserved.
-pub fn wanted(plan: &Plan, adapter: &dyn ChainAdapter) -> Vec<Wanted> {
+/// Returns the ports and volumes to reserve for each node.
+pub fn node_requests(plan: &Plan, adapter: &dyn ChainAdapter) -> Vec<NodeRequest> {
     let nodes = plan.network.nodes.iter();
-    let wanted = nodes.map(|node| Wanted {
+    let requests = nodes.map(|node| NodeRequest {
         node: node.name.clone(),
         ports: adapter.ports(&plan.network),
         volumes: adapter.volumes(&plan.network),
     });
-    wanted.collect()
+    requests.collect()
 }
 
-fn start_timeout(limit: Ms, seen: String) -> Trouble {
-    Trouble {
+fn start_timeout(limit: Ms, observed: String) -> InfraError {
+    InfraError {
         code: "infra/start-timeout".to_owned(),
         node: None,
-        expected: format!("every node answers and there is a block within limits.start = {limit}"),
-        seen,
+        expected: format!("every node responds and a block exists within limits.start = {limit}"),
+        seen: observed,
     }
 }
 
-/// Renews the leases until the network is over.
-async fn renew(ops: Arc<dyn NodeOps>, desk: Desk, over: CancellationToken) {
+/// Renews the leases until teardown.
+async fn renew(ops: Arc<dyn NodeOps>, engine: EngineHandle, over: CancellationToken) {
     let renewing = async {
         loop {
-            if let Err(trouble) = ops.renew().await {
-                desk.record(trouble.into());
+            if let Err(error) = ops.renew().await {
+                engine.record(error.into());
                 return;
             }
-            tokio::time::sleep(RENEW.duration()).await;
+            tokio::time::sleep(RENEW_INTERVAL.duration()).await;
         }
     };
     let _ = over.run_until_cancelled(renewing).await;
 }
 
 impl Network {
-    /// Carries the steps out, strictly in their order.
-    async fn steps(self: &Arc<Self>) -> Result<(), Stop> {
-        let mut background: BTreeMap<String, JoinHandle<Result<(), Stop>>> = BTreeMap::new();
-        // Whatever ends the steps early ends these too.
+    /// Runs the steps in order.
+    async fn run_steps(self: &Arc<Self>) -> Result<(), Abort> {
+        let mut background: BTreeMap<String, JoinHandle<Result<(), Abort>>> = BTreeMap::new();
+        // Dropping the set cancels the repetitions if the steps end early.
         let mut series = JoinSet::new();
-        let beside = self.plan.whole_load().map(|step| step.index);
-        for step in self.plan.steps.iter().filter(|step| Some(step.index) != beside) {
+        let whole_run_load = self.plan.whole_run_load().map(|step| step.index);
+        for step in self.plan.steps.iter().filter(|step| Some(step.index) != whole_run_load) {
             self.current.store(step.index, Ordering::Relaxed);
             if let Action::Join { id, within } = &step.action {
-                self.state(step, StepState::Began);
+                self.record_step(step, StepState::Began);
                 let joined = background.remove(id);
                 self.join_step(step, id, *within, joined).await?;
                 continue;
@@ -604,17 +614,17 @@ impl Network {
             if step.background {
                 let (network, step) = (Arc::clone(self), step.clone());
                 let key = step.id.clone().unwrap_or_else(|| format!("step-{}", step.index + 1));
-                let work = async move { network.step(&step).await };
+                let work = async move { network.run_step(&step).await };
                 background.insert(key, tokio::spawn(Box::pin(work)));
             } else {
-                Box::pin(self.step(step)).await?;
+                Box::pin(self.run_step(step)).await?;
                 self.repeat(step, &mut series);
             }
         }
         for (id, handle) in background {
-            finished(&id, handle.await)?;
+            background_result(&id, handle.await)?;
         }
-        // What the file says is done, also where no step waits for it.
+        // All repetitions run, even if no step waits for them.
         while series.join_next().await.is_some() {}
         Ok(())
     }
@@ -624,96 +634,96 @@ impl Network {
         step: &Step,
         id: &str,
         within: Ms,
-        joined: Option<JoinHandle<Result<(), Stop>>>,
-    ) -> Result<(), Stop> {
+        joined: Option<JoinHandle<Result<(), Abort>>>,
+    ) -> Result<(), Abort> {
         let Some(handle) = joined else {
-            self.state(step, StepState::Ended);
+            self.record_step(step, StepState::Ended);
             return Ok(());
         };
         let abort = handle.abort_handle();
         if let Ok(ended) = tokio::time::timeout(within.duration(), handle).await {
-            self.state(step, StepState::Ended);
-            return finished(id, ended);
+            self.record_step(step, StepState::Ended);
+            return background_result(id, ended);
         }
         abort.abort();
         let expected = format!("{id} ends within {within}");
-        let failure = Failure::Step {
+        let failure = StepFailure::Step {
             code: "run/join",
             class: Class::ExpectationFailed,
             expected,
-            seen: "it runs on".to_owned(),
+            seen: "it is still running".to_owned(),
         };
-        self.close(step, Err(failure))
+        self.finish_step(step, Err(failure))
     }
 
-    /// One step from its `when` to its end.
-    async fn step(&self, step: &Step) -> Result<(), Stop> {
+    /// Waits for a step's `when`, then runs the step.
+    async fn run_step(&self, step: &Step) -> Result<(), Abort> {
         if let Some(when) = &step.when {
-            self.state(step, StepState::Waiting);
-            if let Err(failure) = self.when(when).await {
-                return self.close(step, Err(failure));
+            self.record_step(step, StepState::Waiting);
+            if let Err(failure) = self.wait_for_condition(when).await {
+                return self.finish_step(step, Err(failure));
             }
         }
-        self.state(step, StepState::Began);
+        self.record_step(step, StepState::Began);
         let done = Box::pin(self.act(step)).await;
-        if let (Action::Tx(tx), Err(Failure::Step { code: "infra/rpc", .. })) = (&step.action, &done) {
-            // Where the node is silent to everybody, that is what is to be said, and not that a request failed.
-            let asked = |reply| Message::Unheard(tx.node.clone(), reply);
-            let _known = self.desk.ask_within(UNHEARD, asked).await;
+        if let (Action::Tx(tx), Err(StepFailure::Step { code: "infra/rpc", .. })) = (&step.action, &done) {
+            // If the node is unreachable for the observer too, report that rather than the failed request.
+            let query = |reply| Message::Reachability(tx.node.clone(), reply);
+            let _known = self.engine.query_within(REACHABILITY_TIMEOUT, query).await;
         }
-        self.close(step, done)?;
-        // What became of a load is the judge's to say, once it is over.
+        self.finish_step(step, done)?;
+        // The judge decides the result of a load after it has ended.
         if matches!(step.action, Action::Load(_)) && !step.go_on {
-            let answer = self.desk.ask(|reply| Message::Answer(step.index, reply)).await;
-            if matches!(answer, Answer::Failed(_)) {
-                return Err(Stop::Recorded);
+            let answer = self.engine.query(|reply| Message::StepResult(step.index, reply)).await;
+            if matches!(answer, StepOutcome::Failed(_)) {
+                return Err(Abort::Recorded);
             }
         }
         Ok(())
     }
 
-    /// Records the end of a step; says whether the run ends with it.
-    fn close(&self, step: &Step, done: Result<(), Failure>) -> Result<(), Stop> {
+    /// Records the end of a step; returns an error if the run must end.
+    fn finish_step(&self, step: &Step, done: Result<(), StepFailure>) -> Result<(), Abort> {
         match done {
             Ok(()) => {
-                self.state(step, StepState::Ended);
+                self.record_step(step, StepState::Ended);
                 return Ok(());
             }
-            Err(Failure::Judged) => self.state(step, StepState::Ended),
-            Err(Failure::Step {
+            Err(StepFailure::Judged) => self.record_step(step, StepState::Ended),
+            Err(StepFailure::Step {
                 code,
                 class,
                 expected,
-                seen,
+                seen: observed,
             }) => {
-                self.state(
+                self.record_step(
                     step,
                     StepState::Failed {
                         code: code.to_owned(),
                         class,
                         expected,
-                        seen,
+                        seen: observed,
                     },
                 );
             }
         }
-        if step.go_on { Ok(()) } else { Err(Stop::Recorded) }
+        if step.go_on { Ok(()) } else { Err(Abort::Recorded) }
     }
 
-    fn state(&self, step: &Step, state: StepState) {
-        self.desk.record(Record::Step {
+    fn record_step(&self, step: &Step, state: StepState) {
+        self.engine.record(Record::Step {
             step: step.index,
             state,
         });
     }
 
-    async fn when(&self, when: &When) -> Result<(), Failure> {
+    async fn wait_for_condition(&self, when: &StartCondition) -> Result<(), StepFailure> {
         match when {
-            When::After(duration) => tokio::time::sleep(duration.duration()).await,
-            When::Moved { of, nodes, within } => {
-                let asked = |reply| Message::Moved(of.clone(), *nodes, reply);
-                if self.desk.ask_within(*within, asked).await.is_none() {
-                    return Err(Failure::Step {
+            StartCondition::After(duration) => tokio::time::sleep(duration.duration()).await,
+            StartCondition::Moved { of, nodes, within } => {
+                let query = |reply| Message::Upgraded(of.clone(), *nodes, reply);
+                if self.engine.query_within(*within, query).await.is_none() {
+                    return Err(StepFailure::Step {
                         code: "run/when",
                         class: Class::ExpectationFailed,
                         expected: format!("{nodes} nodes of {of} have passed their gates within {within}"),
@@ -721,15 +731,17 @@ impl Network {
                     });
                 }
             }
-            When::Height { height, within } => {
-                let reached = self.desk.ask_within(*within, |reply| Message::Height(*height, reply));
+            StartCondition::Height { height, within } => {
+                let reached = self
+                    .engine
+                    .query_within(*within, |reply| Message::Height(*height, reply));
                 if reached.await.is_none() {
-                    let missing = self.desk.ask(Message::Missing).await;
-                    return Err(Failure::Step {
+                    let status = self.engine.query(Message::Missing).await;
+                    return Err(StepFailure::Step {
                         code: "run/when",
                         class: Class::LivenessFailed,
-                        expected: format!("a quorum reaches height {height} within {within}"),
-                        seen: format!("a quorum is at height {}", missing.quorum_height),
+                        expected: format!("the quorum reaches height {height} within {within}"),
+                        seen: format!("the quorum is at height {}", status.quorum_height),
                     });
                 }
             }
@@ -737,28 +749,28 @@ impl Network {
         Ok(())
     }
 
-    pub(super) async fn act(&self, step: &Step) -> Result<(), Failure> {
+    pub(super) async fn act(&self, step: &Step) -> Result<(), StepFailure> {
         match &step.action {
             Action::Fault(fault) => self.inject(fault).await,
             Action::Start { nodes } => {
                 let started = async {
-                    let anew = self.synced(nodes).await.map_err(|trouble| trouble.to_string())?;
+                    let state_sync = self.state_sync_specs(nodes).await.map_err(|error| error.to_string())?;
                     self.faults
-                        .ask(|reply| Request::Start(nodes.clone(), anew, reply))
+                        .request(|reply| Request::Start(nodes.clone(), state_sync, reply))
                         .await?
                 };
-                started.await.map_err(|seen| Failure::Step {
+                started.await.map_err(|observed| StepFailure::Step {
                     code: "infra/start-failed",
                     class: Class::Infrastructure,
-                    expected: format!("{} started and answering", nodes.join(", ")),
-                    seen,
+                    expected: format!("{} started and responding", nodes.join(", ")),
+                    seen: observed,
                 })
             }
-            Action::Heal { faults } => self.heal(faults).await.map_err(|seen| Failure::Step {
+            Action::Heal { faults } => self.heal(faults).await.map_err(|observed| StepFailure::Step {
                 code: "infra/revert-failed",
                 class: Class::Infrastructure,
                 expected: format!("{} healed", faults.join(", ")),
-                seen,
+                seen: observed,
             }),
             Action::Wait(duration) => {
                 tokio::time::sleep(duration.duration()).await;
@@ -768,67 +780,67 @@ impl Network {
                 self.load(load).await;
                 Ok(())
             }
-            Action::Tx(tx) => self.tx(tx).await.map_err(|untaken| {
-                let (code, class, seen) = match untaken {
-                    Untaken::Refused(seen) => ("expect/tx-refused", Class::ExpectationFailed, seen),
-                    Untaken::Unheard(seen) => ("infra/rpc", Class::Infrastructure, seen),
+            Action::Tx(tx) => self.submit_tx(tx).await.map_err(|error| {
+                let (code, class, observed) = match error {
+                    SubmitError::Refused(observed) => ("expect/tx-refused", Class::ExpectationFailed, observed),
+                    SubmitError::NoResponse(observed) => ("infra/rpc", Class::Infrastructure, observed),
                 };
-                Failure::Step {
+                StepFailure::Step {
                     code,
                     class,
-                    expected: format!("{} takes the transaction", tx.node),
-                    seen,
+                    expected: format!("{} accepts the transaction", tx.node),
+                    seen: observed,
                 }
             }),
             Action::Join { .. } => Ok(()),
             Action::Evict { nodes, drain: false } => self.evict(nodes).await,
-            Action::Evict { nodes, drain: true } => self.drain_refused(step, nodes).await,
+            Action::Evict { nodes, drain: true } => self.expect_blocked_drain(step, nodes).await,
             Action::Corrupt(corrupt) => self.corrupt(corrupt).await,
             Action::Snapshot(snapshot) => self.snapshot(snapshot).await,
-            Action::ApiOutage(time) => self.ops.api_outage(*time).await.map_err(|trouble| Failure::Step {
+            Action::ApiOutage(time) => self.ops.api_outage(*time).await.map_err(|error| StepFailure::Step {
                 code: "infra/fault-failed",
                 class: Class::Infrastructure,
-                expected: format!("an API server that answers nobody for {time}, and then again"),
-                seen: trouble.to_string(),
+                expected: format!("the API server is unavailable for {time} and then recovers"),
+                seen: error.to_string(),
             }),
             Action::Upgrade(upgrade) => self.upgrade(upgrade).await,
-            Action::Membership(membership) => self.membership(membership).await,
+            Action::Membership(membership) => self.change_membership(membership).await,
             Action::Expect(expect) => {
-                // `never` is judged at the end, and a log may be looked for from the first line on.
-                if expect.window == Window::Never && !matches!(expect.what, What::Halt { .. }) {
+                // `never` is judged at the end of the run, and logs are searched from their first line.
+                if expect.window == Window::Never && !matches!(expect.what, Condition::Halt { .. }) {
                     return Ok(());
                 }
-                let answer = self.desk.ask(|reply| Message::Answer(step.index, reply));
+                let answer = self.engine.query(|reply| Message::StepResult(step.index, reply));
                 let reading = self.logs.as_ref().map(|logs| logs.read_at_deadline(step.index, expect));
                 let answer = tokio::select! {
                     answer = answer => answer,
                     Some(never) = OptionFuture::from(reading) => match never {},
-                    never = self.told(step.index, expect) => match never {},
+                    never = self.poll_for_expectation(step.index, expect) => match never {},
                 };
                 match answer {
-                    Answer::Met(_) | Answer::Inconclusive(_) | Answer::Pending(_) => Ok(()),
-                    Answer::Failed(_) => Err(Failure::Judged),
+                    StepOutcome::Met(_) | StepOutcome::Inconclusive(_) | StepOutcome::Pending(_) => Ok(()),
+                    StepOutcome::Failed(_) => Err(StepFailure::Judged),
                 }
             }
         }
     }
 
-    /// Asks for evictions that the disruption budget has to refuse.
-    async fn evict(&self, nodes: &[NodeName]) -> Result<(), Failure> {
+    /// Requests evictions that the disruption budget must block.
+    async fn evict(&self, nodes: &[NodeName]) -> Result<(), StepFailure> {
         for node in nodes {
-            let expected = format!("the disruption budget refuses to let {node} go");
-            match self.ops.remove(node, Removal::Evict).await {
-                Err(trouble) if trouble.code == "infra/eviction-refused" => {}
-                Err(trouble) => {
-                    return Err(Failure::Step {
+            let expected = format!("the disruption budget blocks the eviction of {node}");
+            match self.ops.remove_pod(node, Removal::Evict).await {
+                Err(error) if error.code == "infra/eviction-refused" => {}
+                Err(error) => {
+                    return Err(StepFailure::Step {
                         code: "infra/fault-failed",
                         class: Class::Infrastructure,
                         expected,
-                        seen: trouble.to_string(),
+                        seen: error.to_string(),
                     });
                 }
                 Ok(()) => {
-                    return Err(Failure::Step {
+                    return Err(StepFailure::Step {
                         code: "expect/not-refused",
                         class: Class::ExpectationFailed,
                         expected,
@@ -840,123 +852,133 @@ impl Network {
         Ok(())
     }
 
-    /// Drains machines, one after the other, for nodes that the disruption budget has to keep there; then each takes pods again.
-    async fn drain_refused(&self, step: &Step, nodes: &[NodeName]) -> Result<(), Failure> {
+    /// Drains the nodes' cluster nodes one at a time, expects the disruption budget to block each drain, and uncordons
+    /// them.
+    async fn expect_blocked_drain(&self, step: &Step, nodes: &[NodeName]) -> Result<(), StepFailure> {
         let id = format!("refused-{}", step.index + 1);
         for node in nodes {
-            let expected = format!("the disruption budget refuses for {REFUSED} to let {node} go from its machine");
+            let expected = format!("the disruption budget blocks the drain of {node} for {BLOCKED_DRAIN_TIME}");
             let drained = self
                 .ops
-                .strike_machines(&id, std::slice::from_ref(node), MachineStrike::Drain(REFUSED))
+                .disrupt_kube_nodes(
+                    &id,
+                    std::slice::from_ref(node),
+                    KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME),
+                )
                 .await;
-            let restored = self.ops.restore_machines(&id).await;
-            let (code, class, seen) = match (drained, restored) {
+            let restored = self.ops.restore_kube_nodes(&id).await;
+            let (code, class, observed) = match (drained, restored) {
                 (Ok(()), _) => (
                     "expect/not-refused",
                     Class::ExpectationFailed,
                     "it was evicted".to_owned(),
                 ),
-                (Err(trouble), _) if trouble.code != "infra/eviction-refused" => {
-                    ("infra/fault-failed", Class::Infrastructure, trouble.to_string())
+                (Err(error), _) if error.code != "infra/eviction-refused" => {
+                    ("infra/fault-failed", Class::Infrastructure, error.to_string())
                 }
-                (Err(_), Err(trouble)) => ("infra/revert-failed", Class::Infrastructure, trouble.to_string()),
+                (Err(_), Err(error)) => ("infra/revert-failed", Class::Infrastructure, error.to_string()),
                 (Err(_), Ok(())) => continue,
             };
-            return Err(Failure::Step {
+            return Err(StepFailure::Step {
                 code,
                 class,
                 expected,
-                seen,
+                seen: observed,
             });
         }
         Ok(())
     }
 
-    async fn inject(&self, fault: &Fault) -> Result<(), Failure> {
+    async fn inject(&self, fault: &Fault) -> Result<(), StepFailure> {
         if let FaultKind::Halt(proposal) = &fault.kind {
             return self.halt(fault, proposal).await;
         }
-        let broken = |seen| Failure::Step {
+        let broken = |observed| StepFailure::Step {
             code: "infra/fault-failed",
             class: Class::Infrastructure,
-            expected: format!("the effect of {} ({}) is seen", fault.id, fault.kind.word()),
-            seen,
+            expected: format!("the effect of {} ({}) is verified", fault.id, fault.kind.keyword()),
+            seen: observed,
         };
-        let targets = self.targets_now(fault).await.map_err(broken)?;
+        let targets = self.resolve_targets(fault).await.map_err(broken)?;
         let injected = self
             .faults
-            .ask(|reply| Request::Inject(fault.clone(), targets, reply))
+            .request(|reply| Request::Inject(fault.clone(), targets, reply))
             .await;
         injected.and_then(|injected| injected).map_err(broken)
     }
 
-    /// Whom a fault strikes now.
-    pub(super) async fn targets_now(&self, fault: &Fault) -> Result<Vec<NodeName>, String> {
+    /// Resolves a fault's current targets.
+    pub(super) async fn resolve_targets(&self, fault: &Fault) -> Result<Vec<NodeName>, String> {
         match &fault.targets {
             Targets::Nodes(nodes) => Ok(nodes.clone()),
             Targets::Leader { among } => Ok(vec![self.leader(among).await?]),
         }
     }
 
-    /// The proposer of the moment, once it is one of these.
+    /// Waits until the proposer is one of `among`, and returns it.
     async fn leader(&self, among: &[NodeName]) -> Result<NodeName, String> {
         let keys = validators(&self.plan, &lock(&self.keys));
-        until(FIND_LEADER, || async {
+        poll_until(LEADER_TIMEOUT, || async {
             let address = self.proposer().await?;
             let leader = keys.get(&address.to_uppercase()).cloned().unwrap_or(address);
             if among.contains(&leader) {
                 return Ok(leader);
             }
-            Err(format!("{leader} proposes, which is none of {}", among.join(", ")))
+            Err(format!(
+                "the proposer is {leader}, which is not one of {}",
+                among.join(", ")
+            ))
         })
         .await
     }
 
-    /// Whom the nodes say to propose now.
+    /// Returns the address of the current proposer, as the nodes report it.
     async fn proposer(&self) -> Result<String, String> {
         let ask = |rpc: &Rpc| {
             let rpc = rpc.clone();
-            async move { tokio::time::timeout(LEADER.duration(), rpc.leader()).await }
+            async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await }
         };
-        let mut asked: FuturesUnordered<_> = self.rpc.values().map(ask).collect();
-        let (mut said, mut seen) = (Vec::new(), "no node says in time who proposes".to_owned());
-        while let Some(answer) = asked.next().await {
+        let mut responses: FuturesUnordered<_> = self.rpc.values().map(ask).collect();
+        let (mut reports, mut observed) = (Vec::new(), "no node reported the proposer in time".to_owned());
+        while let Some(answer) = responses.next().await {
             match answer {
-                Ok(Ok(leader)) => said.push(leader),
-                Ok(Err(error)) => seen = error.to_string(),
+                Ok(Ok(leader)) => reports.push(leader),
+                Ok(Err(error)) => observed = error.to_string(),
                 Err(_late) => {}
             }
-            // Nobody has to be waited for then.
-            if let Some((leader, votes)) = agreed(&said)
+            // A majority makes the remaining responses unnecessary.
+            if let Some((leader, votes)) = agreed_proposer(&reports)
                 && 2 * votes > self.rpc.len()
             {
                 return Ok(leader.address.clone());
             }
         }
-        agreed(&said).map(|(leader, _)| leader.address.clone()).ok_or(seen)
+        agreed_proposer(&reports)
+            .map(|(leader, _)| leader.address.clone())
+            .ok_or(observed)
     }
 }
 
-/// What the nodes say of the proposer: of all that two or more say alike what is of the latest round, and how many say it. So neither one that is cut off or far behind
-/// is believed, nor one that makes a height up; where no two agree, the latest counts.
-fn agreed(said: &[Leader]) -> Option<(&Leader, usize)> {
-    let votes = |leader: &Leader| said.iter().filter(|other| *other == leader).count();
-    let all = said.iter().map(|leader| (leader, votes(leader)));
+/// Returns the proposer of the latest round on which at least two nodes agree, and their number. This ignores a node
+/// that is cut off, lags or lies. If no two agree, the latest report wins.
+fn agreed_proposer(reports: &[Leader]) -> Option<(&Leader, usize)> {
+    let votes = |leader: &Leader| reports.iter().filter(|other| *other == leader).count();
+    let all = reports.iter().map(|leader| (leader, votes(leader)));
     all.max_by_key(|(leader, votes)| (*votes > 1, leader.height, leader.round))
 }
 
-fn finished(id: &str, ended: Result<Result<(), Stop>, tokio::task::JoinError>) -> Result<(), Stop> {
+fn background_result(id: &str, ended: Result<Result<(), Abort>, tokio::task::JoinError>) -> Result<(), Abort> {
     ended.unwrap_or_else(|error| {
-        Err(Stop::Trouble(Trouble {
+        Err(Abort::InfraError(InfraError {
             code: "infra/internal".to_owned(),
             node: None,
-            expected: format!("the background step {id} runs to its end"),
-            seen: format!("{error}; this is a bug of trialnet"),
+            expected: format!("the background step {id} runs to completion"),
+            seen: format!("{error}; this is a bug in trialnet"),
         }))
     })
 }
 
-/// The observer that runs beside the nodes, where the file asks for one.
+/// Returns the in-cluster observer, if the scenario requests one.
 pub fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) -> Option<Observer> {
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;
@@ -968,7 +990,7 @@ pub fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) ->
         depth,
         initial_height,
         targets: _,
-    } = observing(plan, &rendered.keys, Vec::new());
+    } = observer_config(plan, &rendered.keys, Vec::new());
     let settings = Settings {
         protocol: observe::pod::PROTOCOL,
         dialect: adapter.dialect(&plan.network),
@@ -981,24 +1003,24 @@ pub fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) ->
     let target = |spec: &NodeSpec| (spec.name.clone(), RPC.to_owned());
     Some(Observer {
         targets: rendered.nodes.iter().map(target).collect(),
-        settings: serde_json::to_value(settings).expect("settings have only text keys"),
+        settings: serde_json::to_value(settings).expect("settings have only string keys"),
     })
 }
 
-/// What the observer looks at, and how often.
-fn observing(plan: &Plan, keys: &ForeignKeys, targets: Vec<observe::Target>) -> observe::Config {
+/// Returns the observer's configuration.
+fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<observe::Target>) -> observe::Config {
     let interval = plan.poll_interval();
     observe::Config {
         targets,
         interval,
         timeout: Ms::secs(2),
         validators: validators(plan, keys),
-        depth: effects::depth(plan),
+        depth: effects::finality_depth(plan),
         initial_height: plan.network.initial_height,
     }
 }
 
-/// What each node is at first.
+/// Returns the initial revision of each node.
 pub(super) fn revisions(plan: &Plan) -> BTreeMap<NodeName, Revision> {
     let at_first = |node: &trialnet_model::Node| Revision {
         version: node.version.clone(),
@@ -1008,8 +1030,8 @@ pub(super) fn revisions(plan: &Plan) -> BTreeMap<NodeName, Revision> {
     nodes.map(|node| (node.name.clone(), at_first(node))).collect()
 }
 
-/// Node names by validator address, upper-case hex.
-fn validators(plan: &Plan, keys: &ForeignKeys) -> BTreeMap<String, NodeName> {
+/// Returns the node names by validator address, in upper-case hex.
+fn validators(plan: &Plan, keys: &ExternalKeys) -> BTreeMap<String, NodeName> {
     if !plan.network.knows_keys() {
         return BTreeMap::new();
     }
@@ -1025,27 +1047,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_cut_off_or_makes_things_up_names_no_leader() {
-        let says = |height, round, address: &str| Leader {
+    fn isolated_or_lying_nodes_do_not_decide_the_proposer() {
+        let report = |height, round, address: &str| Leader {
             height,
             round,
             address: address.to_owned(),
         };
-        let told = |said: &[Leader]| agreed(said).map(|(leader, votes)| (leader.address.clone(), votes));
-        let (old, now) = (says(5, 3, "OLD"), says(90, 0, "NOW"));
-        assert_eq!(told(&[]), None);
+        let majority =
+            |reports: &[Leader]| agreed_proposer(reports).map(|(leader, votes)| (leader.address.clone(), votes));
+        let (old, now) = (report(5, 3, "OLD"), report(90, 0, "NOW"));
+        assert_eq!(majority(&[]), None);
         assert_eq!(
-            told(&[old.clone(), now.clone(), now.clone()]),
+            majority(&[old.clone(), now.clone(), now.clone()]),
             Some(("NOW".to_owned(), 2))
         );
-        // Two that were cut off together, and others on their way to the next height.
-        let next = says(91, 0, "NEXT");
+        // Two nodes were cut off together, and the others are moving to the next height.
+        let next = report(91, 0, "NEXT");
         let split = [old.clone(), old.clone(), now.clone(), next.clone(), next, now.clone()];
-        assert_eq!(told(&split), Some(("NEXT".to_owned(), 2)));
+        assert_eq!(majority(&split), Some(("NEXT".to_owned(), 2)));
         assert_eq!(
-            told(&[says(u64::MAX, 0, "LIAR"), now.clone(), now.clone()]),
+            majority(&[report(u64::MAX, 0, "LIAR"), now.clone(), now.clone()]),
             Some(("NOW".to_owned(), 2))
         );
-        assert_eq!(told(&[old, now]), Some(("NOW".to_owned(), 1)));
+        assert_eq!(majority(&[old, now]), Some(("NOW".to_owned(), 1)));
     }
 }

@@ -1,61 +1,62 @@
-//! Upgrades: batch by batch to another version, each through its gate; and back, where that fails and the file says so.
+//! Upgrades nodes in batches, each with a gate, and rolls back on failure if the scenario requests it.
 
 use std::collections::BTreeMap;
 
 use futures::future::{join_all, try_join_all};
 use trialnet_chain::{ChainAdapter, ChainError, RPC, Rendered, validator_key};
-use trialnet_judge::GateSeen;
-use trialnet_model::error::Trouble;
+use trialnet_judge::GateStatus;
+use trialnet_model::error::InfraError;
 use trialnet_model::record::{FaultState, Record, UpgradeState};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Settings, Upgrade};
 use trialnet_model::verdict::Class;
-use trialnet_model::volume::Copying;
+use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{Fault, Ms, NodeName, Plan, STOP_GRACE};
 
 use super::faults::Request;
-use super::probe::{Away, Prober, until};
-use super::steps::{Failure, Network};
-use super::{Desk, Message, lock, snapshots};
+use super::probe::{Prober, StartFailure, poll_until};
+use super::steps::{Network, StepFailure};
+use super::{EngineHandle, Message, lock, snapshots};
 
-/// How long the judge has to hear of what was seen already.
-const HEARD: Ms = Ms(2000);
+/// How long to wait for the judge to receive an exit that a probe has already seen.
+const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
 
-/// What nodes are after each upgrade that moves them, by its id; by [`AT_FIRST`] what they are before any.
-pub(crate) type Later = BTreeMap<(NodeName, String), NodeSpec>;
+/// The spec of each node after each upgrade, by upgrade ID; [`INITIAL`] keys the initial spec.
+pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
 
-/// What stands for the id of an upgrade where there was none.
-const AT_FIRST: &str = "";
+/// The upgrade ID that stands for the initial state.
+const INITIAL: &str = "";
 
-/// What a node is now.
+/// The current version of a node, and its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Revision {
     /// Its version.
     pub(super) version: String,
-    /// The upgrade that made it so, or [`AT_FIRST`].
-    pub(super) by: String,
+    /// The upgrade that produced it, or [`INITIAL`].
+    pub(super) upgrade: String,
 }
 
-/// Renders the nodes that a plan upgrades as what each upgrade makes of them, settings of earlier ones included. `render` makes the nodes of a plan.
+/// Renders each upgraded node after each upgrade, including the settings of earlier ones. `render` renders the nodes of
+/// a plan.
 ///
 /// # Errors
-/// What cannot be rendered.
-pub fn later(
+/// Rendering fails.
+pub fn render_upgrades(
     plan: &Plan,
     rendered: &Rendered,
     halt_key: Option<&str>,
     render: impl Fn(&Plan) -> Result<Rendered, ChainError>,
-) -> Result<Later, ChainError> {
-    let mut all = Later::new();
+) -> Result<UpgradeSpecs, ChainError> {
+    let mut all = UpgradeSpecs::new();
     let mut keep = |by: &str, specs: &[NodeSpec], more: &BTreeMap<NodeName, Settings>, moved: &dyn Fn(&str) -> bool| {
         for spec in specs.iter().filter(|spec| moved(&spec.name)) {
-            // Wherever one is moved it has been started before.
+            // A node is always started before it is upgraded.
             let mut spec = NodeSpec {
                 started: true,
                 ..spec.clone()
             };
             if let Some(Settings { env, args, .. }) = more.get(&spec.name) {
-                // Of several components the one that is the node to others.
+                // Settings apply only to the component that serves RPC.
                 for component in spec
                     .components
                     .iter_mut()
@@ -74,7 +75,7 @@ pub fn later(
     };
     let mut now = plan.clone();
     let mut more: BTreeMap<NodeName, Settings> = BTreeMap::new();
-    keep(AT_FIRST, &rendered.nodes, &more, &moved_ever);
+    keep(INITIAL, &rendered.nodes, &more, &moved_ever);
     let mut before = BTreeMap::new();
     for (step, upgrade) in plan.upgrades() {
         let moves = |name: &str| upgrade.nodes().any(|node| node == name);
@@ -104,7 +105,7 @@ pub fn later(
                     let mut all = plan.upgrades().filter(|(at, _)| after(at.index));
                     all.find_map(|(_, other)| other.halt.filter(|_| other.nodes().any(|name| *name == node.name)))
                 };
-                // Where no step lets it end, the key is the file's own.
+                // If no step halts the node, the scenario's own value of the key is kept.
                 match (halts(&|at| at > step.index), halts(&|_| true)) {
                     (Some(height), _) => drop(node.config.insert(key.to_owned(), height.into())),
                     (None, Some(_)) => drop(node.config.remove(key)),
@@ -116,7 +117,7 @@ pub fn later(
             && let (Some(from), Some(to)) = (now.node_index(from), now.node_index(to))
         {
             let nodes = &mut now.network.nodes;
-            let keys = (nodes[from].key_of().clone(), nodes[to].key_of().clone());
+            let keys = (nodes[from].key_owner().clone(), nodes[to].key_owner().clone());
             (nodes[to].signs_as, nodes[from].signs_as) = (Some(keys.0), Some(keys.1));
         }
         keep(&upgrade.id, &render(&now)?.nodes, &more, &moves);
@@ -124,99 +125,99 @@ pub fn later(
     Ok(all)
 }
 
-/// The texts in nodes' logs by which their programs say that they are broken, where the plan needs them as evidence.
-pub(super) fn alarms(plan: &Plan, adapter: &dyn ChainAdapter) -> &'static [&'static str] {
+/// Returns the chain's fatal log patterns, if the plan needs them as evidence.
+pub(super) fn fatal_log_patterns(plan: &Plan, adapter: &dyn ChainAdapter) -> &'static [&'static str] {
     if plan.upgrades().next().is_some() {
-        adapter.alarms()
+        adapter.fatal_log_patterns()
     } else {
         &[]
     }
 }
 
-/// A node on its way from one version to another.
+/// The version change of one node.
 #[derive(Clone, Debug)]
-pub(super) struct Move {
+pub(super) struct NodeUpgrade {
     /// The step's id.
     id: String,
     node: NodeName,
     from: String,
     to: String,
-    back: bool,
-    /// What it calls itself afterwards; `None`: that is not known.
-    called: Option<String>,
-    /// What it has to tell of its genesis afterwards, where that is another than before.
+    rollback: bool,
+    /// The version string that it must report afterwards; `None` if unknown.
+    expected_version: Option<String>,
+    /// The genesis that it must report afterwards, if that changes.
     genesis: Option<String>,
     spec: NodeSpec,
-    /// It stops by itself before.
-    stop: Option<Stop>,
-    /// Its consensus key changes places with another's, and with it these files, in which it remembers what it has signed.
-    with_key: Option<&'static [&'static str]>,
-    /// Its data are copied before it moves, and the copy is put back on the way back, but for these files, in which it remembers what it has signed.
-    copies: Option<&'static [&'static str]>,
+    /// Set if it halts on its own first.
+    stop: Option<ExpectedHalt>,
+    /// For a key swap, the signing state files that move with the key.
+    key_files: Option<&'static [&'static str]>,
+    /// Set if a snapshot is saved before the upgrade and restored on rollback: the signing state files to preserve.
+    snapshot: Option<&'static [&'static str]>,
 }
 
-/// How a node stops by itself before it is replaced.
+/// The halt that a node must reach on its own before it is upgraded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stop {
-    /// With the block of this height as its last.
+pub(super) struct ExpectedHalt {
+    /// The height of its last block.
     pub(super) height: u64,
-    /// At the latest after this time.
+    /// The timeout.
     pub(super) within: Ms,
-    /// Its process ends; else it stands still, and goes on to answer.
-    pub(super) ends: bool,
+    /// Whether its process exits; otherwise it halts but keeps responding.
+    pub(super) exits: bool,
 }
 
-/// Why a batch did not get where it should.
+/// The failure of a batch.
 #[derive(Debug)]
-pub(super) enum Unmoved {
-    /// Something outside the chain failed; unless it is said here only, it is in the records.
-    Undone(String),
-    /// The nodes, or the network with them, did not do what they have to: what each of them did not, or what they all together.
-    Failed(Vec<Shortfall>),
+pub(super) enum BatchError {
+    /// Something outside the chain failed. It may already have been recorded.
+    Infrastructure(String),
+    /// Checks failed, for single nodes or for the whole batch.
+    Failed(Vec<FailedCheck>),
 }
 
-/// What a batch did not do.
+/// A check that a batch failed.
 #[derive(Clone, Debug)]
-pub(super) struct Shortfall {
+pub(super) struct FailedCheck {
     code: &'static str,
-    /// `None`: all nodes of the batch together.
+    /// The node; `None` for the whole batch.
     node: Option<NodeName>,
     expected: String,
-    seen: String,
+    observed: String,
 }
 
 impl Network {
-    /// Moves nodes to another version, and back if that fails and the file says so.
-    pub(super) async fn upgrade(&self, upgrade: &Upgrade) -> Result<(), Failure> {
+    /// Upgrades the nodes, and rolls back on failure if the scenario requests it.
+    pub(super) async fn upgrade(&self, upgrade: &Upgrade) -> Result<(), StepFailure> {
         if let Some(proposal) = &upgrade.proposal {
-            self.pass(&upgrade.id, proposal, &Vec::from_iter(upgrade.nodes()))
+            self.pass_proposal(&upgrade.id, proposal, &Vec::from_iter(upgrade.nodes()))
                 .await?;
         }
         let mut done: Vec<&Batch> = Vec::new();
         for batch in &upgrade.batches {
-            if self.is_back(upgrade, batch) {
+            if self.is_rolled_back(upgrade, batch) {
                 continue;
             }
             if !done.is_empty() {
                 tokio::time::sleep(upgrade.pause.duration()).await;
             }
-            let mut moves = self.forth(upgrade, batch)?;
-            if let Some(height) = upgrade.stops_at() {
-                let stop = Stop {
+            let mut moves = self.plan_upgrade(upgrade, batch)?;
+            if let Some(height) = upgrade.halt_height() {
+                let stop = ExpectedHalt {
                     height,
-                    within: self.until_height(height).await,
-                    ends: upgrade.halt.is_some(),
+                    within: self.height_timeout(height).await,
+                    exits: upgrade.halt.is_some(),
                 };
                 moves.iter_mut().for_each(|one| one.stop = Some(stop));
             }
             done.push(batch);
-            let failure = match Box::pin(self.move_batch(&batch.forth, &moves, upgrade.gate)).await {
+            let failure = match Box::pin(self.upgrade_batch(&batch.forth, &moves, upgrade.gate)).await {
                 Ok(()) => {
-                    upgrade.keys.iter().for_each(|keys| self.keys_moved(keys));
+                    upgrade.keys.iter().for_each(|keys| self.swap_known_keys(keys));
                     continue;
                 }
-                Err(Unmoved::Undone(seen)) => return Err(undone(upgrade, seen)),
-                Err(Unmoved::Failed(shortfalls)) => failed(shortfalls, None),
+                Err(BatchError::Infrastructure(observed)) => return Err(infra_failure(upgrade, observed)),
+                Err(BatchError::Failed(failures)) => batch_failure(failures, None),
             };
             if upgrade.on_failure != OnFailure::Stop {
                 Box::pin(self.roll_back(upgrade, &done)).await?;
@@ -226,16 +227,16 @@ impl Network {
         Ok(())
     }
 
-    /// Whether there is nothing to take back of a batch of a `rollback` step: the upgrade failed before it came to these nodes, or went back by itself.
-    /// To stop them all the same, beside the one on which it failed, could cost the network its quorum.
-    fn is_back(&self, upgrade: &Upgrade, batch: &Batch) -> bool {
-        let before = lock(&self.before);
+    /// Returns whether a batch of a `rollback` step has nothing to undo, because the upgrade never reached it or was
+    /// rolled back automatically. Stopping these nodes in addition to the failed one could cost the quorum.
+    fn is_rolled_back(&self, upgrade: &Upgrade, batch: &Batch) -> bool {
+        let before = lock(&self.previous_revisions);
         let moved = |of: &String| (batch.nodes().iter()).any(|node| before.contains_key(&(of.clone(), node.clone())));
         upgrade.undoes.as_ref().is_some_and(|of| !moved(of))
     }
 
-    /// From now on whoever asks for a node's consensus key gets the one that it has, and a power that was asked for a key goes with it.
-    fn keys_moved(&self, KeyMove { from, to, .. }: &KeyMove) {
+    /// Swaps the two nodes' consensus keys, and their pending power requests, in the engine's state.
+    fn swap_known_keys(&self, KeyMove { from, to, .. }: &KeyMove) {
         let mut keys = lock(&self.keys);
         let of = |node| validator_key(&self.plan, &keys, node);
         if let (Some(old), Some(new)) = (of(from), of(to)) {
@@ -251,273 +252,303 @@ impl Network {
         );
     }
 
-    /// How long the chain may take to a height: three times as long as its blocks do, and the limit of a start besides.
-    pub(super) async fn until_height(&self, height: u64) -> Ms {
-        let left = height.saturating_sub(self.desk.ask(Message::Missing).await.quorum_height);
+    /// Returns the timeout for reaching a height: three times the block time per block, plus the start timeout.
+    pub(super) async fn height_timeout(&self, height: u64) -> Ms {
+        let left = height.saturating_sub(self.engine.query(Message::Missing).await.quorum_height);
         let blocks = self.plan.network.block_time.0.saturating_mul(left);
         Ms(blocks.saturating_mul(3)) + self.plan.limits.start
     }
 
-    /// Moves batches back to what their nodes were at first, the last one first. Ends at the first that does not get there: to take more nodes away
-    /// could cost the network its quorum.
-    async fn roll_back(&self, upgrade: &Upgrade, done: &[&Batch]) -> Result<(), Failure> {
+    /// Rolls batches back, last one first. Stops at the first failure, because taking more nodes down could cost the
+    /// quorum.
+    async fn roll_back(&self, upgrade: &Upgrade, done: &[&Batch]) -> Result<(), StepFailure> {
         for batch in done.iter().rev() {
-            let moves = self.back(upgrade, batch)?;
-            match Box::pin(self.move_batch(&batch.back, &moves, upgrade.gate)).await {
-                Ok(()) => lock(&self.before).retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node)),
-                Err(Unmoved::Undone(seen)) => return Err(undone(upgrade, seen)),
-                Err(Unmoved::Failed(shortfalls)) => return Err(failed(shortfalls, Some(ROLLBACK_FAILED))),
+            let moves = self.plan_rollback(upgrade, batch)?;
+            match Box::pin(self.upgrade_batch(&batch.back, &moves, upgrade.gate)).await {
+                Ok(()) => lock(&self.previous_revisions)
+                    .retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node)),
+                Err(BatchError::Infrastructure(observed)) => return Err(infra_failure(upgrade, observed)),
+                Err(BatchError::Failed(failures)) => return Err(batch_failure(failures, Some(ROLLBACK_FAILED))),
             }
         }
         Ok(())
     }
 
-    /// The way of a batch to the new version. What each node is before is remembered as what it may have to go back to.
-    fn forth(&self, upgrade: &Upgrade, batch: &Batch) -> Result<Vec<Move>, Failure> {
+    /// Plans the upgrade of a batch, and stores each node's previous revision for a rollback.
+    fn plan_upgrade(&self, upgrade: &Upgrade, batch: &Batch) -> Result<Vec<NodeUpgrade>, StepFailure> {
         let mut revisions = lock(&self.revisions);
         let moves = batch.nodes().iter().map(|node| {
             let to = Revision {
                 version: upgrade.to.clone(),
-                by: upgrade.id.clone(),
+                upgrade: upgrade.id.clone(),
             };
             let from = revisions.insert(node.clone(), to.clone()).unwrap_or_default();
-            lock(&self.before).insert((upgrade.id.clone(), node.clone()), from.clone());
-            self.one(upgrade, node, (from, to), Some(upgrade.expect_version.clone()), false)
+            lock(&self.previous_revisions).insert((upgrade.id.clone(), node.clone()), from.clone());
+            self.plan_node(upgrade, node, (from, to), Some(upgrade.expect_version.clone()), false)
         });
         moves.collect()
     }
 
-    fn back(&self, upgrade: &Upgrade, batch: &Batch) -> Result<Vec<Move>, Failure> {
+    fn plan_rollback(&self, upgrade: &Upgrade, batch: &Batch) -> Result<Vec<NodeUpgrade>, StepFailure> {
         let mut revisions = lock(&self.revisions);
         let moves = batch.nodes().iter().map(|node| {
-            let to = lock(&self.before).get(&(upgrade.id.clone(), node.clone())).cloned();
+            let to = lock(&self.previous_revisions)
+                .get(&(upgrade.id.clone(), node.clone()))
+                .cloned();
             let to = to.unwrap_or_default();
             let from = revisions.insert(node.clone(), to.clone()).unwrap_or_default();
             let version = self.plan.versions.get(&to.version);
-            let called = version.and_then(|version| version.reports.clone());
-            self.one(upgrade, node, (from, to), called, true)
+            let expected_version = version.and_then(|version| version.reports.clone());
+            self.plan_node(upgrade, node, (from, to), expected_version, true)
         });
         moves.collect()
     }
 
-    fn one(
+    fn plan_node(
         &self,
         upgrade: &Upgrade,
         node: &NodeName,
         (from, to): (Revision, Revision),
-        called: Option<String>,
+        expected_version: Option<String>,
         back: bool,
-    ) -> Result<Move, Failure> {
-        let spec = self.later.get(&(node.clone(), to.by)).cloned();
-        let spec = spec.ok_or_else(|| undone(upgrade, format!("nobody has made {node} as version {}", to.version)))?;
-        let signed = self.adapter.signed().unwrap_or_default();
-        let before = self.later.get(&(node.clone(), from.by));
-        let before = before.and_then(|spec| self.adapter.genesis_given(spec));
-        Ok(Move {
+    ) -> Result<NodeUpgrade, StepFailure> {
+        let spec = self.upgrade_specs.get(&(node.clone(), to.upgrade)).cloned();
+        let spec = spec.ok_or_else(|| {
+            infra_failure(
+                upgrade,
+                format!("no spec was rendered for {node} at version {}", to.version),
+            )
+        })?;
+        let signed = self.adapter.signing_state_files().unwrap_or_default();
+        let before = self.upgrade_specs.get(&(node.clone(), from.upgrade));
+        let before = before.and_then(|spec| self.adapter.configured_genesis(spec));
+        Ok(NodeUpgrade {
             id: upgrade.id.clone(),
             node: node.clone(),
             from: from.version,
             to: to.version,
-            back,
-            called,
+            rollback: back,
+            expected_version,
             genesis: self
                 .adapter
-                .genesis_given(&spec)
+                .configured_genesis(&spec)
                 .filter(|now| Some(now) != before.as_ref()),
             spec,
             stop: None,
-            with_key: self.adapter.moves_with_key().filter(|_| upgrade.keys.is_some()),
-            copies: (upgrade.on_failure == OnFailure::Restore).then_some(signed),
+            key_files: self.adapter.files_moved_with_key().filter(|_| upgrade.keys.is_some()),
+            snapshot: (upgrade.on_failure == OnFailure::Restore).then_some(signed),
         })
     }
 
     /// Replaces the nodes of a batch, and waits for its gate.
-    async fn move_batch(&self, fault: &Fault, moves: &[Move], gate: Gate) -> Result<(), Unmoved> {
-        // Other faults may strike meanwhile, also these nodes: whoever is down for one comes back first.
+    async fn upgrade_batch(&self, fault: &Fault, moves: &[NodeUpgrade], gate: Gate) -> Result<(), BatchError> {
+        // Wait for nodes that concurrent faults keep down.
         let nodes = fault.targets.nodes().to_vec();
-        let free = |reply| Message::Free(nodes.clone(), reply);
-        if self.desk.ask_within(self.plan.limits.start, free).await.is_none() {
-            let seen = format!("{} did not become free of other faults", nodes.join(", "));
-            return Err(Unmoved::Undone(seen));
+        let free = |reply| Message::Unaffected(nodes.clone(), reply);
+        if self.engine.query_within(self.plan.limits.start, free).await.is_none() {
+            let observed = format!("{} did not recover from other faults in time", nodes.join(", "));
+            return Err(BatchError::Infrastructure(observed));
         }
-        let (asked, all) = (fault.clone(), moves.to_vec());
-        let replaced = self.faults.ask(|reply| Request::Replace(asked, all, reply)).await;
+        let (request, all) = (fault.clone(), moves.to_vec());
+        let replaced = self.faults.request(|reply| Request::Replace(request, all, reply)).await;
         let outcome = async {
-            replaced.map_err(Unmoved::Undone)??;
-            // First, since it tells best why a node does not answer.
-            let height = self.gate(fault, gate).await?;
-            let others = join_all(moves.iter().map(|one| self.other_genesis(one))).await;
-            let others: Vec<Shortfall> = others.into_iter().flatten().collect();
+            replaced.map_err(BatchError::Infrastructure)??;
+            // Check the gate first, because it best explains why a node does not respond.
+            let height = self.wait_for_gate(fault, gate).await?;
+            let others = join_all(moves.iter().map(|one| self.check_genesis(one))).await;
+            let others: Vec<FailedCheck> = others.into_iter().flatten().collect();
             if !others.is_empty() {
-                return Err(Unmoved::Failed(others));
+                return Err(BatchError::Failed(others));
             }
             Ok(height)
         };
         match outcome.await {
             Ok(height) => {
                 for one in moves {
-                    one.record(&self.desk, UpgradeState::Gated { height });
+                    one.record(&self.engine, UpgradeState::Gated { height });
                 }
                 Ok(())
             }
-            Err(Unmoved::Failed(shortfalls)) => {
-                for shortfall in &shortfalls {
-                    let missed = |one: &&Move| shortfall.node.as_ref().is_none_or(|node| *node == one.node);
+            Err(BatchError::Failed(failures)) => {
+                for failure in &failures {
+                    let missed = |one: &&NodeUpgrade| failure.node.as_ref().is_none_or(|node| *node == one.node);
                     for one in moves.iter().filter(missed) {
-                        self.missed(one, shortfall.clone()).await;
+                        self.record_failed_check(one, failure.clone()).await;
                     }
                 }
-                Err(Unmoved::Failed(shortfalls))
+                Err(BatchError::Failed(failures))
             }
             Err(undone) => Err(undone),
         }
     }
 
-    /// Asks a node whose genesis was changed by which one it runs; what it said, if not that.
-    async fn other_genesis(&self, one: &Move) -> Option<Shortfall> {
+    /// Checks that a node whose genesis was changed reports the new one.
+    async fn check_genesis(&self, one: &NodeUpgrade) -> Option<FailedCheck> {
         let (given, rpc) = (one.genesis.as_ref()?, self.rpc.get(&one.node)?);
-        let ask = || async { self.adapter.genesis_told(rpc).await.map_err(|error| error.to_string()) };
-        let seen = match until(self.plan.limits.start, ask).await {
+        let ask = || async {
+            self.adapter
+                .reported_genesis(rpc)
+                .await
+                .map_err(|error| error.to_string())
+        };
+        let observed = match poll_until(self.plan.limits.start, ask).await {
             Ok(reports) if reports == *given => {
-                one.record(&self.desk, UpgradeState::Genesis { reports });
+                one.record(&self.engine, UpgradeState::Genesis { reports });
                 return None;
             }
-            Ok(reports) => format!("it says: {reports}"),
-            Err(seen) => format!("it does not say: {seen}"),
+            Ok(reports) => format!("it reports: {reports}"),
+            Err(observed) => format!("it does not report its genesis: {observed}"),
         };
-        Some(Shortfall {
+        Some(FailedCheck {
             code: "upgrade/genesis",
             node: Some(one.node.clone()),
-            expected: format!("{} runs by the genesis that it was given: {given}", one.node),
-            seen,
+            expected: format!("{} runs with the new genesis: {given}", one.node),
+            observed,
         })
     }
 
-    /// Records what a node did not do.
-    async fn missed(&self, one: &Move, shortfall: Shortfall) {
-        let Shortfall {
-            code, expected, seen, ..
-        } = shortfall;
+    /// Records a node's failed check.
+    async fn record_failed_check(&self, one: &NodeUpgrade, failure: FailedCheck) {
+        let FailedCheck {
+            code,
+            expected,
+            observed,
+            ..
+        } = failure;
         if code == EXITED {
-            // That it ended, and its last words, come from whoever owns the process.
-            let ended = |reply| Message::Ended(one.node.clone(), reply);
-            let _heard = self.desk.ask_within(HEARD, ended).await;
+            // Wait for the supervisor's exit record, which includes the last log lines.
+            let ended = |reply| Message::Exited(one.node.clone(), reply);
+            let _reply = self.engine.query_within(EXIT_RECORD_TIMEOUT, ended).await;
         }
-        let code = if one.back { ROLLBACK_FAILED } else { code }.to_owned();
-        one.record(&self.desk, UpgradeState::Failed { code, expected, seen });
+        let code = if one.rollback { ROLLBACK_FAILED } else { code }.to_owned();
+        one.record(
+            &self.engine,
+            UpgradeState::Failed {
+                code,
+                expected,
+                seen: observed,
+            },
+        );
     }
 
-    /// Waits until the nodes of a batch are with the others again and the network has grown; the quorum's height then.
-    async fn gate(&self, fault: &Fault, Gate { grow, within }: Gate) -> Result<u64, Unmoved> {
-        let from = self.desk.ask(Message::Missing).await.quorum_height;
-        let asked = |reply| Message::Gate(fault.id.clone(), from.saturating_add(grow), reply);
-        let seen = match self.desk.ask_within(within, asked).await {
-            Some(seen) => seen,
+    /// Waits until a batch has caught up and the network has made progress, and returns the quorum height.
+    async fn wait_for_gate(&self, fault: &Fault, Gate { grow, within }: Gate) -> Result<u64, BatchError> {
+        let from = self.engine.query(Message::Missing).await.quorum_height;
+        let request = |reply| Message::Gate(fault.id.clone(), from.saturating_add(grow), reply);
+        let observed = match self.engine.query_within(within, request).await {
+            Some(observed) => observed,
             None => {
                 let now = |reply| Message::GateNow(fault.id.clone(), from.saturating_add(grow), reply);
-                self.desk.ask(now).await
+                self.engine.query(now).await
             }
         };
-        let shortfall = |code, node, seen| Shortfall {
+        let failure = |code, node, observed| FailedCheck {
             code,
             node,
             expected: format!(
-                "{} with the others again and the network grown by {grow} blocks, from {from}, within {within}",
+                "{} caught up and the network committed {grow} blocks from height {from}, within {within}",
                 fault.targets.nodes().join(", ")
             ),
-            seen,
+            observed,
         };
-        match seen {
-            GateSeen::Passed(height) => Ok(height),
-            GateSeen::Ended(node) => Err(Unmoved::Failed(vec![shortfall(
+        match observed {
+            GateStatus::Passed(height) => Ok(height),
+            GateStatus::Exited(node) => Err(BatchError::Failed(vec![failure(
                 EXITED,
                 Some(node),
-                "its process ended by itself".to_owned(),
+                "its process exited".to_owned(),
             )])),
-            GateSeen::Waits(node, seen) => Err(Unmoved::Failed(vec![shortfall("upgrade/gate", node, seen)])),
+            GateStatus::Waiting(node, observed) => {
+                Err(BatchError::Failed(vec![failure("upgrade/gate", node, observed)]))
+            }
         }
     }
 }
 
-/// The code of a process that ended by itself.
+/// The code for a process that exited unexpectedly.
 const EXITED: &str = "upgrade/exited";
-/// The code of anything that fails on the way back.
+/// The code for any failure during a rollback.
 const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
 
-impl Move {
-    fn record(&self, desk: &Desk, state: UpgradeState) {
-        desk.record(Record::Upgrade {
+impl NodeUpgrade {
+    fn record(&self, engine: &EngineHandle, state: UpgradeState) {
+        engine.record(Record::Upgrade {
             id: self.id.clone(),
             node: self.node.clone(),
             from: self.from.clone(),
             to: self.to.clone(),
-            back: self.back,
+            back: self.rollback,
             state,
         });
     }
 }
 
-/// Stops nodes, starts them as another version, and waits until they answer and say so. The records of the fault's life are written on the way.
+/// Stops nodes, starts them with the new version, and waits until they respond and report it. Records the fault's
+/// states along the way.
 pub(super) async fn replace(
-    desk: &Desk,
+    engine: &EngineHandle,
     prober: &Prober,
     fault: &Fault,
-    moves: &[Move],
+    moves: &[NodeUpgrade],
     limit: Ms,
-) -> Result<(), Unmoved> {
+) -> Result<(), BatchError> {
     let nodes: Vec<NodeName> = moves.iter().map(|one| one.node.clone()).collect();
     let record = |state, detail: String| {
-        desk.record(Record::Fault {
+        engine.record(Record::Fault {
             id: fault.id.clone(),
             state,
             targets: nodes.clone(),
             detail,
         });
     };
-    let broken = |trouble: Trouble| {
-        desk.record(trouble.clone().into());
-        Unmoved::Undone(trouble.to_string())
+    let broken = |error: InfraError| {
+        engine.record(error.clone().into());
+        BatchError::Infrastructure(error.to_string())
     };
-    // Until then the chain is judged as ever.
+    // Until the nodes halt, the chain is judged as usual.
     let stops = moves.iter().filter_map(|one| Some((&one.node, one.stop?)));
-    let halted = join_all(stops.map(|(node, stop)| stop.missed(desk, node))).await;
-    let halted: Vec<Shortfall> = halted.into_iter().flatten().collect();
+    let halt_failures = join_all(stops.map(|(node, stop)| stop.check(engine, node))).await;
+    let halt_failures: Vec<FailedCheck> = halt_failures.into_iter().flatten().collect();
     let what = match moves.first() {
-        Some(one) if one.with_key.is_some() => "their keys change places".to_owned(),
+        Some(one) if one.key_files.is_some() => "swap consensus keys".to_owned(),
         one => format!("to {}", one.map(|one| one.to.as_str()).unwrap_or_default()),
     };
     record(FaultState::Planned, what);
     for one in moves {
-        one.record(desk, UpgradeState::Begun);
+        one.record(engine, UpgradeState::Begun);
     }
-    if !halted.is_empty() {
-        return Err(Unmoved::Failed(halted));
+    if !halt_failures.is_empty() {
+        return Err(BatchError::Failed(halt_failures));
     }
     let before = try_join_all(nodes.iter().map(|node| prober.state(node)));
-    let before = before.await.map_err(Unmoved::Undone)?;
+    let before = before.await.map_err(BatchError::Infrastructure)?;
     try_join_all(nodes.iter().map(|node| prober.ops.stop(node, STOP_GRACE)))
         .await
         .map_err(broken)?;
     record(FaultState::Injected, String::new());
-    let gone = try_join_all(nodes.iter().map(|node| prober.gone(node, None, super::faults::VERIFY)));
-    let gone = gone.await.map_err(|miss| {
-        if let Some(state) = miss.state() {
-            record(state, miss.seen.clone());
+    let gone = try_join_all(
+        nodes
+            .iter()
+            .map(|node| prober.verify_gone(node, None, super::faults::VERIFY_TIMEOUT)),
+    );
+    let gone = gone.await.map_err(|probe_failure| {
+        if let Some(state) = probe_failure.state() {
+            record(state, probe_failure.observed.clone());
         }
-        Unmoved::Undone(miss.seen)
+        BatchError::Infrastructure(probe_failure.observed)
     })?;
     record(FaultState::Verified, gone.join("; "));
     for one in moves {
-        let Some(signed) = one.copies else { continue };
-        let copied = if one.back {
-            snapshots::put_back((&*prober.ops, desk), &one.node, &one.id, signed).await
+        let Some(signed) = one.snapshot else { continue };
+        let copied = if one.rollback {
+            snapshots::restore((&*prober.ops, engine), &one.node, &one.id, signed).await
         } else {
-            snapshots::keep(&*prober.ops, &one.node, &one.id).await
+            snapshots::save(&*prober.ops, &one.node, &one.id).await
         };
-        copied.map_err(Unmoved::Undone)?;
+        copied.map_err(BatchError::Infrastructure)?;
     }
     match moves {
-        [from, to] if from.with_key.is_some() => change_keys(prober, from, to).await.map_err(broken)?,
+        [from, to] if from.key_files.is_some() => swap_keys(prober, from, to).await.map_err(broken)?,
         _ => drop(
             try_join_all(moves.iter().map(|one| prober.ops.replace(&one.spec)))
                 .await
@@ -526,54 +557,57 @@ pub(super) async fn replace(
     }
     record(FaultState::Reverted, String::new());
     for one in moves {
-        one.record(desk, UpgradeState::Replaced);
+        one.record(engine, UpgradeState::Replaced);
     }
-    // Each is heard to its end, also when another has failed: what the batch is then has to be known.
-    let risen = join_all((moves.iter().zip(&before)).map(|(one, before)| prober.risen(&one.node, before, limit)));
-    let mut shortfalls = Vec::new();
+    // Wait for every node even if one has failed, so that the state of the whole batch is known.
+    let restarted =
+        join_all((moves.iter().zip(&before)).map(|(one, before)| prober.wait_for_restart(&one.node, before, limit)));
+    let mut failures = Vec::new();
     let mut evidence = Vec::new();
-    for (one, risen) in moves.iter().zip(risen.await) {
-        match one.verified(risen, limit) {
-            Ok((seen, reports)) => {
-                one.record(desk, UpgradeState::Verified { reports });
-                evidence.push(seen);
+    for (one, restarted) in moves.iter().zip(restarted.await) {
+        match one.verify(restarted, limit) {
+            Ok((observed, reports)) => {
+                one.record(engine, UpgradeState::Verified { reports });
+                evidence.push(observed);
             }
-            Err(shortfall) => shortfalls.push(shortfall),
+            Err(failure) => failures.push(failure),
         }
     }
-    if !shortfalls.is_empty() {
-        return Err(Unmoved::Failed(shortfalls));
+    if !failures.is_empty() {
+        return Err(BatchError::Failed(failures));
     }
     record(FaultState::RevertVerified, evidence.join("; "));
     Ok(())
 }
 
-/// Two nodes that are down come back with each other's consensus keys, and the new holder with what its key has signed. The old holder remembers that too:
-/// should anything start it before it has its other key, it signs nothing twice, and a height that is too high does no harm to that one. It starts first: from
-/// then on nothing can start it with the key that it had. Only when it is certain that nothing has done so meanwhile does the new holder start.
-async fn change_keys(prober: &Prober, from: &Move, to: &Move) -> Result<(), Trouble> {
+/// Restarts two stopped nodes with each other's consensus keys, and copies the signing state to the new owner.
+///
+/// The old owner keeps that state too: if it starts before it has its new key, it does not double-sign, and a height
+/// that is too high is harmless for the new key. It starts first, after which it can no longer start with its old key.
+/// The new owner starts only once it is certain that this has not happened in between.
+async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Result<(), InfraError> {
     let ops = &prober.ops;
-    let refused = |seen: String| Trouble {
+    let refused = |observed: String| InfraError {
         code: "infra/key-not-moved".to_owned(),
         node: Some(from.node.clone()),
-        expected: format!("the consensus key of {} is at rest until {} has it", from.node, to.node),
-        seen: format!("{seen}; {} was not started, so that nothing is signed twice", to.node),
+        expected: format!("the consensus key of {} is unused until {} has it", from.node, to.node),
+        seen: format!("{observed}; {} was not started, to prevent double signing", to.node),
     };
     let generation = || async { prober.generation(&from.node).await.map_err(refused) };
     let before = generation().await?;
-    for file in from.with_key.unwrap_or_default() {
+    for file in from.key_files.unwrap_or_default() {
         let text = ops.read(&from.node, file).await?;
-        let write = Copying::Write {
+        let write = SnapshotOp::Write {
             file: (*file).to_owned(),
             text: text.clone(),
         };
         ops.copy(&to.node, &write).await?;
         if ops.read(&to.node, file).await? != text {
-            return Err(refused(format!("{file} is another on {}", to.node)));
+            return Err(refused(format!("{file} differs on {}", to.node)));
         }
     }
     ops.replace(&from.spec).await?;
-    let started = until(super::faults::VERIFY, || async {
+    let started = poll_until(super::faults::VERIFY_TIMEOUT, || async {
         let now = prober.generation(&from.node).await?;
         if now > before {
             Ok(now)
@@ -590,78 +624,90 @@ async fn change_keys(prober: &Prober, from: &Move, to: &Move) -> Result<(), Trou
     }
 }
 
-impl Stop {
-    /// Waits until a node has stopped so; what it did instead.
-    pub(super) async fn missed(self, desk: &Desk, node: &NodeName) -> Option<Shortfall> {
-        let Self { height, within, ends } = self;
+impl ExpectedHalt {
+    /// Waits for the node to halt as expected; returns the failure if it does not.
+    pub(super) async fn check(self, engine: &EngineHandle, node: &NodeName) -> Option<FailedCheck> {
+        let Self {
+            height,
+            within,
+            exits: ends,
+        } = self;
         let stopped = |reply| {
-            let of = if ends { Message::Halted } else { Message::Stands };
+            let of = if ends { Message::ExitedAt } else { Message::HaltedAt };
             of(node.clone(), height, reply)
         };
-        let seen = match desk.ask_within(within, stopped).await {
+        let observed = match engine.query_within(within, stopped).await {
             Some(Ok(())) => return None,
-            Some(Err(seen)) => seen,
+            Some(Err(observed)) => observed,
             None => {
-                let missing = desk.ask(Message::Missing).await;
-                format!("it did not; a quorum is at height {}", missing.quorum_height)
+                let status = engine.query(Message::Missing).await;
+                format!("it did not; the quorum is at height {}", status.quorum_height)
             }
         };
         let how = if ends {
-            "ends by itself with the exit code 0"
+            "exits with code 0"
         } else {
-            "stands still, runs and answers"
+            "halts but keeps responding"
         };
-        Some(Shortfall {
+        Some(FailedCheck {
             code: "upgrade/halt",
             node: Some(node.clone()),
             expected: format!("{node} {how} at height {height}, within {within}"),
-            seen,
+            observed,
         })
     }
 }
 
-impl Move {
-    /// Whether what was seen of the node is what was wanted: the evidence, and what it calls itself.
-    fn verified(&self, risen: Result<(String, String), Away>, limit: Ms) -> Result<(String, String), Shortfall> {
-        let shortfall = |code, expected, seen| Shortfall {
+impl NodeUpgrade {
+    /// Checks the result of the node's restart, and returns the evidence and its reported version.
+    fn verify(
+        &self,
+        restarted: Result<(String, String), StartFailure>,
+        limit: Ms,
+    ) -> Result<(String, String), FailedCheck> {
+        let failure = |code, expected, observed| FailedCheck {
             code,
             node: Some(self.node.clone()),
             expected,
-            seen,
+            observed,
         };
-        let up = || format!("{} runs as version {} and answers within {limit}", self.node, self.to);
-        match (risen, &self.called) {
-            (Ok((_, reports)), Some(called)) if reports != *called => Err(shortfall(
+        let up = || format!("{} runs version {} and responds within {limit}", self.node, self.to);
+        match (restarted, &self.expected_version) {
+            (Ok((_, reports)), Some(expected_version)) if reports != *expected_version => Err(failure(
                 "upgrade/version",
-                format!("{} calls itself {called}, as version {}", self.node, self.to),
-                format!("it calls itself {reports}"),
+                format!(
+                    "{} reports {expected_version}, as expected of version {}",
+                    self.node, self.to
+                ),
+                format!("it reports {reports}"),
             )),
-            (Ok(seen), _) => Ok(seen),
-            (Err(Away::Ended(seen)), _) => Err(shortfall(EXITED, up(), seen)),
-            (Err(Away::Silent(seen)), _) => Err(shortfall("upgrade/silent", up(), seen)),
+            (Ok(observed), _) => Ok(observed),
+            (Err(StartFailure::Exited(observed)), _) => Err(failure(EXITED, up(), observed)),
+            (Err(StartFailure::Unreachable(observed)), _) => Err(failure("upgrade/silent", up(), observed)),
         }
     }
 }
 
-/// That a batch did not get where it should; the first of its nodes stands for all, of which the records tell.
-pub(super) fn failed(shortfalls: Vec<Shortfall>, code: Option<&'static str>) -> Failure {
-    let seen: Vec<String> = shortfalls.iter().map(|one| one.seen.clone()).collect();
-    let first = shortfalls.into_iter().next();
+/// Converts a batch's failed checks into a step failure. The first provides the code and the expectation; the records
+/// have the rest.
+pub(super) fn batch_failure(failures: Vec<FailedCheck>, code: Option<&'static str>) -> StepFailure {
+    let observed: Vec<String> = failures.iter().map(|one| one.observed.clone()).collect();
+    let first = failures.into_iter().next();
     let (of_first, expected) = first.map(|one| (one.code, one.expected)).unwrap_or_default();
-    Failure::Step {
+    StepFailure::Step {
         code: code.unwrap_or(of_first),
         class: Class::ExpectationFailed,
         expected,
-        seen: seen.join("; "),
+        seen: observed.join("; "),
     }
 }
 
-/// What could not be carried out.
-fn undone(upgrade: &Upgrade, seen: String) -> Failure {
-    Failure::Step {
+/// Returns the step failure for an upgrade that could not be carried out.
+fn infra_failure(upgrade: &Upgrade, observed: String) -> StepFailure {
+    StepFailure::Step {
         code: "infra/fault-failed",
         class: Class::Infrastructure,
-        expected: format!("the nodes of {} are replaced by version {}", upgrade.id, upgrade.to),
-        seen,
+        expected: format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to),
+        seen: observed,
     }
 }

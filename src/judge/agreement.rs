@@ -1,23 +1,23 @@
-//! What the nodes say of each height: one hash while they agree, all of them where they do not.
+//! Compares the hashes that nodes report for each height.
 //!
-//! While all agree a height costs one hash and one bit for each node; full headers are kept for the last heights only.
+//! While the nodes agree, a height costs one hash plus one bit per node. Full headers are kept only for recent heights.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::Ms;
 use trialnet_model::record::Header;
 
-/// Headers older than this many heights are forgotten; their hashes are not.
+/// The number of recent heights whose headers are kept. Hashes are kept for all heights.
 const KEEP_HEADERS: u64 = 1000;
 
-/// So many conflicting heights are kept with all their evidence; more are counted.
+/// The number of conflicting heights that are kept with full evidence. Further conflicts are only counted.
 const KEEP_CONFLICTS: usize = 64;
 
-/// A set of nodes as bits.
+/// A bit set of node indices.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Members(Box<[u64]>);
+pub(super) struct NodeSet(Box<[u64]>);
 
-impl Members {
+impl NodeSet {
     fn new(nodes: usize) -> Self {
         Self(vec![0; nodes.div_ceil(64).max(1)].into())
     }
@@ -42,94 +42,101 @@ impl Members {
 #[derive(Clone, Debug)]
 struct Row {
     hash: Box<str>,
-    who: Members,
+    members: NodeSet,
     first: usize,
     header: Option<Box<Header>>,
 }
 
-/// The nodes that gave one hash for a height.
+/// The nodes that reported the same hash for a height.
 #[derive(Clone, Debug)]
 pub(super) struct Group {
     pub(super) hash: Box<str>,
-    pub(super) who: Members,
-    /// The first that gave it.
+    pub(super) members: NodeSet,
+    /// The node that reported it first.
     pub(super) first: usize,
-    /// The header with this hash, if one was given.
+    /// The header with this hash, if any node reported it.
     pub(super) header: Option<Box<Header>>,
 }
 
-/// A height for which more than one hash was given.
+/// A height with more than one reported hash.
 #[derive(Clone, Debug)]
 pub(super) struct Conflict {
     pub(super) since: Ms,
     pub(super) faults: Vec<String>,
-    /// In the order in which they were seen.
+    /// The groups, in order of first observation.
     pub(super) groups: Vec<Group>,
     last: BTreeMap<usize, usize>,
 }
 
-/// What a new statement did to the table.
+/// The result of comparing a reported hash with the known ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Noted {
-    /// It agrees with what is known, or is the first for its height.
+pub(super) enum Comparison {
+    /// The hash matches, or is the first for its height.
     Agrees,
-    /// Another hash than another node's.
+    /// The hash differs from another node's.
     Differs,
-    /// Another hash than this node itself gave before.
+    /// The hash differs from the one that the same node reported earlier.
     Changed {
-        /// What it said before.
-        was: String,
+        /// The earlier hash.
+        previous: String,
     },
 }
 
-/// The table of all heights.
+/// The reported hashes of all heights.
 #[derive(Clone, Debug)]
-pub(super) struct Agreement {
+pub(super) struct AgreementTable {
     nodes: usize,
     rows: BTreeMap<u64, Row>,
     /// Heights with more than one hash.
     pub(super) conflicts: BTreeMap<u64, Conflict>,
-    /// Conflicting statements beyond those that are kept.
-    pub(super) beyond: u64,
-    /// Every height below this one was given by two nodes, or does not have to be.
-    solid: u64,
+    /// The number of conflicting reports dropped because of `KEEP_CONFLICTS`.
+    pub(super) overflow: u64,
+    /// The lowest required height that fewer than two nodes have reported.
+    first_uncompared: u64,
 }
 
-impl Agreement {
+impl AgreementTable {
     pub(super) fn new(nodes: usize) -> Self {
         Self {
             nodes,
             rows: BTreeMap::new(),
             conflicts: BTreeMap::new(),
-            beyond: 0,
-            solid: 1,
+            overflow: 0,
+            first_uncompared: 1,
         }
     }
 
-    /// Heights below `first` are compared if nodes give them, but are no holes.
+    /// Exempts heights below `first` from coverage. They are still compared if nodes report them.
     pub(super) fn require_from(&mut self, first: u64) {
-        self.solid = self.solid.max(first);
-        self.compared_to(self.solid);
+        self.first_uncompared = self.first_uncompared.max(first);
+        self.advance_compared(self.first_uncompared);
     }
 
-    /// The lowest height that any node has given.
+    /// Returns the lowest height that any node has reported.
     pub(super) fn lowest(&self) -> Option<u64> {
         self.rows.keys().next().copied()
     }
 
-    /// Takes in that `node` gave `hash` for `height`.
-    pub(super) fn note(&mut self, node: usize, height: u64, hash: &str, header: Option<&Header>, at: Ms) -> Noted {
+    /// Records that `node` reported `hash` for `height`.
+    pub(super) fn insert(
+        &mut self,
+        node: usize,
+        height: u64,
+        hash: &str,
+        header: Option<&Header>,
+        at: Ms,
+    ) -> Comparison {
         if let Some(conflict) = self.conflicts.get_mut(&height) {
-            let noted = conflict.note(node, hash, header, self.nodes);
-            self.mark(node, height);
-            return noted;
+            let comparison = conflict.insert(node, hash, header, self.nodes);
+            self.mark_reported(node, height);
+            return comparison;
         }
         let Some(row) = self.rows.get_mut(&height) else {
-            let mut who = Members::new(self.nodes);
-            who.insert(node);
+            let mut members = NodeSet::new(self.nodes);
+            members.insert(node);
             let row = Row {
                 hash: hash.into(),
-                who,
+                members,
                 first: node,
                 header: header.cloned().map(Box::new),
             };
@@ -138,149 +145,170 @@ impl Agreement {
             if let Some(old) = old {
                 old.header = None;
             }
-            return Noted::Agrees;
+            return Comparison::Agrees;
         };
         if *row.hash == *hash {
             if row.header.is_none() {
                 row.header = header.cloned().map(Box::new);
             }
-            row.who.insert(node);
-            self.compared_to(height);
-            return Noted::Agrees;
+            row.members.insert(node);
+            self.advance_compared(height);
+            return Comparison::Agrees;
         }
-        self.clash(node, height, hash, header, at)
+        self.add_conflict(node, height, hash, header, at)
     }
 
-    fn clash(&mut self, node: usize, height: u64, hash: &str, header: Option<&Header>, at: Ms) -> Noted {
-        let row = self.rows.get(&height).expect("the caller has just seen this row");
-        let was = row.who.contains(node).then(|| row.hash.to_string());
+    fn add_conflict(&mut self, node: usize, height: u64, hash: &str, header: Option<&Header>, at: Ms) -> Comparison {
+        let row = self
+            .rows
+            .get(&height)
+            .expect("the caller has checked that the row exists");
+        let previous = row.members.contains(node).then(|| row.hash.to_string());
         if self.conflicts.len() < KEEP_CONFLICTS {
             let mut conflict = Conflict {
                 since: at,
                 faults: Vec::new(),
                 groups: vec![Group {
                     hash: row.hash.clone(),
-                    who: row.who.clone(),
+                    members: row.members.clone(),
                     first: row.first,
                     header: row.header.clone(),
                 }],
-                last: row.who.iter().map(|member| (member, 0)).collect(),
+                last: row.members.iter().map(|member| (member, 0)).collect(),
             };
-            conflict.note(node, hash, header, self.nodes);
+            conflict.insert(node, hash, header, self.nodes);
             self.conflicts.insert(height, conflict);
-            self.mark(node, height);
+            self.mark_reported(node, height);
         } else {
-            // It would count as having said what the others say.
-            self.beyond += 1;
+            // Do not mark the node: it would count as agreeing with the others.
+            self.overflow += 1;
         }
-        was.map_or(Noted::Differs, |was| Noted::Changed { was })
+        previous.map_or(Comparison::Differs, |previous| Comparison::Changed { previous })
     }
 
-    /// Remembers that the node has said something of this height, so that it counts as compared.
-    fn mark(&mut self, node: usize, height: u64) {
+    /// Marks the height as reported by the node, so that it counts as compared.
+    fn mark_reported(&mut self, node: usize, height: u64) {
         if let Some(row) = self.rows.get_mut(&height) {
-            row.who.insert(node);
+            row.members.insert(node);
         }
-        self.compared_to(height);
+        self.advance_compared(height);
     }
 
-    /// Moves the end of what was compared, if this height was there.
-    fn compared_to(&mut self, height: u64) {
-        if height == self.solid {
-            while self.solid < u64::MAX && self.rows.get(&self.solid).is_some_and(|row| row.who.len() >= 2) {
-                self.solid += 1;
+    /// Advances past all compared heights if `height` was the first uncompared one.
+    fn advance_compared(&mut self, height: u64) {
+        if height == self.first_uncompared {
+            while self.first_uncompared < u64::MAX
+                && self
+                    .rows
+                    .get(&self.first_uncompared)
+                    .is_some_and(|row| row.members.len() >= 2)
+            {
+                self.first_uncompared += 1;
             }
         }
     }
 
-    /// What this node said last of a height.
-    pub(super) fn own(&self, node: usize, height: u64) -> Option<&str> {
+    /// Returns the hash that `node` last reported for `height`.
+    pub(super) fn hash_from(&self, node: usize, height: u64) -> Option<&str> {
         if let Some(conflict) = self.conflicts.get(&height) {
             return conflict.last.get(&node).map(|&at| &*conflict.groups[at].hash);
         }
         let row = self.rows.get(&height)?;
-        row.who.contains(node).then_some(&*row.hash)
+        row.members.contains(node).then_some(&*row.hash)
     }
 
-    /// How many nodes have said something of a height.
-    pub(super) fn speakers(&self, height: u64) -> usize {
-        self.rows.get(&height).map_or(0, |row| row.who.len())
+    /// Returns the number of nodes that reported `height`.
+    pub(super) fn reporter_count(&self, height: u64) -> usize {
+        self.rows.get(&height).map_or(0, |row| row.members.len())
     }
 
-    /// Whether no node has given anything.
+    /// Whether no node has reported a hash.
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// How many heights up to `to` two nodes or more have given.
-    pub(super) fn compared(&self, to: u64) -> u64 {
-        let both = self.rows.range(..=to).filter(|(_, row)| row.who.len() >= 2);
+    /// Counts the heights up to `to` that at least two nodes reported.
+    pub(super) fn count_compared(&self, to: u64) -> u64 {
+        let both = self.rows.range(..=to).filter(|(_, row)| row.members.len() >= 2);
         u64::try_from(both.count()).unwrap_or(u64::MAX)
     }
 
-    /// How many required heights up to `to` fewer than two nodes have given, and the first of them.
-    pub(super) fn holes(&self, to: u64) -> Option<(u64, u64)> {
-        if self.solid > to {
+    /// Returns the number of required heights up to `to` that fewer than two nodes reported, and the first of them.
+    pub(super) fn uncompared(&self, to: u64) -> Option<(u64, u64)> {
+        if self.first_uncompared > to {
             // Even if no height is required, agreement needs evidence.
-            let none_compared = to > 0 && self.rows.values().all(|row| row.who.len() < 2);
+            let none_compared = to > 0 && self.rows.values().all(|row| row.members.len() < 2);
             return none_compared.then_some((1, to));
         }
         let compared = self
             .rows
-            .range(self.solid..=to)
-            .filter(|(_, row)| row.who.len() >= 2)
+            .range(self.first_uncompared..=to)
+            .filter(|(_, row)| row.members.len() >= 2)
             .count();
         let compared = u64::try_from(compared).unwrap_or(u64::MAX);
-        Some(((to - self.solid).saturating_add(1).saturating_sub(compared), self.solid))
+        Some((
+            (to - self.first_uncompared).saturating_add(1).saturating_sub(compared),
+            self.first_uncompared,
+        ))
     }
 }
 
 impl Conflict {
-    fn note(&mut self, node: usize, hash: &str, header: Option<&Header>, nodes: usize) -> Noted {
+    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>, nodes: usize) -> Comparison {
         let at = self.groups.iter().position(|group| *group.hash == *hash);
         let at = at.unwrap_or_else(|| {
             self.groups.push(Group {
                 hash: hash.into(),
-                who: Members::new(nodes),
+                members: NodeSet::new(nodes),
                 first: node,
                 header: None,
             });
             self.groups.len() - 1
         });
         let group = &mut self.groups[at];
-        group.who.insert(node);
+        group.members.insert(node);
         if group.header.is_none() {
             group.header = header.cloned().map(Box::new);
         }
         match self.last.insert(node, at) {
-            Some(before) if before != at => Noted::Changed {
-                was: self.groups[before].hash.to_string(),
+            Some(before) if before != at => Comparison::Changed {
+                previous: self.groups[before].hash.to_string(),
             },
-            Some(_) => Noted::Agrees,
-            None => Noted::Differs,
+            Some(_) => Comparison::Agrees,
+            None => Comparison::Differs,
         }
     }
 
-    /// Whether two different nodes gave two hashes (rather than one node two).
-    pub(super) fn between_nodes(&self) -> bool {
-        let mut all: Vec<usize> = self.groups.iter().flat_map(|group| group.who.iter()).collect();
+    /// Whether the conflict involves at least two nodes, as opposed to one node that changed its hash.
+    pub(super) fn is_between_nodes(&self) -> bool {
+        let mut all: Vec<usize> = self.groups.iter().flat_map(|group| group.members.iter()).collect();
         all.sort_unstable();
         all.dedup();
         all.len() >= 2
     }
 
-    /// Whether as many nodes say one thing as another, so that it shows nothing of who is wrong.
-    pub(super) fn tied(&self) -> bool {
-        let most = self.groups.iter().map(|group| group.who.len()).max();
-        self.groups.iter().filter(|group| Some(group.who.len()) == most).count() > 1
+    /// Whether the largest groups are the same size, so that the conflict does not show which nodes are wrong.
+    pub(super) fn is_tied(&self) -> bool {
+        let most = self.groups.iter().map(|group| group.members.len()).max();
+        self.groups
+            .iter()
+            .filter(|group| Some(group.members.len()) == most)
+            .count()
+            > 1
     }
 
-    /// The group that most nodes are in, and the others. Of equal ones it is the first that holds none of `doubted`, else the first.
-    pub(super) fn split(&self, doubted: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
-        let worth = |group: &Group| (group.who.len(), !group.who.iter().any(|node| doubted.contains(&node)));
+    /// Returns the largest group and the other groups. A tie goes to the first group without a node in `doubted`, or
+    /// else to the first group.
+    pub(super) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
+        let rank = |group: &Group| {
+            (
+                group.members.len(),
+                !group.members.iter().any(|node| suspects.contains(&node)),
+            )
+        };
         let mut most = 0;
         for (at, group) in self.groups.iter().enumerate() {
-            if worth(group) > worth(&self.groups[most]) {
+            if rank(group) > rank(&self.groups[most]) {
                 most = at;
             }
         }

@@ -5,7 +5,7 @@ use trialnet_model::exhaustion::EVICTED;
 use trialnet_model::verdict::Class;
 
 use super::Judge;
-use super::notes::Draft;
+use super::findings::DraftFinding;
 
 const POD_DELETED: &str = "infra/pod-deleted";
 
@@ -17,7 +17,7 @@ const CONSEQUENCES: [&str; 4] = [
     "infra/exit-at-start",
 ];
 
-/// The errors that say that a pod or the namespace was deleted or evicted externally.
+/// The codes of errors that report an external deletion or eviction of a pod or the namespace.
 const DELETIONS: [&str; 3] = [POD_DELETED, "infra/pod-evicted", "infra/namespace-gone"];
 
 impl Judge {
@@ -27,17 +27,17 @@ impl Judge {
         DELETIONS.contains(&code) && !self.accepts_deletion(code)
     }
 
-    /// Whether the scenario accepts this error: it attaches to pods whose operator may replace them, and says so by
-    /// disabling the `restarts` invariant.
+    /// Whether the scenario accepts this error: it attaches to pods whose operator may replace them, and declares that
+    /// by disabling the `restarts` invariant.
     pub(super) fn accepts_deletion(&self, code: &str) -> bool {
-        code == POD_DELETED && self.plan.network.attach.is_some() && self.off(Invariant::Restarts)
+        code == POD_DELETED && self.plan.network.attach.is_some() && self.is_disabled(Invariant::Restarts)
     }
 
-    /// Whether an earlier external deletion explains this finding. Forks are found elsewhere and are never excused.
-    pub(super) fn follows_from_deletion(&self, draft: &Draft) -> bool {
+    /// Whether an earlier external deletion explains this finding. Forks are detected elsewhere and are never excused.
+    pub(super) fn follows_from_deletion(&self, draft: &DraftFinding) -> bool {
         if CONSEQUENCES.contains(&&*draft.code) {
             // Failures of the chain after an eviction by the kubelet are attributed in `exhaustion`.
-            return self.deleted_externally || self.notes.list.iter().any(|note| note.draft.code == EVICTED);
+            return self.deleted_externally || self.findings.entries.iter().any(|entry| entry.draft.code == EVICTED);
         }
         self.deleted_externally && draft.class != Class::Infrastructure
     }

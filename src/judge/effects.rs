@@ -1,25 +1,26 @@
-//! Faults as the arithmetic of quorums sees them, and who can still talk with whom.
+//! Translates faults into inputs for the quorum analysis, and computes which nodes can still reach each other.
 
 use std::collections::BTreeSet;
 
-use trialnet_model::quorum::{Effect, Engine, Forecast, Net};
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel};
 use trialnet_model::{Fault, Plan, Targets, effects, quorum};
 
-/// So many blocks may still appear after a cut.
-pub(super) fn slack(net: &Net) -> u64 {
-    net.engine.slack(net.powers.iter().filter(|power| **power > 0).count())
+/// Returns the number of in-flight blocks that may still be committed after a cut.
+pub(super) fn in_flight_blocks(net: &NetworkModel) -> u64 {
+    net.consensus
+        .max_trailing_blocks(net.powers.iter().filter(|power| **power > 0).count())
 }
 
-/// The plan's network with the powers of its genesis. The last power belongs to no node of the plan: there stands what keys have
-/// that no node has, without links, so that it counts in the total.
-pub(super) fn net_of(plan: &Plan) -> Net {
+/// Returns the plan's network with its genesis voting powers. One extra, unlinked entry holds the power of keys that
+/// belong to no node of the plan, so that it counts toward the total.
+pub(super) fn net_of(plan: &Plan) -> NetworkModel {
     let mut net = effects::net_of(plan, plan.network.engine);
     net.powers.push(0);
     net
 }
 
-/// What a fault does to the network; `None`: nothing that the arithmetic counts. A fault that has not found its leader yet is on any of
-/// those that qualify.
+/// Returns a fault's effect on the quorum analysis, or `None` if it has none. A fault whose leader target is not
+/// resolved yet may take down any one of the candidates.
 pub(super) fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect> {
     match (effects::effect_of(plan, fault, targets)?, &fault.targets, targets) {
         (Effect::Down(_), Targets::Leader { among }, []) => Some(Effect::SomeDown {
@@ -30,24 +31,24 @@ pub(super) fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option
     }
 }
 
-/// What must happen under these effects. Without any effect a network has to go on: that is what it is for.
-pub(super) fn forecast(net: &Net, effects: &[Effect]) -> Forecast {
+/// Returns the required behavior of the chain under these effects. Without any effect it must make progress.
+pub(super) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     if effects.is_empty() {
-        return Forecast::MustGoOn;
+        return ExpectedLiveness::MustGoOn;
     }
-    quorum::reckon(net, effects).forecast
+    quorum::evaluate(net, effects).liveness
 }
 
 /// Nodes that are up and can reach one another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Side {
     pub(super) nodes: Vec<usize>,
-    /// Whether it can decide by itself. Faulty power is counted as if it helped.
-    pub(super) quorum: bool,
+    /// Whether the side holds a quorum. Byzantine power counts toward it.
+    pub(super) has_quorum: bool,
 }
 
-/// The sides into which these effects divide the network. Nodes that are certainly down are on none.
-pub(super) fn sides(net: &Net, effects: &[Effect]) -> Vec<Side> {
+/// Returns the sides into which these effects divide the network. Nodes that are certainly down belong to no side.
+pub(super) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
     let mut down = BTreeSet::new();
     let mut cut = BTreeSet::new();
     for effect in effects {
@@ -57,58 +58,64 @@ pub(super) fn sides(net: &Net, effects: &[Effect]) -> Vec<Side> {
             Effect::SomeDown { .. } | Effect::Byzantine(_) => {}
         }
     }
-    let mut neighbours = vec![Vec::new(); net.powers.len()];
+    let mut neighbors = vec![Vec::new(); net.powers.len()];
     for &(a, b) in net.links.difference(&cut) {
         if !down.contains(&a) && !down.contains(&b) {
-            neighbours[a].push(b);
-            neighbours[b].push(a);
+            neighbors[a].push(b);
+            neighbors[b].push(a);
         }
     }
-    let mut seen = vec![false; net.powers.len()];
+    let mut visited = vec![false; net.powers.len()];
     let mut sides = Vec::new();
     for start in 0..net.powers.len() {
-        if seen[start] || down.contains(&start) {
+        if visited[start] || down.contains(&start) {
             continue;
         }
         let (mut nodes, mut next) = (Vec::new(), vec![start]);
-        seen[start] = true;
+        visited[start] = true;
         while let Some(node) = next.pop() {
             nodes.push(node);
-            for &other in &neighbours[node] {
-                if !seen[other] {
-                    seen[other] = true;
+            for &other in &neighbors[node] {
+                if !visited[other] {
+                    visited[other] = true;
                     next.push(other);
                 }
             }
         }
         nodes.sort_unstable();
-        let quorum = enough(net, &nodes);
-        sides.push(Side { nodes, quorum });
+        let quorum = holds_quorum(net, &nodes);
+        sides.push(Side {
+            nodes,
+            has_quorum: quorum,
+        });
     }
     sides
 }
 
-/// Whether these nodes can decide by themselves.
-pub(super) fn enough(net: &Net, nodes: &[usize]) -> bool {
-    let sum = |powers: &mut dyn Iterator<Item = u64>| powers.map(|power| weight(net.engine, power)).sum();
+/// Whether these nodes hold a quorum.
+pub(super) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
+    let sum = |powers: &mut dyn Iterator<Item = u64>| powers.map(|power| weight(net.consensus, power)).sum();
     let part = sum(&mut nodes.iter().filter_map(|&node| net.powers.get(node)).copied());
     let total = sum(&mut net.powers.iter().copied());
-    is_quorum(net.engine, part, total)
+    is_quorum(net.consensus, part, total)
 }
 
-/// What a node with this power weighs in the count.
-pub(super) fn weight(engine: Engine, power: u64) -> u128 {
+/// Returns the weight of a node with this voting power in the quorum calculation.
+pub(super) fn weight(engine: ConsensusModel, power: u64) -> u128 {
     match engine {
-        Engine::Bft => u128::from(power),
-        Engine::Clique | Engine::Raft | Engine::LongestChain { .. } | Engine::Unknown => u128::from(power > 0),
+        ConsensusModel::Bft => u128::from(power),
+        ConsensusModel::Clique
+        | ConsensusModel::Raft
+        | ConsensusModel::LongestChain { .. }
+        | ConsensusModel::Unknown => u128::from(power > 0),
     }
 }
 
-/// Whether `part` of the `total` weight can decide.
-pub(super) const fn is_quorum(engine: Engine, part: u128, total: u128) -> bool {
+/// Whether `part` of the `total` weight is a quorum.
+pub(super) const fn is_quorum(engine: ConsensusModel, part: u128, total: u128) -> bool {
     match engine {
-        Engine::Bft => part * 3 > total * 2,
-        Engine::Clique | Engine::Raft => part * 2 > total,
-        Engine::LongestChain { .. } | Engine::Unknown => part > 0,
+        ConsensusModel::Bft => part * 3 > total * 2,
+        ConsensusModel::Clique | ConsensusModel::Raft => part * 2 > total,
+        ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown => part > 0,
     }
 }

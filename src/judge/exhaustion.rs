@@ -10,9 +10,10 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{FaultKind, Ms};
 
 use super::Judge;
-use super::notes::Draft;
+use super::findings::DraftFinding;
 
-/// A failure found at most this long before an exhaustion is attributed to it: resources and logs are only polled.
+/// A failure detected at most this long before an exhaustion is attributed to it, because resources and logs are only
+/// polled.
 const DETECTION_DELAY: Ms = Ms::secs(5);
 
 /// The evidence of exhausted resources so far.
@@ -21,70 +22,77 @@ pub(super) struct Exhaustion {
     /// When the first resource that no step injected was exhausted, and the cause.
     first: Option<(Ms, String)>,
     /// The latest error message of each node and resource, until a failure makes it a finding or the node recovers.
-    reported: Vec<Draft>,
+    reported: Vec<DraftFinding>,
 }
 
 impl Judge {
     /// Collects the evidence of exhaustion in a record.
-    pub(super) fn note_exhaustion(&mut self, record: &Record) {
+    pub(super) fn track_exhaustion(&mut self, record: &Record) {
         let now = self.now;
         match record {
-            Record::Trouble { code, node, seen, .. } if is_exhaustion(code) => {
-                let node = node.as_deref().and_then(|node| self.index(node));
+            Record::Trouble {
+                code,
+                node,
+                seen: observed,
+                ..
+            } if is_exhaustion(code) => {
+                let node = node.as_deref().and_then(|node| self.node_index(node));
                 if code != Resource::Memory.code() || !self.is_injected(Resource::Memory, node) {
-                    self.exhausted(now, seen);
+                    self.mark_exhausted(now, observed);
                 }
             }
-            Record::Trouble { node, seen, .. } => self.note_error(node.as_deref(), seen, now),
-            Record::Silent { node, detail, .. } => self.note_error(Some(node), detail, now),
+            Record::Trouble {
+                node, seen: observed, ..
+            } => self.track_error(node.as_deref(), observed, now),
+            Record::Silent { node, detail, .. } => self.track_error(Some(node), detail, now),
             Record::Log {
                 node, line, written, ..
-            } => self.note_error(Some(node), line, written.unwrap_or(now)),
+            } => self.track_error(Some(node), line, written.unwrap_or(now)),
             Record::Node {
                 node,
                 event: NodeEvent::Exited { tail, cause, .. },
             } => {
                 let lines: Vec<&str> = cause.iter().chain(tail).map(String::as_str).collect();
-                self.note_error(Some(node), &lines.join("\n"), now);
+                self.track_error(Some(node), &lines.join("\n"), now);
             }
             _ => {}
         }
     }
 
-    fn note_error(&mut self, name: Option<&str>, text: &str, at: Ms) {
+    fn track_error(&mut self, name: Option<&str>, text: &str, at: Ms) {
         let Some((resource, line)) = Resource::reported_in(text) else {
             return;
         };
-        let node = name.and_then(|name| self.index(name));
-        let same = |draft: &Draft| draft.code == resource.code() && draft.node == node;
-        if self.notes.list.iter().any(|note| same(&note.draft)) || self.is_injected(resource, node) {
+        let node = name.and_then(|name| self.node_index(name));
+        let same = |draft: &DraftFinding| draft.code == resource.code() && draft.node == node;
+        if self.findings.entries.iter().any(|entry| same(&entry.draft)) || self.is_injected(resource, node) {
             return;
         }
         self.exhaustion.reported.retain(|draft| !same(draft));
         let on = name.map(|name| format!(" on {name}")).unwrap_or_default();
-        self.exhaustion.reported.push(Draft {
+        self.exhaustion.reported.push(DraftFinding {
             node,
             expected: format!("enough {}", resource.name()),
-            seen: format!("out of {}{on}; the error: {}", resource.name(), line.trim()),
-            ..Draft::new(resource.code(), Class::Infrastructure, at)
+            observed: format!("out of {}{on}; error: {}", resource.name(), line.trim()),
+            ..DraftFinding::new(resource.code(), Class::Infrastructure, at)
         });
     }
 
     /// Whether a fault has consumed this resource on the node, or on any node if it is `None`.
     fn is_injected(&self, resource: Resource, node: Option<usize>) -> bool {
-        self.faults.iter().any(|life| {
-            let consumes = match life.fault.kind {
+        self.faults.iter().any(|tracked| {
+            let consumes = match tracked.fault.kind {
                 FaultKind::Fill(_) => resource == Resource::Disk,
                 FaultKind::Stress(stress) => resource == Resource::Memory && stress.memory > 0,
                 _ => false,
             };
-            consumes && life.planned.is_some() && node.is_none_or(|node| life.targets.contains(&node))
+            consumes && tracked.planned.is_some() && node.is_none_or(|node| tracked.targets.contains(&node))
         })
     }
 
-    fn exhausted(&mut self, at: Ms, seen: &str) {
+    fn mark_exhausted(&mut self, at: Ms, observed: &str) {
         if self.exhaustion.first.as_ref().is_none_or(|(first, _)| at < *first) {
-            let cause = seen.split(';').next().unwrap_or(seen);
+            let cause = observed.split(';').next().unwrap_or(observed);
             self.exhaustion.first = Some((at, cause.to_owned()));
         }
     }
@@ -92,13 +100,13 @@ impl Judge {
     /// Turns the error messages that a failure has followed into findings.
     pub(super) fn confirm_exhaustion(&mut self) {
         for draft in std::mem::take(&mut self.exhaustion.reported) {
-            let follows = |other: &Draft| {
+            let follows = |other: &DraftFinding| {
                 (Class::LivenessFailed..=Class::Infrastructure).contains(&other.class)
-                    && other.found + DETECTION_DELAY >= draft.since
+                    && other.detected + DETECTION_DELAY >= draft.since
             };
-            if self.notes.list.iter().any(|note| follows(&note.draft)) {
-                self.exhausted(draft.since, &draft.seen);
-                self.find(draft);
+            if self.findings.entries.iter().any(|entry| follows(&entry.draft)) {
+                self.mark_exhausted(draft.since, &draft.observed);
+                self.add_finding(draft);
             } else if !self.has_recovered_from(&draft) {
                 self.exhaustion.reported.push(draft);
             }
@@ -106,16 +114,16 @@ impl Judge {
     }
 
     /// Whether the node that printed an error message has a block that was committed well after it.
-    fn has_recovered_from(&self, error: &Draft) -> bool {
+    fn has_recovered_from(&self, error: &DraftFinding) -> bool {
         let later = error.since + DETECTION_DELAY;
-        let last = error.node.and_then(|node| self.nodes[node].fresh(later));
-        last.is_some_and(|sample| sample.height > self.heights.q_at(later))
+        let last = error.node.and_then(|node| self.nodes[node].sample_since(later));
+        last.is_some_and(|sample| sample.height > self.heights.quorum_at(later))
     }
 
-    /// The exhaustion that a liveness or expectation failure is attributed to, if any.
-    pub(super) fn exhaustion_behind(&self, draft: &Draft) -> Option<&str> {
+    /// Returns the exhaustion that a liveness or expectation failure is attributed to, if any.
+    pub(super) fn exhaustion_behind(&self, draft: &DraftFinding) -> Option<&str> {
         let (at, cause) = self.exhaustion.first.as_ref()?;
         let of_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
-        (of_chain && draft.found + DETECTION_DELAY >= *at).then_some(cause)
+        (of_chain && draft.detected + DETECTION_DELAY >= *at).then_some(cause)
     }
 }

@@ -1,28 +1,28 @@
 //! Expectations that start under a fault.
 //!
-//! Once a fault is reverted, even a chain that tolerates no fault grows again, catches up and reconnects. So an expectation that
-//! starts while a fault is active has to be met before that fault ends.
+//! Once a fault is reverted, even a chain that tolerates no fault grows again, catches up and reconnects. So an
+//! expectation that starts while a fault is active has to be met before that fault ends.
 
-use trialnet_model::quorum::Forecast;
+use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::Sample;
 use trialnet_model::verdict::Class;
-use trialnet_model::{Asked, Expect, Invariant, Lasts, Ms, What, Window, quorum};
+use trialnet_model::{Condition, Expect, ExpectScope, FaultDuration, Invariant, Ms, Window, quorum};
 
-use super::effects::slack;
-use super::faults::Life;
-use super::notes::Draft;
-use super::{Answer, Judge, short};
+use super::effects::in_flight_blocks;
+use super::faults::FaultTrack;
+use super::findings::DraftFinding;
+use super::{Judge, StepOutcome, format_duration};
 
-/// The growth of the quorum's height Q while one fault was active.
+/// The growth of the quorum height while one fault was active.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Commits {
     /// One poll interval after the fault was verified. A poll sent until then may return a block from before the fault.
     from: Ms,
     /// The highest height that any poll sent until `from` returned.
     base: u64,
-    /// The last value of Q while the fault was active.
+    /// The last quorum height while the fault was active.
     last: u64,
-    /// When Q last grew while the fault was active; before that, when the fault was verified.
+    /// When the quorum height last grew while the fault was active; before that, when the fault was verified.
     grew: Ms,
 }
 
@@ -36,7 +36,7 @@ impl Commits {
         }
     }
 
-    /// The number of blocks committed.
+    /// Returns the number of blocks committed.
     pub(super) const fn blocks(&self) -> u64 {
         self.last.saturating_sub(self.base)
     }
@@ -53,8 +53,9 @@ pub(super) struct FaultScope {
     pub(super) blocks: u64,
 }
 
-impl Life {
-    /// When the fault stopped being certainly active: its revert began, or Kubernetes restarted one of its targets.
+impl FaultTrack {
+    /// Returns when the fault stopped being certainly active: its revert began, or Kubernetes restarted one of its
+    /// targets.
     fn active_until(&self) -> Option<Ms> {
         self.certain_until().into_iter().chain(self.restarted).min()
     }
@@ -70,50 +71,66 @@ impl Judge {
         // The other conditions do not become true merely because a fault ends.
         let restored_by_revert = matches!(
             expect.what,
-            What::Progress { .. } | What::Height(_) | What::Tx { .. } | What::Lag(_) | What::Peers(_)
+            Condition::Progress { .. }
+                | Condition::Height(_)
+                | Condition::Tx { .. }
+                | Condition::Lag(_)
+                | Condition::Peers(_)
         );
         if !restored_by_revert || !matches!(expect.window, Window::Within(_)) {
             return None;
         }
         // An expectation that names a node which the fault has taken out is waiting for that node to return.
-        let named: Vec<usize> = match expect.asks() {
-            Asked::Nodes(names) => names.iter().filter_map(|name| self.index(name)).collect(),
-            Asked::Network | Asked::Free => Vec::new(),
+        let named: Vec<usize> = match expect.scope() {
+            ExpectScope::Nodes(names) => names.iter().filter_map(|name| self.node_index(name)).collect(),
+            ExpectScope::Network | ExpectScope::Unaffected => Vec::new(),
         };
-        let awaits_target = |life: &Life| {
-            !life.fault.kind.only_slows() && named.iter().any(|i| life.targets.contains(i) && self.taken_away(*i))
+        let awaits_target = |tracked: &FaultTrack| {
+            !tracked.fault.kind.only_slows()
+                && named
+                    .iter()
+                    .any(|i| tracked.targets.contains(i) && self.is_taken_out(*i))
         };
         // Chaos faults and upgrade batches overlap a step by chance, and a restart is over when its step ends.
-        let from_steps = self.faults.iter().filter(|life| {
-            life.step.is_some() && life.again.is_none() && life.fault.lasts != Lasts::Itself && !life.is_moving()
+        let from_steps = self.faults.iter().filter(|tracked| {
+            tracked.step.is_some()
+                && tracked.repeat_of.is_none()
+                && tracked.fault.lasts != FaultDuration::Itself
+                && !tracked.is_upgrading()
         });
         let faults: Vec<String> = from_steps
-            .filter(|life| life.verified.is_some() && !awaits_target(life))
+            .filter(|tracked| tracked.verified.is_some() && !awaits_target(tracked))
             // Kubernetes may restart a target before the step starts. Losing that race must not turn into a pass.
-            .filter(|life| life.comes_back && life.declared() || !self.has_ended(&life.fault.id, &expect.what))
-            .map(|life| life.fault.id.clone())
+            .filter(|tracked| {
+                tracked.auto_restarts && tracked.is_declared() || !self.has_ended(&tracked.fault.id, &expect.what)
+            })
+            .map(|tracked| tracked.fault.id.clone())
             .collect();
         (!faults.is_empty()).then_some(FaultScope {
             faults,
-            cursor: self.heights.q,
+            cursor: self.heights.quorum,
             blocks: 0,
         })
     }
 
     /// Returns the repetition of a fault that is active now.
-    fn active_repetition(&self, id: &str) -> Option<&Life> {
+    fn active_repetition(&self, id: &str) -> Option<&FaultTrack> {
         self.faults
             .iter()
-            .find(|life| life.is_of(id) && life.is_active(self.now))
+            .find(|tracked| tracked.matches_id(id) && tracked.is_active(self.now))
     }
 
     /// Whether it is too late to meet `condition` under a fault.
     ///
     /// Progress adds up over repetitions, because each block is attributed when it is seen. Any other condition could
     /// become true between two repetitions and still hold in the next one, so it gets only one repetition.
-    fn has_ended(&self, id: &str, condition: &What) -> bool {
-        let repeats = || self.faults.iter().any(|life| life.is_of(id) && life.comes_again());
-        self.active_repetition(id).is_none() && !(matches!(condition, What::Progress { .. }) && repeats())
+    fn has_ended(&self, id: &str, condition: &Condition) -> bool {
+        let repeats = || {
+            self.faults
+                .iter()
+                .any(|tracked| tracked.matches_id(id) && tracked.is_pending_repeat())
+        };
+        self.active_repetition(id).is_none() && !(matches!(condition, Condition::Progress { .. }) && repeats())
     }
 
     /// Whether all faults that the step started under are active; true for a step without any.
@@ -124,10 +141,10 @@ impl Judge {
 
     /// Attributes the blocks that a sample shows to the active faults, and to the expectations that started under them.
     pub(super) fn count_blocks_under_faults(&mut self, sample: &Sample) {
-        let (now, q) = (self.now, self.heights.q);
-        for life in &mut self.faults {
-            let is_active = life.is_active(now);
-            let Some(commits) = life.commits.as_mut().filter(|_| is_active) else {
+        let (now, q) = (self.now, self.heights.quorum);
+        for tracked in &mut self.faults {
+            let is_active = tracked.is_active(now);
+            let Some(commits) = tracked.commits.as_mut().filter(|_| is_active) else {
                 continue;
             };
             if sample.sent <= commits.from {
@@ -143,13 +160,16 @@ impl Judge {
             let Some(scope) = self.steps[step].scope.as_ref().filter(|scope| q > scope.cursor) else {
                 continue;
             };
-            let active: Option<Vec<&Life>> = scope.faults.iter().map(|id| self.active_repetition(id)).collect();
+            let active: Option<Vec<&FaultTrack>> = scope.faults.iter().map(|id| self.active_repetition(id)).collect();
             let new_blocks = match active {
                 None => 0,
                 // Growth that `expect.halt` would tolerate may have been in flight. It counts once more blocks follow.
-                Some(lives) if lives.iter().any(|life| q <= self.in_flight_limit(life)) => continue,
-                Some(lives) => {
-                    let bases = lives.iter().filter_map(|life| life.commits).map(|commits| commits.base);
+                Some(repetitions) if repetitions.iter().any(|tracked| q <= self.in_flight_limit(tracked)) => continue,
+                Some(repetitions) => {
+                    let bases = repetitions
+                        .iter()
+                        .filter_map(|tracked| tracked.commits)
+                        .map(|commits| commits.base);
                     q.saturating_sub(bases.fold(scope.cursor, u64::max))
                 }
             };
@@ -160,10 +180,10 @@ impl Judge {
         }
     }
 
-    /// The highest height that a chain may reach although this fault has halted it.
-    fn in_flight_limit(&self, life: &Life) -> u64 {
-        let base = life.cut.as_ref().map_or(0, |cut| cut.base);
-        base.saturating_add(slack(&self.net))
+    /// Returns the highest height that a chain may reach although this fault has halted it.
+    fn in_flight_limit(&self, tracked: &FaultTrack) -> u64 {
+        let base = tracked.cut.as_ref().map_or(0, |cut| cut.base);
+        base.saturating_add(in_flight_blocks(&self.net))
     }
 
     /// Decides an unmet expectation if one of the faults that it started under has ended. Returns whether it did.
@@ -174,73 +194,89 @@ impl Judge {
         };
         // The infrastructure error that ended the fault also ends the run, and is the cause to report.
         if self
-            .notes
-            .list
+            .findings
+            .entries
             .iter()
-            .any(|note| note.draft.class == Class::Infrastructure)
+            .any(|entry| entry.draft.class == Class::Infrastructure)
         {
             return false;
         }
         let when = format!("while \"{id}\" is active");
-        let needs_blocks = matches!(expect.what, What::Progress { .. } | What::Height(_) | What::Tx { .. });
+        let needs_blocks = matches!(
+            expect.what,
+            Condition::Progress { .. } | Condition::Height(_) | Condition::Tx { .. }
+        );
         if needs_blocks && self.stalled_under(&id) {
-            self.fail(step, expect, None, &when);
+            self.mark_failed(step, expect, None, &when);
             return true;
         }
-        let seen = format!("\"{id}\" ended first; {}", self.describe(expect, step));
-        self.find(Draft {
+        let observed = format!("\"{id}\" ended first; {}", self.describe(expect, step));
+        self.add_finding(DraftFinding {
             expected: format!(
                 "{} {when}; hold the fault until a `heal` step, or wait for its `expect.recovery` first",
-                super::expect::what_words(&expect.what)
+                super::expect::describe_condition(&expect.what)
             ),
-            seen: seen.clone(),
+            observed: observed.clone(),
             step: Some(step),
-            ..Draft::new("evidence/fault-ended", Class::Inconclusive, self.now)
+            ..DraftFinding::new("evidence/fault-ended", Class::Inconclusive, self.now)
         });
-        self.decide(step, Answer::Inconclusive(seen));
+        self.decide(step, StepOutcome::Inconclusive(observed));
         true
     }
 
     /// Whether the chain had to grow under a fault, and was observed not to for longer than `max_stall`.
     fn stalled_under(&self, id: &str) -> bool {
         let limit = self.stall_limit();
-        let stalled = |life: &Life| {
-            let from = life.commits?.grew.max(self.view.goes_on?);
-            let until = self.seen_still()?.min(life.active_until().unwrap_or(self.now));
-            Some(until.since(from) > limit && self.starved(from, limit).is_none())
+        let stalled = |tracked: &FaultTrack| {
+            let from = tracked.commits?.grew.max(self.liveness_view.live_since?);
+            let until = self
+                .stall_confirmed_until()?
+                .min(tracked.active_until().unwrap_or(self.now));
+            Some(until.since(from) > limit && self.starvation_delay(from, limit).is_none())
         };
-        let mut repetitions = self.faults.iter().filter(|life| life.is_of(id));
-        !self.off(Invariant::MaxStall) && repetitions.any(|life| stalled(life) == Some(true))
+        let mut repetitions = self.faults.iter().filter(|tracked| tracked.matches_id(id));
+        !self.is_disabled(Invariant::MaxStall) && repetitions.any(|tracked| stalled(tracked) == Some(true))
     }
 
     /// Whether a progress expectation lacks only blocks that were committed but cannot be attributed to its faults.
     pub(super) fn has_unattributed_progress(&self, step: usize, blocks: u64) -> bool {
         let track = &self.steps[step];
         let stalled = |scope: &FaultScope| scope.faults.iter().any(|id| self.stalled_under(id));
-        track.scope.as_ref().is_some_and(|scope| !stalled(scope)) && self.heights.q >= track.q.saturating_add(blocks)
+        track.scope.as_ref().is_some_and(|scope| !stalled(scope))
+            && self.heights.quorum >= track.start_height.saturating_add(blocks)
     }
 
     /// Describes the progress under a step's faults, for example `5 blocks were committed during "victim"`.
     pub(super) fn describe_scoped_progress(&self, scope: &FaultScope) -> String {
-        let names = super::list(scope.faults.iter().map(|id| format!("\"{id}\"")));
+        let names = super::join_list(scope.faults.iter().map(|id| format!("\"{id}\"")));
         match scope.blocks {
             0 => {}
             1 => return format!("1 block was committed during {names}"),
             blocks => return format!("{blocks} blocks were committed during {names}"),
         }
         // Of each fault, the last repetition that was injected.
-        let latest = |id: &String| (self.faults.iter()).rposition(|life| life.is_of(id) && life.verified.is_some());
+        let latest = |id: &String| {
+            (self.faults.iter()).rposition(|tracked| tracked.matches_id(id) && tracked.verified.is_some())
+        };
         let set: Vec<usize> = scope.faults.iter().filter_map(latest).collect();
-        let lives = || set.iter().map(|at| &self.faults[*at]);
-        let from = lives().filter_map(|life| life.verified).max().unwrap_or(self.now);
-        let until = lives().filter_map(Life::active_until).fold(self.now, Ms::min);
-        let mut text = format!("no block was committed during {names} ({})", short(until.since(from)));
-        if lives().all(|life| life.commits.is_some_and(|commits| commits.blocks() > 0)) {
+        let repetitions = || set.iter().map(|at| &self.faults[*at]);
+        let from = repetitions()
+            .filter_map(|tracked| tracked.verified)
+            .max()
+            .unwrap_or(self.now);
+        let until = repetitions()
+            .filter_map(FaultTrack::active_until)
+            .fold(self.now, Ms::min);
+        let mut text = format!(
+            "no block was committed during {names} ({})",
+            format_duration(until.since(from))
+        );
+        if repetitions().all(|tracked| tracked.commits.is_some_and(|commits| commits.blocks() > 0)) {
             text += ", apart from blocks before this step or in flight";
         }
-        let reckoned = quorum::reckon(&self.net, &self.effects(&set, &self.absent()));
-        if reckoned.forecast == Forecast::MustGoOn {
-            text = format!("{text}, although a quorum was online: {}", reckoned.why);
+        let analysis = quorum::evaluate(&self.net, &self.effects(&set, &self.absent()));
+        if analysis.liveness == ExpectedLiveness::MustGoOn {
+            text = format!("{text}, although a quorum was online: {}", analysis.explanation);
         }
         text
     }

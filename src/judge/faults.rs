@@ -1,135 +1,136 @@
-//! The lives of the faults, what they amount to together, and what must not happen while they are on.
+//! Tracks the lifecycle of each fault, the combined effect of all faults, and the safety checks that apply under them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::quorum::{Effect, Forecast};
+use trialnet_model::quorum::{Effect, ExpectedLiveness};
 use trialnet_model::record::FaultState;
 use trialnet_model::verdict::Class;
 use trialnet_model::{
-    Action, Expect, Fault, FaultKind, Invariant, Lasts, Ms, NodeName, Plan, Repeat, Step, Targets, Timed, What, Window,
+    Action, Condition, Expect, Fault, FaultDuration, FaultKind, Invariant, Ms, NodeName, Plan, Repeat, ScheduledFault,
+    Step, Targets, Window,
 };
 
 use super::Judge;
-use super::effects::{effect_of, forecast, sides, slack};
+use super::effects::{effect_of, in_flight_blocks, required_behavior, sides};
 use super::fault_scope::Commits;
-use super::notes::Draft;
+use super::findings::DraftFinding;
 
-/// So many samples in a row have to be with the others.
-pub(super) const STEADY: u32 = 3;
+/// The number of consecutive caught-up samples that count as a recovery.
+pub(super) const RECOVERY_SAMPLES: u32 = 3;
 
-/// A fault as the records tell its life.
+/// The lifecycle of a fault, built from the records.
 #[derive(Clone, Debug)]
-pub(super) struct Life {
+pub(super) struct FaultTrack {
     pub(super) fault: Fault,
-    /// Whether the platform brings its targets back by itself.
-    pub(super) comes_back: bool,
-    /// The step that injects it; `None`: a fault of the rehearsal.
+    /// Whether Kubernetes restarts its targets automatically.
+    pub(super) auto_restarts: bool,
+    /// The step that injects it; `None` for a chaos fault.
     pub(super) step: Option<usize>,
-    /// The fault of which it is one more time, by its id.
-    pub(super) again: Option<String>,
-    /// As resolved.
+    /// The ID of the fault that this one repeats.
+    pub(super) repeat_of: Option<String>,
+    /// The resolved target nodes.
     pub(super) targets: Vec<usize>,
     pub(super) planned: Option<Ms>,
     pub(super) injected: Option<Ms>,
     pub(super) verified: Option<Ms>,
     pub(super) reverted: Option<Ms>,
     pub(super) revert_verified: Option<Ms>,
-    /// No probe saw its effect, or it vanished; or it was more than asked.
+    /// When its effect was found to be missing, to have vanished, or to exceed its scope.
     pub(super) no_effect: Option<Ms>,
-    /// It struck more than it names.
-    pub(super) stronger: bool,
-    /// It could not be taken back.
-    pub(super) stuck: Option<Ms>,
-    /// How high its targets had said they were before it began, if what they say from then on may never be kept.
-    pub(super) kept: BTreeMap<usize, u64>,
-    /// Others have taken the places of some of its targets, for whom it is over.
+    /// Whether it affected more than it declares.
+    pub(super) exceeded_scope: bool,
+    /// When its revert failed.
+    pub(super) revert_failed: Option<Ms>,
+    /// Each target's height before the fault, if the fault may prevent later blocks from being persisted.
+    pub(super) persisted_heights: BTreeMap<usize, u64>,
+    /// When a target was first replaced, which ends the fault for that target.
     pub(super) dropped: Option<Ms>,
-    /// These targets, and when.
-    pub(super) left: BTreeMap<usize, Ms>,
-    /// Targets that a `start` has brought back while it holds others down.
+    /// The replaced targets, and when each was replaced.
+    pub(super) dropped_targets: BTreeMap<usize, Ms>,
+    /// Targets that a `start` step has restarted while the fault still holds others down.
     started: BTreeSet<usize>,
-    /// Somebody began to end it.
+    /// When its revert began.
     pub(super) ending: Option<Ms>,
-    /// Of a batch of an upgrade: its nodes ended by themselves, as they have to, before anybody took them.
-    pub(super) early: bool,
-    /// It was ended by hand, not by a step or by its time.
-    pub(super) by_hand: Option<Ms>,
-    /// Of a batch of an upgrade: it has passed its gate, or was taken back.
+    /// For an upgrade batch: whether its nodes halted at the upgrade height before the step stopped them.
+    pub(super) halted_early: bool,
+    /// When it was healed manually, as opposed to by a step or by expiry.
+    pub(super) manual_heal: Option<Ms>,
+    /// For an upgrade batch: when it passed its gate or was rolled back.
     pub(super) gated: Option<Ms>,
-    /// Of such a batch: it did not come so far, which is found.
+    /// For an upgrade batch: when it failed. The failure has its own finding.
     pub(super) failed: Option<Ms>,
-    /// For so long after the revert its targets are not judged: the limit of its `expect.recovery`, or `limits.settle`.
-    pub(super) patience: Ms,
-    /// M when the revert was verified, and how many samples in a row each node has been with the others since.
+    /// How long after the revert its targets are not judged: the timeout of its `expect.recovery`, or `limits.settle`.
+    pub(super) recovery_timeout: Ms,
+    /// The max height when the revert was verified, and each node's consecutive caught-up samples since.
     pub(super) recovery: Option<(u64, BTreeMap<usize, u32>)>,
     pub(super) recovered: Option<Ms>,
-    /// Why the rehearsal left it out.
+    /// Why the chaos run skipped it.
     pub(super) skipped: Option<String>,
-    /// Of a fault of the rehearsal: its recovery was asked for.
-    pub(super) overdue_judged: bool,
-    /// M when the effect was verified, and what grew beyond it.
-    pub(super) cut: Option<Cut>,
+    /// For a chaos fault: whether its recovery deadline has been checked.
+    pub(super) recovery_judged: bool,
+    /// The max height when the fault was verified, and any growth beyond it.
+    pub(super) cut: Option<CutBaseline>,
     /// The blocks committed while it was active; `None` until it is verified.
     pub(super) commits: Option<Commits>,
     /// When Kubernetes first restarted a target, for a fault that ends in this way.
     pub(super) restarted: Option<Ms>,
 }
 
-/// Growth after a cut.
+/// The height at a cut, and any growth after it.
 #[derive(Clone, Debug)]
-pub(super) struct Cut {
-    /// One block time after *verified*; samples sent later are judged.
+pub(super) struct CutBaseline {
+    /// One block time after verification. Only samples sent later are judged.
     pub(super) from: Ms,
-    /// The highest height of any sample sent before.
+    /// The highest height in any sample sent until `from`.
     pub(super) base: u64,
-    /// The first node that grew beyond `base` and the slack: its height, and when.
-    pub(super) grew: Option<(usize, u64, Ms)>,
+    /// The first sample above `base` plus the in-flight blocks, as (node, height, time).
+    pub(super) growth: Option<(usize, u64, Ms)>,
 }
 
-/// What the faults that may be in force amount to; the pessimistic view, by which liveness is judged.
+/// The combined effect of the faults that may be in effect. Liveness is judged against this pessimistic view.
 #[derive(Clone, Debug, Default)]
-pub(super) struct View {
+pub(super) struct LivenessView {
     pub(super) set: Vec<usize>,
     /// Nodes that are not part of the network yet.
     absent: Vec<usize>,
     pub(super) since: Ms,
-    pub(super) forecast: Option<Forecast>,
-    /// Since when the network has to go on without a break.
-    pub(super) goes_on: Option<Ms>,
+    pub(super) required: Option<ExpectedLiveness>,
+    /// Since when the network has continuously been required to make progress.
+    pub(super) live_since: Option<Ms>,
     /// By node: whether it is on a side with a quorum.
     pub(super) quorum_side: Vec<bool>,
-    /// What slow links add to `max_stall`.
-    pub(super) slow: Ms,
-    /// The most that they have added since Q last grew.
-    pub(super) slow_of_late: Ms,
+    /// The time that link delays add to `max_stall`.
+    pub(super) delay_allowance: Ms,
+    /// The largest such allowance since the quorum height last grew.
+    pub(super) peak_delay_allowance: Ms,
 }
 
-/// What the faults that are certainly on amount to; by it a side without quorum must not grow.
+/// The combined effect of the faults that are certainly active. In this view, a side without a quorum must not grow.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Certain {
+pub(super) struct SafetyView {
     pub(super) set: Vec<usize>,
     absent: Vec<usize>,
-    /// The voting powers by which it was reckoned.
+    /// The voting powers that the view was computed with.
     powers: Vec<u64>,
-    cut: Option<Cut>,
+    cut: Option<CutBaseline>,
     /// By node: whether it is up on a side without a quorum.
-    without: Vec<bool>,
+    lacks_quorum: Vec<bool>,
     /// Whether no side has a quorum.
     pub(super) halted: bool,
 }
 
-impl Life {
-    /// The lives of all faults of a plan, before they begin.
+impl FaultTrack {
+    /// Returns the initial state of every fault in the plan.
     pub(super) fn all(plan: &Plan) -> Vec<Self> {
         let of_steps = plan
             .faults()
             .map(|(step, fault)| Self::new(plan, Some(step.index), fault));
         let repeats = plan.repeats.iter().filter_map(|Repeat { step, fault, .. }| {
             let (_, first) = plan.faults().find(|(of, _)| of.index == *step)?;
-            let patience = Self::new(plan, Some(*step), first).patience;
+            let recovery_timeout = Self::new(plan, Some(*step), first).recovery_timeout;
             Some(Self {
-                again: Some(first.id.clone()),
-                patience,
+                repeat_of: Some(first.id.clone()),
+                recovery_timeout,
                 ..Self::new(plan, Some(*step), fault)
             })
         });
@@ -137,16 +138,16 @@ impl Life {
             let both = upgrade.batches.iter().flat_map(|batch| [&batch.forth, &batch.back]);
             both.map(|fault| Self::new(plan, Some(step.index), fault))
         });
-        let rehearsed = plan.chaos.iter().flat_map(|chaos| {
-            let life = |timed: &Timed| Self {
-                patience: chaos.recovery,
+        let scheduled = plan.chaos.iter().flat_map(|chaos| {
+            let tracked = |timed: &ScheduledFault| Self {
+                recovery_timeout: chaos.recovery,
                 ..Self::new(plan, None, &timed.fault)
             };
-            chaos.schedule.iter().map(life)
+            chaos.schedule.iter().map(tracked)
         });
-        let mut all: Vec<Self> = of_steps.chain(repeats).chain(batches).chain(rehearsed).collect();
-        // Each fault before its repetitions, for reports; nothing is reckoned by it.
-        all.sort_by_key(|life| life.step.unwrap_or(usize::MAX));
+        let mut all: Vec<Self> = of_steps.chain(repeats).chain(batches).chain(scheduled).collect();
+        // Put each fault before its repetitions. The order matters only for reports.
+        all.sort_by_key(|tracked| tracked.step.unwrap_or(usize::MAX));
         all
     }
 
@@ -155,9 +156,9 @@ impl Life {
             Targets::Nodes(names) => names.iter().filter_map(|name| plan.node_index(name)).collect(),
             Targets::Leader { .. } => Vec::new(),
         };
-        let patience = plan.steps.iter().find_map(|step| match &step.action {
+        let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
             Action::Expect(Expect {
-                what: What::Recovery { of },
+                what: Condition::Recovery { of },
                 window: Window::Within(within),
                 ..
             }) if *of == fault.id => Some(*within),
@@ -165,9 +166,9 @@ impl Life {
         });
         Self {
             fault: fault.clone(),
-            comes_back: plan.comes_back(fault),
+            auto_restarts: plan.auto_restarts(fault),
             step,
-            again: None,
+            repeat_of: None,
             targets,
             planned: None,
             injected: None,
@@ -175,74 +176,76 @@ impl Life {
             reverted: None,
             revert_verified: None,
             no_effect: None,
-            stronger: false,
-            stuck: None,
-            kept: BTreeMap::new(),
+            exceeded_scope: false,
+            revert_failed: None,
+            persisted_heights: BTreeMap::new(),
             dropped: None,
-            left: BTreeMap::new(),
+            dropped_targets: BTreeMap::new(),
             started: BTreeSet::new(),
             ending: None,
-            early: false,
-            by_hand: None,
+            halted_early: false,
+            manual_heal: None,
             gated: None,
             failed: None,
-            patience: patience.unwrap_or(plan.limits.settle),
+            recovery_timeout: recovery_timeout.unwrap_or(plan.limits.settle),
             recovery: None,
             recovered: None,
             skipped: None,
-            overdue_judged: false,
+            recovery_judged: false,
             cut: None,
             commits: None,
             restarted: None,
         }
     }
 
-    /// Whether an id of the file means it: its own, or that of the first of its series.
-    pub(super) fn is_of(&self, id: &str) -> bool {
-        self.fault.id == id || self.again.as_deref() == Some(id)
+    /// Whether `id` names this fault or the fault that it repeats.
+    pub(super) fn matches_id(&self, id: &str) -> bool {
+        self.fault.id == id || self.repeat_of.as_deref() == Some(id)
     }
 
-    /// Whether it is one more time of a fault and its effect is still to be seen.
-    pub(super) const fn comes_again(&self) -> bool {
-        self.again.is_some() && self.verified.is_none() && self.skipped.is_none() && !self.broken()
+    /// Whether this is a repetition that has not been verified yet.
+    pub(super) const fn is_pending_repeat(&self) -> bool {
+        self.repeat_of.is_some() && self.verified.is_none() && self.skipped.is_none() && !self.has_failed()
     }
 
-    /// Whether it is on this node, once it is on.
-    pub(super) fn holds(&self, node: usize) -> bool {
-        self.targets.contains(&node) && !self.left.contains_key(&node) && !self.started.contains(&node)
+    /// Whether the fault, while active, still applies to this node.
+    pub(super) fn applies_to(&self, node: usize) -> bool {
+        self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.started.contains(&node)
     }
 
-    /// Whether a `start` has brought this target back, while others are still held.
-    pub(super) fn gave_back(&self, node: usize) -> bool {
+    /// Whether a `start` step has restarted this target while others are still down.
+    pub(super) fn has_released(&self, node: usize) -> bool {
         self.started.contains(&node)
     }
 
-    /// Whether it explains what the node does: also for a while after it was dropped there, for whoever took the node's place has to come up.
+    /// Whether the fault explains the node's behavior. After the node was replaced, it still does for the recovery
+    /// timeout, because the replacement has to start up.
     fn explains(&self, node: usize, now: Ms) -> bool {
-        let left = self.left.get(&node);
-        let struck = self.targets.contains(&node) && !self.started.contains(&node);
-        struck && left.is_none_or(|at| now <= *at + self.patience)
+        let left = self.dropped_targets.get(&node);
+        let targeted = self.targets.contains(&node) && !self.started.contains(&node);
+        targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout)
     }
 
-    /// From the step's begin until a probe saw that it is gone.
-    pub(super) const fn declared(&self) -> bool {
-        self.is_moving() || self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none()
+    /// Whether the fault is between the start of its step and its verified revert.
+    pub(super) const fn is_declared(&self) -> bool {
+        self.is_upgrading() || self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none()
     }
 
-    /// Whether what its targets do may still be its doing: declared, or reverted and its targets not yet with the others.
-    pub(super) fn in_force(&self, now: Ms) -> bool {
+    /// Whether the fault may still affect its targets: it is declared, or it is reverted and they have not caught up
+    /// yet.
+    pub(super) fn may_be_in_effect(&self, now: Ms) -> bool {
         match self.revert_verified {
-            _ if self.is_moving() => true,
+            _ if self.is_upgrading() => true,
             _ if self.planned.is_none() || self.skipped.is_some() => false,
             None => true,
-            Some(at) => self.recovered.is_none() && now <= at + self.patience,
+            Some(at) => self.recovered.is_none() && now <= at + self.recovery_timeout,
         }
     }
 
-    /// The moment from which its effect is no longer certain.
+    /// Returns the time from which its effect is no longer certain.
     pub(super) fn certain_until(&self) -> Option<Ms> {
         let timed = match (self.fault.lasts, self.verified) {
-            (Lasts::For(time), Some(verified)) => Some(verified + time),
+            (FaultDuration::For(time), Some(verified)) => Some(verified + time),
             _ => None,
         };
         let ended = [
@@ -255,13 +258,14 @@ impl Life {
         (ended.into_iter().chain([timed])).flatten().min()
     }
 
-    /// Whether its effect is certainly there: verified, and nobody has begun to end it.
-    fn certain(&self, now: Ms) -> bool {
-        // What the platform brings back may be there again before its absence was even recorded, what was drained on another machine. Nobody knows
-        // when a node has to write. A chain that goes on past the height of a plan breaks its word, but no safety.
+    /// Whether the fault is verified and its revert has not begun.
+    fn is_certain(&self, now: Ms) -> bool {
+        // Kubernetes may restart a target before its absence is recorded, or reschedule a drained pod on another
+        // cluster node. It is unknown when a node needs to write to disk. Passing the height of an upgrade plan is a
+        // failure, but not a safety violation.
         self.verified.is_some()
-            && !matches!(self.fault.lasts, Lasts::Itself)
-            && !self.comes_back
+            && !matches!(self.fault.lasts, FaultDuration::Itself)
+            && !self.auto_restarts
             && !matches!(
                 self.fault.kind,
                 FaultKind::Drain | FaultKind::Fill(_) | FaultKind::ReadOnly | FaultKind::Halt(_)
@@ -269,38 +273,41 @@ impl Life {
             && self.certain_until().is_none_or(|until| now < until)
     }
 
-    /// Whether it may well last to the very end: nobody has to start a process again that was to stay dead, or to have the program of a plan.
-    pub(super) fn may_stay(&self) -> bool {
+    /// Whether the fault may last until the end of the run: a scenario need not restart a stopped process, or supply
+    /// the binary for an upgrade plan.
+    pub(super) fn may_persist(&self) -> bool {
         let dead = matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop | FaultKind::Halt(_));
-        let held = matches!(self.fault.lasts, Lasts::UntilHealed | Lasts::Platform) && !self.comes_back;
+        let held =
+            matches!(self.fault.lasts, FaultDuration::UntilHealed | FaultDuration::Platform) && !self.auto_restarts;
         dead && held && self.reverted.is_none()
     }
 
-    /// Whether it explains that a process of its targets ends without being asked.
-    fn ends_processes(&self) -> bool {
+    /// Whether the fault explains an unrequested exit of a target's process.
+    fn explains_exit(&self) -> bool {
         match &self.fault.kind {
-            // `crash@12`: the height stands after the word. No other misbehaviour excuses a node that dies.
+            // In `crash@12` the height follows the keyword. No other misbehavior excuses an exit.
             FaultKind::Misbehave { how, .. } => how.split(['@', '=']).next() == Some("crash"),
-            kind => kind.ends_processes() || kind.stops_writing(),
+            kind => kind.terminates_processes() || kind.blocks_writes(),
         }
     }
 
-    /// Whether it does nothing to a process that was started after it had struck. Where it struck one component, others may end for that later.
-    const fn strikes_once(&self) -> bool {
+    /// Whether the fault has no effect on a process started after its injection. If it targets one component, the
+    /// others may exit later as a result.
+    const fn is_one_shot(&self) -> bool {
         matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop | FaultKind::Restart)
             && self.fault.component.is_none()
     }
 
-    /// Whether it explains that trialnet ends or starts a process of its targets. One that misbehaves and cannot be told to stop
-    /// is started anew.
+    /// Whether the fault explains that trialnet stops or starts a target's process. A misbehaving node is restarted if
+    /// its misbehavior cannot be cleared.
     pub(super) const fn restarts_processes(&self) -> bool {
-        self.fault.kind.ends_processes()
+        self.fault.kind.terminates_processes()
             || matches!(self.fault.kind, FaultKind::Misbehave { .. })
-            || self.stops_writing()
+            || self.blocks_writes()
     }
 
-    /// Whether it explains that its targets do not answer.
-    const fn silences(&self) -> bool {
+    /// Whether the fault explains that its targets do not respond.
+    const fn explains_rpc_failure(&self) -> bool {
         match &self.fault.kind {
             FaultKind::Kill
             | FaultKind::Remove(_)
@@ -312,7 +319,7 @@ impl Life {
             | FaultKind::Pause
             | FaultKind::ReadOnly
             | FaultKind::Misbehave { .. } => true,
-            FaultKind::Fill(fill) => fill.is_whole(),
+            FaultKind::Fill(fill) => fill.is_full(),
             FaultKind::Stress(stress) => stress.cpu > 0,
             FaultKind::Halt(_)
             | FaultKind::Cordon
@@ -324,23 +331,27 @@ impl Life {
         }
     }
 
-    /// Whether a `start` step ends it for the nodes that it names.
+    /// Whether a `start` step ends the fault for the nodes that it names.
     pub(super) const fn ends_by_start(&self) -> bool {
-        self.restarts_processes() && !self.stops_writing() && !self.comes_back && !self.fault.kind.strikes_machines()
+        self.restarts_processes()
+            && !self.blocks_writes()
+            && !self.auto_restarts
+            && !self.fault.kind.is_kube_node_fault()
     }
 
-    /// Whether the data of its targets go with a pod, at a moment that only the platform knows.
+    /// Whether its targets' data is deleted with their pods, at a time that only Kubernetes knows.
     const fn removes_data(&self) -> bool {
         self.fault.wipe && matches!(self.fault.kind, FaultKind::Remove(_) | FaultKind::Drain)
     }
 
-    /// Whether its targets cannot write: they may end for it, and what they said last may never have been written.
-    const fn stops_writing(&self) -> bool {
-        self.fault.kind.stops_writing()
+    /// Whether its targets cannot write to disk. They may exit as a result, and their last reported blocks may not be
+    /// persisted.
+    const fn blocks_writes(&self) -> bool {
+        self.fault.kind.blocks_writes()
     }
 
-    /// The moment from which its targets are on their way back, as far as is known.
-    pub(super) fn back_since(&self) -> Ms {
+    /// Returns the time from which its targets can recover, as far as it is known.
+    pub(super) fn recovery_start(&self) -> Ms {
         self.revert_verified.or(self.reverted).unwrap_or_default()
     }
 
@@ -348,8 +359,8 @@ impl Life {
         matches!(self.fault.kind, FaultKind::Partition { .. })
     }
 
-    /// Whether it certainly keeps the whole of each target from doing anything.
-    const fn stills(&self) -> bool {
+    /// Whether the fault certainly stops or pauses every process of each target.
+    const fn stops_whole_node(&self) -> bool {
         let still = matches!(
             self.fault.kind,
             FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::Machine(_)
@@ -357,225 +368,237 @@ impl Life {
         still && self.fault.component.is_none()
     }
 
-    /// Why what was judged under it proves nothing, if it was not what was asked.
-    pub(super) fn flaw(&self) -> Option<String> {
+    /// Returns why results under this fault prove nothing, if its effect was not as declared.
+    pub(super) fn invalid_reason(&self) -> Option<String> {
         let id = &self.fault.id;
         self.no_effect?;
-        Some(match (self.stronger, self.verified) {
-            (true, _) => format!("\"{id}\" struck more than it names"),
+        Some(match (self.exceeded_scope, self.verified) {
+            (true, _) => format!("\"{id}\" exceeded its scope"),
             (false, Some(_)) => format!("the effect of \"{id}\" vanished"),
             (false, None) => format!("\"{id}\" had no effect"),
         })
     }
 
-    /// Whether it had its effect and was really taken back, as far as is known.
-    pub(super) const fn broken(&self) -> bool {
-        self.no_effect.is_some() || self.stuck.is_some() || self.failed.is_some()
+    /// Whether the fault was ineffective, its revert failed, or it is an upgrade batch that failed.
+    pub(super) const fn has_failed(&self) -> bool {
+        self.no_effect.is_some() || self.revert_failed.is_some() || self.failed.is_some()
     }
 }
 
 impl Judge {
-    /// Takes in a state of a fault's life.
-    pub(super) fn fault_state(&mut self, id: &str, state: FaultState, targets: &[String], detail: &str) {
-        let Some(at) = self.faults.iter().position(|life| life.fault.id == id) else {
+    /// Processes a fault's state change.
+    pub(super) fn on_fault_state(&mut self, id: &str, state: FaultState, targets: &[String], detail: &str) {
+        let Some(at) = self.faults.iter().position(|tracked| tracked.fault.id == id) else {
             return;
         };
         let now = self.now;
-        let resolved: Vec<usize> = targets.iter().filter_map(|name| self.index(name)).collect();
-        let m = self.heights.m;
-        let grace = self.grace();
-        let life = &mut self.faults[at];
-        // Of these two states the record names others than all that it strikes.
+        let resolved: Vec<usize> = targets.iter().filter_map(|name| self.node_index(name)).collect();
+        let max_height = self.heights.max;
+        let grace = self.grace_period();
+        let tracked = &mut self.faults[at];
+        // In these two states, the record does not list the fault's targets but other nodes or a subset.
         if !resolved.is_empty() && !matches!(state, FaultState::Dropped | FaultState::Stronger) {
-            life.targets.clone_from(&resolved);
+            tracked.targets.clone_from(&resolved);
         }
         match state {
             FaultState::Planned => {
-                life.planned = life.planned.or(Some(now));
-                if life.strikes_once() {
-                    // That a process was started anew before says nothing of what this does to it.
-                    for node in &life.targets {
-                        self.nodes[*node].raised = false;
+                tracked.planned = tracked.planned.or(Some(now));
+                if tracked.is_one_shot() {
+                    // An earlier restart is irrelevant to this fault.
+                    for node in &tracked.targets {
+                        self.nodes[*node].restarted = false;
                     }
                 }
-                if life.stops_writing() {
+                if tracked.blocks_writes() {
                     let nodes = &self.nodes;
-                    life.kept = life.targets.iter().map(|node| (*node, nodes[*node].floor)).collect();
+                    tracked.persisted_heights =
+                        tracked.targets.iter().map(|node| (*node, nodes[*node].floor)).collect();
                 }
             }
-            FaultState::Injected => life.injected = life.injected.or(Some(now)),
+            FaultState::Injected => tracked.injected = tracked.injected.or(Some(now)),
             FaultState::Verified => {
-                life.verified = life.verified.or(Some(now));
-                life.commits
-                    .get_or_insert(Commits::new(m, now, self.plan.poll_interval()));
-                life.cut = Some(Cut {
+                tracked.verified = tracked.verified.or(Some(now));
+                tracked
+                    .commits
+                    .get_or_insert(Commits::new(max_height, now, self.plan.poll_interval()));
+                tracked.cut = Some(CutBaseline {
                     from: now + grace,
-                    base: m,
-                    grew: None,
+                    base: max_height,
+                    growth: None,
                 });
             }
             FaultState::ByHand => {
-                life.ending = life.ending.or(Some(now));
-                life.by_hand = life.by_hand.or(Some(now));
+                tracked.ending = tracked.ending.or(Some(now));
+                tracked.manual_heal = tracked.manual_heal.or(Some(now));
             }
-            FaultState::Reverted => life.reverted = life.reverted.or(Some(now)),
+            FaultState::Reverted => tracked.reverted = tracked.reverted.or(Some(now)),
             FaultState::RevertVerified => {
-                life.reverted = life.reverted.or(Some(now));
-                life.revert_verified = life.revert_verified.or(Some(now));
-                life.recovery = Some((m, BTreeMap::new()));
-                self.settle_anew();
+                tracked.reverted = tracked.reverted.or(Some(now));
+                tracked.revert_verified = tracked.revert_verified.or(Some(now));
+                tracked.recovery = Some((max_height, BTreeMap::new()));
+                self.restart_settle();
             }
-            // Of a network that is being removed nothing can be said.
+            // Probe results during the teardown are meaningless.
             FaultState::NoEffect | FaultState::Stronger | FaultState::RevertFailed if self.closed.is_some() => {}
-            FaultState::NoEffect => self.fault_broken(at, "infra/fault-no-effect", &[], detail),
-            FaultState::Stronger => self.fault_broken(at, "infra/fault-stronger", &resolved, detail),
-            FaultState::RevertFailed => self.fault_broken(at, "infra/revert-failed", &[], detail),
+            FaultState::NoEffect => self.report_fault_failure(at, "infra/fault-no-effect", &[], detail),
+            FaultState::Stronger => self.report_fault_failure(at, "infra/fault-stronger", &resolved, detail),
+            FaultState::RevertFailed => self.report_fault_failure(at, "infra/revert-failed", &[], detail),
             FaultState::AlreadyEnded => {}
             FaultState::Dropped => {
-                life.dropped = life.dropped.or(Some(now));
-                life.left.extend(resolved.into_iter().map(|node| (node, now)));
+                tracked.dropped = tracked.dropped.or(Some(now));
+                tracked
+                    .dropped_targets
+                    .extend(resolved.into_iter().map(|node| (node, now)));
             }
-            FaultState::Skipped => life.skipped = Some(detail.to_owned()),
+            FaultState::Skipped => tracked.skipped = Some(detail.to_owned()),
         }
-        // Whatever else happens, a fault that has a state was planned.
+        // Any other state implies that the fault was planned.
         if !matches!(state, FaultState::AlreadyEnded | FaultState::Skipped) {
-            let life = &mut self.faults[at];
-            life.planned = life.planned.or(Some(now));
+            let tracked = &mut self.faults[at];
+            tracked.planned = tracked.planned.or(Some(now));
         }
-        self.view_stale = true;
+        self.views_stale = true;
     }
 
-    /// A fault is not what was asked; `besides` are those that it struck and does not name.
-    fn fault_broken(&mut self, at: usize, code: &'static str, besides: &[usize], detail: &str) {
+    /// Reports a fault whose effect or revert was not as declared. `besides` lists the affected nodes that it does not
+    /// target.
+    fn report_fault_failure(&mut self, at: usize, code: &'static str, collateral: &[usize], detail: &str) {
         let now = self.now;
-        let life = &mut self.faults[at];
-        let step = life.step;
-        let word = life.fault.kind.word();
-        let id = life.fault.id.clone();
+        let tracked = &mut self.faults[at];
+        let step = tracked.step;
+        let kind = tracked.fault.kind.keyword();
+        let id = tracked.fault.id.clone();
         let expected = match code {
             "infra/revert-failed" => {
-                life.stuck = life.stuck.or(Some(now));
-                format!("a probe sees that {word} \"{id}\" is gone")
+                tracked.revert_failed = tracked.revert_failed.or(Some(now));
+                format!("a probe confirms the revert of {kind} \"{id}\"")
             }
-            // What was struck besides may be what the chain suffers from: it is as little evidence as no effect.
+            // The extra effect may have caused the chain's failure, so it invalidates results just as a missing effect
+            // does.
             _ => {
-                life.no_effect = life.no_effect.or(Some(now));
+                tracked.no_effect = tracked.no_effect.or(Some(now));
                 if code == "infra/fault-stronger" {
-                    life.stronger = true;
-                    format!("{word} \"{id}\" strikes what it names and nothing else")
+                    tracked.exceeded_scope = true;
+                    format!("{kind} \"{id}\" has only its declared effect")
                 } else {
-                    format!("a probe sees the effect of {word} \"{id}\" to its end")
+                    format!("a probe confirms the effect of {kind} \"{id}\" until its revert")
                 }
             }
         };
-        let node = match (besides, life.targets.as_slice()) {
+        let node = match (collateral, tracked.targets.as_slice()) {
             ([first, ..], _) | ([], [first]) => Some(*first),
             _ => None,
         };
-        let height = node.map_or(self.heights.q, |i| self.nodes[i].best);
-        if step.is_some_and(|step| self.notes.about_step(code, step)) {
+        let height = node.map_or(self.heights.quorum, |i| self.nodes[i].max_height);
+        if step.is_some_and(|step| self.findings.has_for_step(code, step)) {
             return;
         }
-        // It was started and has ended by itself, which was found.
-        let ended = |i: &usize| self.nodes[*i].gone && self.nodes[*i].exit.is_some();
-        let told = !self.off(Invariant::Restarts) && self.faults[at].targets.iter().any(ended);
-        if code == "infra/revert-failed" && told {
+        // The target was restarted and then exited, which already has a finding.
+        let ended = |i: &usize| self.nodes[*i].crashed && self.nodes[*i].exit.is_some();
+        let reported = !self.is_disabled(Invariant::Restarts) && self.faults[at].targets.iter().any(ended);
+        if code == "infra/revert-failed" && reported {
             return;
         }
-        self.find(Draft {
+        self.add_finding(DraftFinding {
             node,
             height: (height > 0).then_some(height),
             expected,
-            seen: detail.to_owned(),
+            observed: detail.to_owned(),
             step,
-            ..Draft::new(code, Class::Infrastructure, now)
+            ..DraftFinding::new(code, Class::Infrastructure, now)
         });
     }
 
-    /// A `start` step has brought nodes back: what held them down is over for them, also where it goes on for others.
-    pub(super) fn brought_back(&mut self, nodes: &[NodeName], began: Ms) {
-        let nodes: Vec<usize> = nodes.iter().filter_map(|name| self.index(name)).collect();
-        for life in &mut self.faults {
-            let before = life.declared() && life.planned.is_some_and(|planned| planned <= began);
-            if before && life.ends_by_start() && life.ends_processes() {
-                let back = life.targets.iter().filter(|i| nodes.contains(i));
-                life.started.extend(back);
+    /// Ends the faults that held these nodes down, for these nodes only, after a `start` step has restarted them.
+    pub(super) fn release_nodes(&mut self, nodes: &[NodeName], began: Ms) {
+        let nodes: Vec<usize> = nodes.iter().filter_map(|name| self.node_index(name)).collect();
+        for tracked in &mut self.faults {
+            let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
+            if before && tracked.ends_by_start() && tracked.explains_exit() {
+                let back = tracked.targets.iter().filter(|i| nodes.contains(i));
+                tracked.started.extend(back);
             }
         }
-        self.view_stale = true;
+        self.views_stale = true;
     }
 
-    /// Whether a step failed with this code for what a finding about one of its faults, or about the ground under their targets, says already.
-    pub(super) fn told_of_fault(&self, code: &str, step: usize) -> bool {
-        let healed = |life: &Life| match self.plan.steps.get(step).map(|step| &step.action) {
-            Some(Action::Heal { faults }) => faults.iter().any(|id| life.is_of(id)),
+    /// Whether a finding about one of the step's faults, or an infrastructure error on their targets, already explains
+    /// this step failure.
+    pub(super) fn is_explained_by_fault(&self, code: &str, step: usize) -> bool {
+        let healed = |tracked: &FaultTrack| match self.plan.steps.get(step).map(|step| &step.action) {
+            Some(Action::Heal { faults }) => faults.iter().any(|id| tracked.matches_id(id)),
             _ => false,
         };
-        let troubled = |life: &Life| life.targets.iter().any(|i| self.nodes[*i].troubled);
-        self.faults.iter().any(|life| match code {
-            "infra/fault-failed" => life.step == Some(step) && (life.no_effect.is_some() || troubled(life)),
-            "infra/revert-failed" => healed(life) && life.stuck.is_some(),
+        let has_infra_error = |tracked: &FaultTrack| tracked.targets.iter().any(|i| self.nodes[*i].has_infra_error);
+        self.faults.iter().any(|tracked| match code {
+            "infra/fault-failed" => {
+                tracked.step == Some(step) && (tracked.no_effect.is_some() || has_infra_error(tracked))
+            }
+            "infra/revert-failed" => healed(tracked) && tracked.revert_failed.is_some(),
             _ => false,
         })
     }
 
-    /// Notes that a node's process has started, which ends the faults that leave its restart to Kubernetes.
-    pub(super) fn note_restart(&mut self, node: usize) {
-        for life in &mut self.faults {
-            if life.comes_back && life.declared() && life.targets.contains(&node) {
-                life.restarted.get_or_insert(self.now);
+    /// Records that a node's process has started, which ends the faults that leave its restart to Kubernetes.
+    pub(super) fn record_restart(&mut self, node: usize) {
+        for tracked in &mut self.faults {
+            if tracked.auto_restarts && tracked.is_declared() && tracked.targets.contains(&node) {
+                tracked.restarted.get_or_insert(self.now);
             }
         }
     }
 
-    /// Remembers that these faults are being ended.
-    pub(super) fn ending(&mut self, ids: impl Fn(&Life) -> bool) {
+    /// Records that the revert of the matching faults has begun.
+    pub(super) fn mark_ending(&mut self, selects: impl Fn(&FaultTrack) -> bool) {
         let now = self.now;
-        for life in &mut self.faults {
-            if life.declared() && ids(life) {
-                life.ending = life.ending.or(Some(now));
-                self.view_stale = true;
+        for tracked in &mut self.faults {
+            if tracked.is_declared() && selects(tracked) {
+                tracked.ending = tracked.ending.or(Some(now));
+                self.views_stale = true;
             }
         }
     }
 
-    /// Whether nothing of a fault is left, as far as is known: its revert was seen, or it is known to be broken.
+    /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
     #[must_use]
-    pub fn is_over(&self, id: &str) -> bool {
-        let over = |life: &Life| life.revert_verified.is_some() || life.broken() || life.skipped.is_some();
-        self.faults.iter().filter(|life| life.fault.id == id).all(over)
+    pub fn is_fault_over(&self, id: &str) -> bool {
+        let over = |tracked: &FaultTrack| {
+            tracked.revert_verified.is_some() || tracked.has_failed() || tracked.skipped.is_some()
+        };
+        self.faults.iter().filter(|tracked| tracked.fault.id == id).all(over)
     }
 
-    /// A fault and its repetitions, without those that were left out.
+    /// Returns the indices of a fault and its repetitions, except skipped ones.
     pub(super) fn series(&self, id: &str) -> Vec<usize> {
-        let of = |at: &usize| self.faults[*at].is_of(id) && self.faults[*at].skipped.is_none();
+        let of = |at: &usize| self.faults[*at].matches_id(id) && self.faults[*at].skipped.is_none();
         (0..self.faults.len()).filter(of).collect()
     }
 
-    /// The ids of the faults that are on.
-    pub(super) fn faults_on(&self) -> Vec<String> {
+    /// Returns the IDs of the active faults.
+    pub(super) fn active_fault_ids(&self) -> Vec<String> {
         self.faults
             .iter()
-            .filter(|life| life.declared())
-            .map(|life| life.fault.id.clone())
+            .filter(|tracked| tracked.is_declared())
+            .map(|tracked| tracked.fault.id.clone())
             .collect()
     }
 
-    /// What messages that are under way may take after a cut: one block time, and the greatest delay that is on, both ways.
-    pub(super) fn grace(&self) -> Ms {
-        let slow = self.slowest();
+    /// Returns how long in-flight messages may take after a cut: one block time plus a round trip over the slowest
+    /// delayed link.
+    pub(super) fn grace_period(&self) -> Ms {
+        let slow = self.max_link_delay();
         self.plan.network.block_time + slow + slow
     }
 
-    fn slowest(&self) -> Ms {
-        let slow = |life: &Life| match &life.fault.kind {
-            FaultKind::Delay { latency, jitter, .. } if life.in_force(self.now) => *latency + *jitter,
+    fn max_link_delay(&self) -> Ms {
+        let slow = |tracked: &FaultTrack| match &tracked.fault.kind {
+            FaultKind::Delay { latency, jitter, .. } if tracked.may_be_in_effect(self.now) => *latency + *jitter,
             _ => Ms(0),
         };
         self.faults.iter().map(slow).max().unwrap_or_default()
     }
 
-    /// Nodes that are not part of the network yet: not started, or started late and not with the others so far.
+    /// Returns the nodes that are not part of the network yet: not started, or started late and still catching up.
     pub(super) fn absent(&self) -> Vec<usize> {
         let absent = |i: &usize| !self.nodes[*i].started || self.nodes[*i].join_by.is_some();
         (0..self.nodes.len()).filter(absent).collect()
@@ -583,9 +606,9 @@ impl Judge {
 
     pub(super) fn effects(&self, set: &[usize], absent: &[usize]) -> Vec<Effect> {
         let of = |&at: &usize| {
-            let life = &self.faults[at];
-            let held = life.targets.iter().copied().filter(|i| !life.started.contains(i));
-            effect_of(&self.plan, &life.fault, &held.collect::<Vec<_>>())
+            let tracked = &self.faults[at];
+            let held = tracked.targets.iter().copied().filter(|i| !tracked.started.contains(i));
+            effect_of(&self.plan, &tracked.fault, &held.collect::<Vec<_>>())
         };
         let mut effects: Vec<Effect> = set.iter().filter_map(of).collect();
         if !absent.is_empty() {
@@ -594,187 +617,197 @@ impl Judge {
         effects
     }
 
-    /// What must happen if only these faults are on, and which nodes are then on a side with a quorum.
-    pub(super) fn under(&self, set: &[usize]) -> (Forecast, Vec<bool>) {
+    /// Returns the required behavior if only the faults in `set` are active, and whether each node is then on a side
+    /// with a quorum.
+    pub(super) fn analyze_faults(&self, set: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
         let absent = self.absent();
         let effects = self.effects(set, &absent);
         if effects.is_empty() {
-            return (Forecast::MustGoOn, vec![true; self.nodes.len()]);
+            return (ExpectedLiveness::MustGoOn, vec![true; self.nodes.len()]);
         }
         let mut quorum_side = vec![false; self.nodes.len()];
-        for side in sides(&self.net, &effects).into_iter().filter(|side| side.quorum) {
+        for side in sides(&self.net, &effects).into_iter().filter(|side| side.has_quorum) {
             for node in side.nodes.into_iter().filter(|node| *node < self.nodes.len()) {
                 quorum_side[node] = true;
             }
         }
-        let forecast = match forecast(&self.net, &effects) {
-            Forecast::MustGoOn if self.may_lack_links() => Forecast::Undetermined,
-            forecast => forecast,
+        let required = match required_behavior(&self.net, &effects) {
+            ExpectedLiveness::MustGoOn if self.may_lack_links() => ExpectedLiveness::Undetermined,
+            required => required,
         };
-        (forecast, quorum_side)
+        (required, quorum_side)
     }
 
-    /// Whether there may be fewer links than the sums reckon with: found nodes count as everybody's peers, until one turns out to have fewer. Behind
-    /// sentries, say, a network may fall apart that need not by the sum.
+    /// Whether the network may have fewer links than the quorum analysis assumes. Attached nodes count as a full mesh
+    /// unless one has too few peers; a network behind sentries, for example, may split when a full mesh would not.
     fn may_lack_links(&self) -> bool {
         let others = self.nodes.len() as u64 - 1;
-        self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.most_peers < Some(others))
+        self.plan.network.attach.is_some() && self.nodes.iter().any(|node| node.max_peers < Some(others))
     }
 
-    /// Brings both views of the faults up to date; cheap where nothing has changed.
-    pub(super) fn refresh(&mut self) {
+    /// Updates both views of the faults. This is cheap if nothing has changed.
+    pub(super) fn refresh_views(&mut self) {
         let now = self.now;
-        // Nodes on their way in are among the absent ones.
-        for at in 0..self.view.absent.len() {
-            let node = &mut self.nodes[self.view.absent[at]];
+        // Nodes that are still catching up are among the absent ones.
+        for at in 0..self.liveness_view.absent.len() {
+            let node = &mut self.nodes[self.liveness_view.absent[at]];
             if node.join_by.is_some_and(|by| now > by) {
                 node.join_by = None;
-                self.view_stale = true;
+                self.views_stale = true;
             }
         }
-        let force = |at: &usize| self.faults[*at].in_force(now);
-        let sure = |at: &usize| self.faults[*at].certain(now);
+        let in_effect = |at: &usize| self.faults[*at].may_be_in_effect(now);
+        let sure = |at: &usize| self.faults[*at].is_certain(now);
         let all = 0..self.faults.len();
-        let same = all.clone().filter(force).eq(self.view.set.iter().copied())
-            && all.clone().filter(sure).eq(self.certain.set.iter().copied());
-        if !self.view_stale && same {
+        let same = all.clone().filter(in_effect).eq(self.liveness_view.set.iter().copied())
+            && all.clone().filter(sure).eq(self.safety_view.set.iter().copied());
+        if !self.views_stale && same {
             return;
         }
-        let set: Vec<usize> = all.clone().filter(force).collect();
+        let set: Vec<usize> = all.clone().filter(in_effect).collect();
         let certain: Vec<usize> = all.filter(sure).collect();
-        self.view_stale = false;
+        self.views_stale = false;
         let absent = self.absent();
-        // Those on their way in may vote already.
-        let away: Vec<usize> = (0..self.nodes.len()).filter(|i| !self.nodes[*i].started).collect();
-        if certain != self.certain.set || away != self.certain.absent || self.net.powers != self.certain.powers {
-            self.renew_certain(certain, &away);
+        // Nodes that are still catching up may already vote.
+        let not_started: Vec<usize> = (0..self.nodes.len()).filter(|i| !self.nodes[*i].started).collect();
+        if certain != self.safety_view.set
+            || not_started != self.safety_view.absent
+            || self.net.powers != self.safety_view.powers
+        {
+            self.rebuild_safety_view(certain, &not_started);
         }
-        let (forecast, quorum_side) = self.under(&set);
-        // A height takes three messages one after the other, and a few rounds where time-outs are shorter than the links.
-        let slow = Ms(self.slowest().0.saturating_mul(10));
-        let grew = self.heights.q_grew > self.view.since;
-        let before = if grew { self.view.slow } else { self.view.slow_of_late };
-        // The batches of an upgrade are no change: how long the chain stands still through them is what is rehearsed.
+        let (required, quorum_side) = self.analyze_faults(&set);
+        // A block takes three sequential messages, and several rounds if the consensus timeouts are shorter than the
+        // link delay.
+        let slow = Ms(self.max_link_delay().0.saturating_mul(10));
+        let grew = self.heights.quorum_grew > self.liveness_view.since;
+        let before = if grew {
+            self.liveness_view.delay_allowance
+        } else {
+            self.liveness_view.peak_delay_allowance
+        };
+        // Upgrade batches do not reset the stall timer: the total stall across them is what an upgrade tests.
         let other = |at: &&usize| self.faults[**at].fault.kind != FaultKind::Upgrade;
-        let same = set.iter().filter(other).eq(self.view.set.iter().filter(other))
-            && absent == self.view.absent
-            && self.view.forecast == Some(forecast);
-        let goes_on = (forecast == Forecast::MustGoOn).then(|| self.view.goes_on.unwrap_or(now));
-        self.view = View {
-            since: if same { self.view.since } else { now },
-            goes_on,
+        let same = set.iter().filter(other).eq(self.liveness_view.set.iter().filter(other))
+            && absent == self.liveness_view.absent
+            && self.liveness_view.required == Some(required);
+        let live_since = (required == ExpectedLiveness::MustGoOn).then(|| self.liveness_view.live_since.unwrap_or(now));
+        self.liveness_view = LivenessView {
+            since: if same { self.liveness_view.since } else { now },
+            live_since,
             set,
             absent,
-            forecast: Some(forecast),
+            required: Some(required),
             quorum_side,
-            slow,
-            slow_of_late: before.max(slow),
+            delay_allowance: slow,
+            peak_delay_allowance: before.max(slow),
         };
     }
 
-    fn renew_certain(&mut self, set: Vec<usize>, absent: &[usize]) {
+    fn rebuild_safety_view(&mut self, set: Vec<usize>, absent: &[usize]) {
         let effects = self.effects(&set, absent);
         let sides = sides(&self.net, &effects);
-        let mut without = vec![false; self.nodes.len()];
-        for side in sides.iter().filter(|side| !side.quorum) {
+        let mut lacks_quorum = vec![false; self.nodes.len()];
+        for side in sides.iter().filter(|side| !side.has_quorum) {
             for &node in side.nodes.iter().filter(|node| **node < self.nodes.len()) {
-                without[node] = true;
+                lacks_quorum[node] = true;
             }
         }
-        self.certain = Certain {
-            cut: (!set.is_empty()).then(|| Cut {
-                from: self.now + self.grace(),
-                base: self.heights.m,
-                grew: None,
+        self.safety_view = SafetyView {
+            cut: (!set.is_empty()).then(|| CutBaseline {
+                from: self.now + self.grace_period(),
+                base: self.heights.max,
+                growth: None,
             }),
-            halted: !sides.iter().any(|side| side.quorum),
+            halted: !sides.iter().any(|side| side.has_quorum),
             set,
             absent: absent.to_vec(),
             powers: self.net.powers.clone(),
-            without,
+            lacks_quorum,
         };
     }
 
-    /// Growth where there must be none.
-    pub(super) fn cut_growth(&mut self, i: usize, height: u64, sent: Ms) {
-        let slack = slack(&self.net);
+    /// Checks a sample for growth on a side without a quorum.
+    pub(super) fn check_cut_growth(&mut self, i: usize, height: u64, sent: Ms) {
+        let slack = in_flight_blocks(&self.net);
         let now = self.now;
-        for life in &mut self.faults {
-            // An answer may be younger than its request: what counts is that it was here before the end.
-            let until = life.certain_until();
-            if let Some(cut) = &mut life.cut
+        for tracked in &mut self.faults {
+            // A response may reflect a later state than its send time, so it counts only if it arrived before the fault
+            // ended.
+            let until = tracked.certain_until();
+            if let Some(cut) = &mut tracked.cut
                 && until.is_none_or(|until| now < until)
             {
-                cut.see(i, height, sent, slack);
+                cut.observe(i, height, sent, slack);
             }
         }
-        for changed in self.changed.values_mut() {
+        for changed in self.memberships.values_mut() {
             if let Some(cut) = &mut changed.cut
                 && changed.until.is_none_or(|until| now < until)
             {
-                cut.see(i, height, sent, slack);
+                cut.observe(i, height, sent, slack);
             }
         }
-        let off = self.off(Invariant::Minority);
-        let Some(cut) = &mut self.certain.cut else { return };
+        let disabled = self.is_disabled(Invariant::Minority);
+        let Some(cut) = &mut self.safety_view.cut else { return };
         if sent <= cut.from {
             cut.base = cut.base.max(height);
             return;
         }
         let base = cut.base;
-        if height <= base.saturating_add(slack) || !self.certain.without[i] || off {
+        if height <= base.saturating_add(slack) || !self.safety_view.lacks_quorum[i] || disabled {
             return;
         }
-        // One cause: what more grows under the same cut is counted.
-        let first = cut.grew.is_none();
-        cut.grew.get_or_insert((i, height, sent));
+        // Further growth under the same cut has the same cause, and counts as a repetition.
+        let first = cut.growth.is_none();
+        cut.growth.get_or_insert((i, height, sent));
         let draft = self.growth_draft(i, height, base, sent);
         if first {
-            self.find(draft);
+            self.add_finding(draft);
         } else {
-            self.notes.once_more(&draft.code, height);
+            self.findings.repeat_last(&draft.code, height);
         }
     }
 
-    /// The finding that a node grew although its side has no quorum.
-    pub(super) fn growth_draft(&self, i: usize, height: u64, base: u64, sent: Ms) -> Draft {
-        let slack = slack(&self.net);
-        let (code, whom) = if self.certain.halted {
+    /// Builds the finding for a node that grew although its side has no quorum.
+    pub(super) fn growth_draft(&self, i: usize, height: u64, base: u64, sent: Ms) -> DraftFinding {
+        let slack = in_flight_blocks(&self.net);
+        let (code, reason) = if self.safety_view.halted {
             ("safety/grew-without-quorum", "no side has a quorum")
         } else {
             ("safety/minority-growth", "its side has no quorum")
         };
-        Draft {
+        DraftFinding {
             node: Some(i),
             height: Some(height),
             expected: format!(
-                "no height above {} while {whom}: the highest at the cut was {base}",
+                "no height above {} while {reason}: the max height at the cut was {base}",
                 base.saturating_add(slack)
             ),
-            seen: format!("height {height}; {}", self.heights_words()),
-            rests_on: self.certain.set.clone(),
-            ..Draft::new(code, Class::SafetyViolated, sent)
+            observed: format!("height {height}; {}", self.describe_heights()),
+            depends_on: self.safety_view.set.clone(),
+            ..DraftFinding::new(code, Class::SafetyViolated, sent)
         }
     }
 
-    /// Counts a sample for the faults whose targets are on their way back.
-    pub(super) fn recovering(&mut self, i: usize, height: u64, sent: Ms) {
-        let (q, lag) = (self.heights.q, self.plan.invariants.max_lag);
+    /// Counts a sample toward the node's recovery.
+    pub(super) fn track_recovery(&mut self, i: usize, height: u64, sent: Ms) {
+        let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
         if self.nodes[i].join_by.is_some() && self.has_joined(height) {
             self.nodes[i].join_by = None;
-            self.view_stale = true;
+            self.views_stale = true;
         }
         if let Some((mark, from)) = self.settle_mark {
-            let with = sent >= from && height > mark && q.saturating_sub(height) <= lag;
+            let caught_up = sent >= from && height > mark && q.saturating_sub(height) <= lag;
             let node = &mut self.nodes[i];
-            node.settled = if with { node.settled + 1 } else { 0 };
+            node.settled = if caught_up { node.settled + 1 } else { 0 };
         }
         for at in 0..self.faults.len() {
-            let life = &mut self.faults[at];
-            let (Some(since), None) = (life.revert_verified, life.recovered) else {
+            let tracked = &mut self.faults[at];
+            let (Some(since), None) = (tracked.revert_verified, tracked.recovered) else {
                 continue;
             };
-            let Some((mark, counts)) = &mut life.recovery else {
+            let Some((mark, counts)) = &mut tracked.recovery else {
                 continue;
             };
             if sent < since {
@@ -783,73 +816,81 @@ impl Judge {
             let count = counts.entry(i).or_insert(0);
             if height > *mark && q.saturating_sub(height) <= lag {
                 *count += 1;
-            } else if *count < STEADY {
+            } else if *count < RECOVERY_SAMPLES {
                 *count = 0;
             }
-            if self.returning(at).is_empty() && self.returned(at) {
+            if self.unrecovered_nodes(at).is_empty() && self.has_nodes_to_recover(at) {
                 self.faults[at].recovered = Some(sent.max(since));
-                self.view_stale = true;
+                self.views_stale = true;
             }
         }
     }
 
-    /// The nodes that a fault has to give back: its targets; of a partition all nodes. Not those that another fault holds.
-    fn concerned_by(&self, at: usize) -> Vec<usize> {
-        let life = &self.faults[at];
-        // What only slows the nodes of a batch down is no reason not to wait for them.
-        let batch = matches!(life.fault.kind, FaultKind::Upgrade);
-        let takes_away = |life: &Life| {
-            let cuts = matches!(life.fault.kind, FaultKind::Partition { .. } | FaultKind::Isolate);
-            cuts || life.ends_processes() || life.fault.kind == FaultKind::Pause
+    /// Returns the nodes that must recover from a fault: its targets, or all nodes for a partition. Nodes that another
+    /// fault holds down are excluded.
+    fn must_recover(&self, at: usize) -> Vec<usize> {
+        let tracked = &self.faults[at];
+        // A batch still waits for nodes that are only slowed down.
+        let batch = matches!(tracked.fault.kind, FaultKind::Upgrade);
+        let takes_away = |tracked: &FaultTrack| {
+            let cuts = matches!(tracked.fault.kind, FaultKind::Partition { .. } | FaultKind::Isolate);
+            cuts || tracked.explains_exit() || tracked.fault.kind == FaultKind::Pause
         };
         let held = |node: &usize| {
-            // A batch that has failed holds nobody: its nodes are on their way back, or are left as they are. Nor does what only slows nodes down.
-            let counts =
-                |life: &Life| life.failed.is_none() && !life.fault.kind.only_slows() && (!batch || takes_away(life));
-            let holds = |life: &Life| life.declared() && counts(life) && life.holds(*node);
-            let by = |(other, life): (usize, &Life)| other != at && holds(life);
+            // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
+            // fault that only slows nodes down.
+            let counts = |tracked: &FaultTrack| {
+                tracked.failed.is_none() && !tracked.fault.kind.only_slows() && (!batch || takes_away(tracked))
+            };
+            let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
+            let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
             self.faults.iter().enumerate().any(by)
         };
         let all = (0..self.nodes.len()).filter(|node| self.nodes[*node].started);
-        let nodes: Vec<usize> = if life.is_partition() {
+        let nodes: Vec<usize> = if tracked.is_partition() {
             all.collect()
         } else {
-            life.targets.clone()
+            tracked.targets.clone()
         };
         nodes.into_iter().filter(|node| !held(node)).collect()
     }
 
-    /// The nodes of a reverted fault that are not with the others yet.
-    pub(super) fn returning(&self, at: usize) -> Vec<usize> {
+    /// Returns the nodes that have not recovered from a fault yet.
+    pub(super) fn unrecovered_nodes(&self, at: usize) -> Vec<usize> {
         let Some((_, counts)) = &self.faults[at].recovery else {
-            return self.concerned_by(at);
+            return self.must_recover(at);
         };
-        let back = |node: &usize| counts.get(node).is_some_and(|count| *count >= STEADY);
-        self.concerned_by(at).into_iter().filter(|node| !back(node)).collect()
+        let back = |node: &usize| counts.get(node).is_some_and(|count| *count >= RECOVERY_SAMPLES);
+        self.must_recover(at).into_iter().filter(|node| !back(node)).collect()
     }
 
-    fn returned(&self, at: usize) -> bool {
-        !self.concerned_by(at).is_empty()
+    fn has_nodes_to_recover(&self, at: usize) -> bool {
+        !self.must_recover(at).is_empty()
     }
 
-    /// Whether a declared fault on the node explains that a process of it ends without being asked. A kill, stop or restart does not any more once
-    /// its process was started again: what ends by itself then is the chain's doing, though nobody has seen yet that the fault is gone.
-    pub(super) fn exit_excused(&self, i: usize) -> bool {
-        let over = |life: &Life| self.nodes[i].raised && life.strikes_once();
-        let by = |life: &Life| life.declared() && life.ends_processes() && life.explains(i, self.now) && !over(life);
-        self.faults.iter().any(by) || self.evicted(i) || self.probed_to_death(i)
+    /// Whether a declared fault explains an unrequested exit on the node. A kill, stop or restart no longer does once
+    /// the process has restarted: an exit then counts against the chain, even before the revert is verified.
+    pub(super) fn is_exit_excused(&self, i: usize) -> bool {
+        let over = |tracked: &FaultTrack| self.nodes[i].restarted && tracked.is_one_shot();
+        let by = |tracked: &FaultTrack| {
+            tracked.is_declared() && tracked.explains_exit() && tracked.explains(i, self.now) && !over(tracked)
+        };
+        self.faults.iter().any(by) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
     }
 
-    /// Whether the kubelet may have ended a pod of somebody else because a pause kept it from answering a liveness probe. That the pause then vanished
-    /// early is found as such.
-    fn probed_to_death(&self, i: usize) -> bool {
-        let by =
-            |life: &Life| life.fault.kind == FaultKind::Pause && life.in_force(self.now) && life.explains(i, self.now);
+    /// Whether the kubelet may have killed an attached pod because a pause made it fail a liveness probe. The early end
+    /// of the pause is reported separately.
+    fn may_fail_liveness_probe(&self, i: usize) -> bool {
+        let by = |tracked: &FaultTrack| {
+            tracked.fault.kind == FaultKind::Pause
+                && tracked.may_be_in_effect(self.now)
+                && tracked.explains(i, self.now)
+        };
         self.plan.network.attach.is_some() && self.faults.iter().any(by)
     }
 
-    /// Whether an eviction that should have been refused may have struck the node; if it did, the step has failed.
-    fn evicted(&self, i: usize) -> bool {
+    /// Whether an eviction that should have been blocked may have removed the node. If it did, the step has failed.
+    fn may_be_evicted(&self, i: usize) -> bool {
         self.plan.steps.iter().any(|step| {
             let track = &self.steps[step.index];
             let went = track.began.is_some() && (track.ended.is_none() || track.failed.is_some());
@@ -857,17 +898,17 @@ impl Judge {
         })
     }
 
-    /// To which height a node may go back at most, where declared faults explain that: with its data all of it is lost; a node that cannot write loses what it
-    /// said since. `None`: not at all.
-    pub(super) fn kept_height(&self, i: usize) -> Option<u64> {
-        let of = |life: &Life| {
-            if !life.explains(i, self.now) {
+    /// Returns the lowest height that declared faults allow the node to fall back to: 0 if its data is deleted, or its
+    /// height before it lost write access. `None` if no fault allows a regression.
+    pub(super) fn regression_floor(&self, i: usize) -> Option<u64> {
+        let of = |tracked: &FaultTrack| {
+            if !tracked.explains(i, self.now) {
                 None
-            } else if life.declared() && life.removes_data() {
+            } else if tracked.is_declared() && tracked.removes_data() {
                 Some(0)
-            } else if life.in_force(self.now) && life.stops_writing() {
-                // Whether it was written shows only when the process starts anew, which may be after the heal.
-                Some(life.kept.get(&i).copied().unwrap_or(0))
+            } else if tracked.may_be_in_effect(self.now) && tracked.blocks_writes() {
+                // Lost writes show only after a restart, which may come after the heal.
+                Some(tracked.persisted_heights.get(&i).copied().unwrap_or(0))
             } else {
                 None
             }
@@ -875,90 +916,97 @@ impl Judge {
         self.faults.iter().filter_map(of).min()
     }
 
-    /// Whether a declared fault on the node explains that trialnet ends or starts a process of it.
-    pub(super) fn restart_excused(&self, i: usize) -> bool {
-        let by = |life: &Life| life.declared() && life.restarts_processes() && life.explains(i, self.now);
-        self.faults.iter().any(by) || self.evicted(i) || self.probed_to_death(i)
+    /// Whether a declared fault explains that trialnet stops or starts a process of the node.
+    pub(super) fn is_restart_excused(&self, i: usize) -> bool {
+        let by = |tracked: &FaultTrack| {
+            tracked.is_declared() && tracked.restarts_processes() && tracked.explains(i, self.now)
+        };
+        self.faults.iter().any(by) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
     }
 
-    /// Whether the end of a fault comes by itself, or has begun: its time or the platform ends it, a step does so now, or its revert is being verified.
-    /// Whoever ends it then says in bounded time that the revert is verified or has failed.
-    pub(super) fn end_comes(&self, life: &Life) -> bool {
+    /// Whether the fault's revert is under way or will start automatically: by expiry, by Kubernetes, or by a running
+    /// step. If so, a verified or failed revert is recorded in bounded time.
+    pub(super) fn is_revert_expected(&self, tracked: &FaultTrack) -> bool {
         let runs = |step: usize| self.steps[step].began.is_some() && self.steps[step].ended.is_none();
-        let by_itself = match life.fault.lasts {
-            Lasts::For(_) => life.verified.is_some(),
-            Lasts::Platform => life.verified.is_some() && life.comes_back,
-            // A restart of the rehearsal is in its keeper's hands from the beginning to its end.
-            Lasts::Itself => life.step.is_none_or(runs),
-            Lasts::UntilHealed => false,
+        let by_itself = match tracked.fault.lasts {
+            FaultDuration::For(_) => tracked.verified.is_some(),
+            FaultDuration::Platform => tracked.verified.is_some() && tracked.auto_restarts,
+            // The fault controller runs a chaos restart from start to finish.
+            FaultDuration::Itself => tracked.step.is_none_or(runs),
+            FaultDuration::UntilHealed => false,
         };
         let ends = |step: &Step| match &step.action {
-            Action::Heal { faults } => faults.iter().any(|id| life.is_of(id)),
+            Action::Heal { faults } => faults.iter().any(|id| tracked.matches_id(id)),
             Action::Start { nodes } => {
                 let started = |i: &usize| nodes.contains(&self.nodes[*i].name);
-                life.ends_by_start() && life.targets.iter().any(started)
+                tracked.ends_by_start() && tracked.targets.iter().any(started)
             }
             _ => false,
         };
         let being_ended = || self.plan.steps.iter().any(|step| runs(step.index) && ends(step));
-        life.reverted.is_some() || self.settle_mark.is_some() || by_itself || being_ended()
+        tracked.reverted.is_some() || self.settle_mark.is_some() || by_itself || being_ended()
     }
 
-    /// Whether a fault explains that the node does not answer, or nobody expects it to.
-    pub(super) fn silence_excused(&self, i: usize) -> bool {
+    /// Whether the node is not expected to respond, for example because of a fault.
+    pub(super) fn is_rpc_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
-        let by = |at: &usize| self.faults[*at].silences() && self.faults[*at].explains(i, self.now);
-        let excused = !node.started || node.gone || node.troubled || node.join_by.is_some();
-        excused || self.view.set.iter().any(by) || self.evicted(i)
+        let by = |at: &usize| self.faults[*at].explains_rpc_failure() && self.faults[*at].explains(i, self.now);
+        let excused = !node.started || node.crashed || node.has_infra_error || node.join_by.is_some();
+        excused || self.liveness_view.set.iter().any(by) || self.may_be_evicted(i)
     }
 
-    /// Whether a fault kept the node from answering at some time since a moment.
-    pub(super) fn silenced_since(&self, i: usize, since: Ms) -> bool {
-        let then = |life: &Life| life.planned.is_some() && life.revert_verified.is_none_or(|at| at >= since);
-        (self.faults.iter()).any(|life| life.silences() && life.targets.contains(&i) && then(life))
+    /// Whether a fault has prevented the node from responding at any time since `since`.
+    pub(super) fn was_rpc_blocked(&self, i: usize, since: Ms) -> bool {
+        let then =
+            |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
+        (self.faults.iter())
+            .any(|tracked| tracked.explains_rpc_failure() && tracked.targets.contains(&i) && then(tracked))
     }
 
-    /// Whether a fault explains that the node is behind, or nobody expects it to follow.
-    pub(super) fn lag_excused(&self, i: usize) -> bool {
+    /// Whether the node is not expected to keep up, for example because of a fault.
+    pub(super) fn is_lag_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
         let by = |at: &usize| !self.faults[*at].is_partition() && self.faults[*at].explains(i, self.now);
-        // Whoever is not started, or on its way in, is on no side.
-        let on_quorum_side = self.view.quorum_side.get(i).copied().unwrap_or(true);
-        node.troubled || !on_quorum_side || self.view.set.iter().any(by)
+        // A node that is not started or is still catching up belongs to no side.
+        let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
+        node.has_infra_error || !on_quorum_side || self.liveness_view.set.iter().any(by)
     }
 
-    /// Whether a declared fault is on the node now. A partition is one on those that it cuts off from the quorum.
-    pub(super) fn under_fault(&self, i: usize) -> bool {
-        self.struck_now(i, |_| true)
+    /// Whether a declared fault applies to the node now. A partition applies only to the nodes that it cuts off from
+    /// the quorum.
+    pub(super) fn is_under_fault(&self, i: usize) -> bool {
+        self.is_targeted_now(i, |_| true)
     }
 
-    /// Whether a declared fault is on the node now that does more than slow it down, so that it need not answer or follow.
-    pub(super) fn taken_away(&self, i: usize) -> bool {
-        self.struck_now(i, |life| !life.fault.kind.only_slows())
+    /// Whether a declared fault does more than slow the node down now, so that it need not respond or keep up.
+    pub(super) fn is_taken_out(&self, i: usize) -> bool {
+        self.is_targeted_now(i, |tracked| !tracked.fault.kind.only_slows())
     }
 
-    fn struck_now(&self, i: usize, counts: impl Fn(&Life) -> bool) -> bool {
-        let on_quorum_side = self.view.quorum_side.get(i).copied().unwrap_or(true);
-        let by = |life: &Life| life.declared() && life.holds(i) && !(life.is_partition() && on_quorum_side);
-        self.faults.iter().any(|life| counts(life) && by(life))
-    }
-
-    /// Whether the node has certainly done nothing since a moment, though it does not say so: a verified fault keeps all its processes from it.
-    pub(super) fn is_still(&self, i: usize, since: Ms) -> bool {
-        let by = |life: &Life| {
-            let all_the_time = life.verified.is_some_and(|verified| verified <= since);
-            life.stills() && life.holds(i) && all_the_time
+    fn is_targeted_now(&self, i: usize, counts: impl Fn(&FaultTrack) -> bool) -> bool {
+        let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
+        let by = |tracked: &FaultTrack| {
+            tracked.is_declared() && tracked.applies_to(i) && !(tracked.is_partition() && on_quorum_side)
         };
-        self.certain.set.iter().any(|at| by(&self.faults[*at]))
+        self.faults.iter().any(|tracked| counts(tracked) && by(tracked))
+    }
+
+    /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.
+    pub(super) fn is_stopped_since(&self, i: usize, since: Ms) -> bool {
+        let by = |tracked: &FaultTrack| {
+            let all_the_time = tracked.verified.is_some_and(|verified| verified <= since);
+            tracked.stops_whole_node() && tracked.applies_to(i) && all_the_time
+        };
+        self.safety_view.set.iter().any(|at| by(&self.faults[*at]))
     }
 }
 
-impl Cut {
-    fn see(&mut self, node: usize, height: u64, sent: Ms, slack: u64) {
+impl CutBaseline {
+    fn observe(&mut self, node: usize, height: u64, sent: Ms, slack: u64) {
         if sent <= self.from {
             self.base = self.base.max(height);
-        } else if height > self.base.saturating_add(slack) && self.grew.is_none() {
-            self.grew = Some((node, height, sent));
+        } else if height > self.base.saturating_add(slack) && self.growth.is_none() {
+            self.growth = Some((node, height, sent));
         }
     }
 }

@@ -1,28 +1,30 @@
-//! The judge: records in, findings out. A pure fold: no clock, no I/O; the same live and offline.
+//! The judge: a pure fold from records to findings. It has no clock and no I/O, so live and offline results are
+//! identical.
 //!
-//! Time is what the records say: when something was taken in ([`Stamped::at`]) and, for what a node answered, when it was asked
-//! (`sent`). Late arrivals are put in their place by the latter. Heights: *Q* is the height that nodes holding a quorum have
-//! reached, *M* the highest on any node; both only grow.
+//! All times come from the records: [`TimedRecord::at`] is when a record was received, and `sent` is when a node was
+//! polled. Late responses are ordered by `sent`. The *quorum height* is the height that a quorum of nodes has reached;
+//! the *max height* is the highest on any node. Neither ever decreases.
 //!
-//! Two views of the faults exist, and each errs on the side on which nothing is claimed without proof. Liveness goes by the
-//! faults that *may* be in force: from the step's begin until their targets are with the others again, or the recovery limit has
-//! passed. Safety of sides without a quorum goes by those that are *certainly* on: from *verified* until anybody begins to end them.
+//! The judge keeps two conservative views of the faults, so that it reports no failure without proof. Liveness uses the
+//! faults that *may* be in effect: from the start of the step until their targets have caught up or the recovery
+//! timeout expires. The check that a side without a quorum does not grow uses the faults that are *certainly* active:
+//! from verification until the revert begins.
 
 mod agreement;
-mod answers;
+mod chaos;
 mod deletions;
 mod effects;
 mod exhaustion;
 mod expect;
 mod fault_scope;
 mod faults;
+mod finality;
+mod findings;
+mod invalid_responses;
 mod liveness;
 mod logs;
 mod membership;
 mod nodes;
-mod notes;
-mod rehearsal;
-mod tips;
 mod upgrade;
 mod verdict;
 
@@ -32,128 +34,130 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use trialnet_model::quorum::Net;
-use trialnet_model::record::{Phase, ProposalState, Query, Record, Stamped, StepState};
+use trialnet_model::quorum::NetworkModel;
+use trialnet_model::record::{Phase, ProposalState, Query, Record, StepState, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{Action, Expect, Invariant, Ms, Plan, Start};
 
-use self::agreement::Agreement;
+use self::agreement::AgreementTable;
 use self::effects::net_of;
 use self::exhaustion::Exhaustion;
 use self::expect::{LoadCounts, StepTrack, TxTrack};
-use self::faults::{Certain, Life, View};
-use self::membership::Changed;
-use self::nodes::{Heights, Track};
-use self::notes::{Draft, Notes};
-use self::tips::Tips;
-pub use self::upgrade::GateSeen;
-use self::upgrade::{Mixed, Moving};
+use self::faults::{FaultTrack, LivenessView, SafetyView};
+use self::finality::PendingBlocks;
+use self::findings::{DraftFinding, FindingLog};
+use self::membership::MembershipTrack;
+use self::nodes::{Heights, NodeTrack};
+pub use self::upgrade::GateStatus;
+use self::upgrade::{MixedPeriod, NodeUpgrade};
 
-/// Three intervals of the heartbeat (one second). A longer time without any observation of a node is a gap, not a stall.
-const GAP: Ms = Ms(3000);
+/// Three heartbeat intervals of one second. If a node is not observed for longer, that is an observation gap, not a
+/// stall.
+const MAX_GAP: Ms = Ms(3000);
 
-/// So many lines by which nodes' programs say that they are broken are kept.
-const COMPLAINTS: usize = 10_000;
+/// The maximum number of stored log lines that match a fatal pattern.
+const MAX_FATAL_LINES: usize = 10_000;
 
-/// So long a conflict between nodes is held back until every node that answers has said what it has: the first two to speak do not
-/// show which of them is alone.
-const WITNESSES: Ms = Ms(2000);
+/// How long reporting a hash conflict waits for the remaining reachable nodes. The first two hashes do not show which
+/// node is in the minority.
+const CONFLICT_WAIT: Ms = Ms(2000);
 
-/// The same where as many say one thing as another.
-const TIE: Ms = Ms::secs(20);
+/// How long reporting a hash conflict waits if the largest groups of nodes are tied.
+const TIED_CONFLICT_WAIT: Ms = Ms::secs(20);
 
 /// Folds records into findings.
 #[derive(Clone, Debug)]
 pub struct Judge {
     plan: Arc<Plan>,
-    /// The plan's network with the powers that count now.
-    net: Net,
+    /// The plan's network with the current voting powers.
+    net: NetworkModel,
     by_name: HashMap<String, usize>,
     now: Ms,
     // The run.
     begun: Option<Ms>,
     phases: BTreeMap<&'static str, Ms>,
     ready: Option<Ms>,
-    /// Q when the network was ready.
-    q_ready: u64,
-    /// From here on nothing that is observed is judged.
+    /// The quorum height when the network became ready.
+    ready_height: u64,
+    /// When the teardown began. Later observations are not judged.
     closed: Option<Ms>,
     ended: Option<Ms>,
     interrupted: bool,
-    /// What held the nodes is gone; liveness is not the chain's matter any more.
-    ground_gone: bool,
+    /// Whether the infrastructure that ran the nodes is gone, so that liveness is no longer judged.
+    infra_lost: bool,
     /// A pod or the namespace was deleted externally, which explains whatever happens to the nodes afterwards.
     deleted_externally: bool,
-    /// Found nodes vote otherwise than the file says.
-    misfits: bool,
-    // What was observed.
-    nodes: Vec<Track>,
+    /// Whether the chain's voting powers were reported as differing from the scenario's.
+    power_mismatch: bool,
+    // Observations.
+    nodes: Vec<NodeTrack>,
     heights: Heights,
     chain: Option<String>,
-    blocks: Agreement,
-    states: Agreement,
-    links: Vec<nodes::BrokenLink>,
-    /// What may still be replaced.
-    tips: Tips,
+    blocks: AgreementTable,
+    states: AgreementTable,
+    links: Vec<nodes::ParentMismatch>,
+    /// Blocks and application states that are not final yet.
+    pending: PendingBlocks,
     logs: BTreeMap<(String, usize), (Ms, String)>,
     /// `None` if the run does not record how far its logs were read.
-    log_reads: Option<logs::Reads>,
+    log_reads: Option<logs::LogReads>,
     exhaustion: Exhaustion,
     txs: BTreeMap<String, TxTrack>,
     /// The last invalid response by node and query, until a valid one follows.
     invalid_responses: BTreeMap<(usize, Query), String>,
-    /// (when, by how much) polls came late.
-    late: VecDeque<(Ms, Ms)>,
-    // What was done.
-    faults: Vec<Life>,
-    view: View,
-    certain: Certain,
-    view_stale: bool,
+    /// Late polls, as (time, delay).
+    poll_delays: VecDeque<(Ms, Ms)>,
+    // Actions.
+    faults: Vec<FaultTrack>,
+    liveness_view: LivenessView,
+    safety_view: SafetyView,
+    views_stale: bool,
     steps: Vec<StepTrack>,
-    /// Expectations that have begun and are not decided.
+    /// Expectations that have started and are undecided.
     open: Vec<usize>,
-    /// What became of the validators, by the step that changed them.
-    changed: BTreeMap<usize, Changed>,
-    /// Plans that have passed and whose heights are still to come, by their steps.
+    /// Validator set changes, by step.
+    memberships: BTreeMap<usize, MembershipTrack>,
+    /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
     proposals: Vec<(String, u64)>,
-    /// What upgrades did.
-    moves: Vec<Moving>,
+    /// The upgrades and rollbacks of individual nodes.
+    node_upgrades: Vec<NodeUpgrade>,
     /// The version that each node runs.
-    runs: Vec<String>,
-    /// For the consensus key that each node had at first, the node that has it.
-    holders: Vec<usize>,
-    mixed: Vec<Mixed>,
-    /// Lines of nodes' logs by which their programs say that they are broken: when, and which node's.
-    complaints: Vec<(Ms, usize, String)>,
-    /// M and the time from which recovery after the last step counts.
+    versions: Vec<String>,
+    /// The node that now holds each node's original consensus key.
+    key_holders: Vec<usize>,
+    mixed_periods: Vec<MixedPeriod>,
+    /// Log lines that match a fatal pattern, as (time, node, line).
+    fatal_lines: Vec<(Ms, usize, String)>,
+    /// The max height and the time from which the final recovery is measured.
     settle_mark: Option<(u64, Ms)>,
     settle_judged: bool,
-    /// Q up to which heights have to be compared.
-    goal: Option<u64>,
-    // What was found.
-    stalled: nodes::Found,
-    notes: Notes,
-    /// So many notes were given out.
+    /// The quorum height up to which blocks must be compared.
+    coverage_goal: Option<u64>,
+    // Findings.
+    stalled: nodes::Reported,
+    findings: FindingLog,
+    /// The number of findings that [`Judge::feed`] has already returned.
     announced: usize,
     conflicts_changed: bool,
     conflicts_announced: BTreeSet<(String, Option<usize>)>,
 }
 
-/// What the judge says of an `expect` step so far.
+/// The current outcome of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Not decided; what was seen last. A `never` expectation stays so until the teardown begins: it blocks nothing.
+pub enum StepOutcome {
+    /// Undecided, with the latest observation. A `never` expectation stays pending until the teardown, and blocks no
+    /// other step.
     Pending(String),
-    /// It held; what was seen.
+    /// Met, with the observation.
     Met(String),
-    /// It did not hold; there is a finding with this step's index.
+    /// Failed; a finding carries this step's index.
     Failed(String),
-    /// It cannot be told, and why.
+    /// Impossible to decide, with the reason.
     Inconclusive(String),
 }
 
 impl Judge {
-    /// A judge for a plan, before the first record.
+    /// Creates a judge for `plan`.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let nodes = &plan.network.nodes;
@@ -167,44 +171,44 @@ impl Judge {
             begun: None,
             phases: BTreeMap::new(),
             ready: None,
-            q_ready: 0,
+            ready_height: 0,
             closed: None,
             ended: None,
             interrupted: false,
-            ground_gone: false,
+            infra_lost: false,
             deleted_externally: false,
-            misfits: false,
-            nodes: (0..nodes.len()).map(|i| Track::new(plan, i)).collect(),
+            power_mismatch: false,
+            nodes: (0..nodes.len()).map(|i| NodeTrack::new(plan, i)).collect(),
             heights: Heights::default(),
             chain: None,
-            blocks: Agreement::new(nodes.len()),
-            states: Agreement::new(nodes.len()),
+            blocks: AgreementTable::new(nodes.len()),
+            states: AgreementTable::new(nodes.len()),
             links: Vec::new(),
-            tips: Tips::of(plan),
+            pending: PendingBlocks::new(plan),
             logs: BTreeMap::new(),
             log_reads: None,
             exhaustion: Exhaustion::default(),
             txs: BTreeMap::new(),
             invalid_responses: BTreeMap::new(),
-            late: VecDeque::new(),
-            faults: Life::all(plan),
-            view: View::default(),
-            certain: Certain::default(),
-            view_stale: true,
+            poll_delays: VecDeque::new(),
+            faults: FaultTrack::all(plan),
+            liveness_view: LivenessView::default(),
+            safety_view: SafetyView::default(),
+            views_stale: true,
             steps: vec![StepTrack::default(); plan.steps.len()],
             open: Vec::new(),
-            changed: BTreeMap::new(),
+            memberships: BTreeMap::new(),
             proposals: Vec::new(),
-            moves: Vec::new(),
-            runs: nodes.iter().map(|node| node.version.clone()).collect(),
-            holders: (0..nodes.len()).collect(),
-            mixed: Vec::new(),
-            complaints: Vec::new(),
+            node_upgrades: Vec::new(),
+            versions: nodes.iter().map(|node| node.version.clone()).collect(),
+            key_holders: (0..nodes.len()).collect(),
+            mixed_periods: Vec::new(),
+            fatal_lines: Vec::new(),
             settle_mark: None,
             settle_judged: false,
-            goal: None,
-            stalled: nodes::Found::No,
-            notes: Notes::default(),
+            coverage_goal: None,
+            stalled: nodes::Reported::No,
+            findings: FindingLog::default(),
             announced: 0,
             conflicts_changed: false,
             conflicts_announced: BTreeSet::new(),
@@ -213,66 +217,72 @@ impl Judge {
         }
     }
 
-    /// Takes one record in; returns what it newly found. Each cause is returned once; [`Judge::report`] says how often it came
-    /// again, and may name another node where later evidence shows who was wrong.
-    pub fn feed(&mut self, record: &Stamped) -> Vec<Finding> {
+    /// Processes one record and returns the new findings. Each cause is returned once; [`Judge::report`] counts the
+    /// repetitions, and may name a different node if later evidence shows which one was wrong.
+    pub fn feed(&mut self, record: &TimedRecord) -> Vec<Finding> {
         self.now = self.now.max(record.at);
-        self.refresh();
+        self.refresh_views();
         if self.closed.is_none() {
-            self.note_exhaustion(&record.record);
+            self.track_exhaustion(&record.record);
             self.observe(&record.record);
         }
-        self.happen(&record.record);
-        self.refresh();
+        self.apply_event(&record.record);
+        self.refresh_views();
         if self.closed.is_none() && !matches!(record.record, Record::Headers { .. } | Record::AppState { .. }) {
-            self.expectations(sent(&record.record).unwrap_or(self.now));
-            self.stall();
-            self.settle();
-            self.overdue();
+            self.evaluate_expectations(sent_at(&record.record).unwrap_or(self.now));
+            self.check_stall();
+            self.check_settle_timeout();
+            self.check_chaos_recovery();
         }
         self.confirm_exhaustion();
-        self.announce()
+        self.take_new_findings()
     }
 
-    /// What is known of an `expect` step that has begun. Of other steps: whether they have ended; of a `load` also its counts.
+    /// Returns the outcome of an `expect` step that has started. For other steps it reflects whether they have
+    /// finished, and for a `load` it includes the counts.
     #[must_use]
-    pub fn answer(&self, step: usize) -> Answer {
+    pub fn step_outcome(&self, step: usize) -> StepOutcome {
         let Some(track) = self.steps.get(step) else {
-            return Answer::Inconclusive("there is no such step".to_owned());
+            return StepOutcome::Inconclusive("there is no such step".to_owned());
         };
-        if let Some(why) = self.tainted(step) {
-            return Answer::Inconclusive(why);
+        if let Some(why) = self.taint_reason(step) {
+            return StepOutcome::Inconclusive(why);
         }
-        match (&track.decided, self.expect(step)) {
-            (Some((_, answer)), _) => answer.clone(),
-            (None, Some(_)) if self.ground_gone => Answer::Inconclusive("what held the nodes is gone".to_owned()),
-            (None, Some(expect)) => Answer::Pending(self.describe(expect, step)),
+        match (&track.decided, self.expectation(step)) {
+            (Some((_, outcome)), _) => outcome.clone(),
+            (None, Some(_)) if self.infra_lost => {
+                StepOutcome::Inconclusive("the infrastructure that ran the nodes is gone".to_owned())
+            }
+            (None, Some(expect)) => StepOutcome::Pending(self.describe(expect, step)),
             (None, None) => {
-                let seen = || track.load_words();
+                let observed = || track.describe_load();
                 match (&track.failed, track.ended) {
-                    (Some(seen), _) => Answer::Failed(seen.clone()),
-                    (None, Some(_)) => Answer::Met(seen()),
-                    (None, None) => Answer::Pending(seen()),
+                    (Some(observed), _) => StepOutcome::Failed(observed.clone()),
+                    (None, Some(_)) => StepOutcome::Met(observed()),
+                    (None, None) => StepOutcome::Pending(observed()),
                 }
             }
         }
     }
 
-    /// The next moment at which an answer or a finding falls due without any other record; the engine feeds a tick then.
-    /// Always later than the last record; `None` where nothing is due.
+    /// Returns the next deadline at which an outcome or a finding can change without a new record; the engine feeds a
+    /// tick then. It is always later than the last record. `None` if no deadline is pending.
     #[must_use]
     pub fn next_due(&self) -> Option<Ms> {
         if self.closed.is_some() {
             return None;
         }
         let settle = self.settle_due().filter(|_| !self.settle_judged);
-        let faults = self.faults.iter().flat_map(|life| {
-            let patience = life.revert_verified.filter(|_| life.recovered.is_none());
-            [patience.map(|at| at + life.patience), life.certain_until()]
+        let faults = self.faults.iter().flat_map(|tracked| {
+            let reverted = tracked.revert_verified.filter(|_| tracked.recovered.is_none());
+            [
+                reverted.map(|at| at + tracked.recovery_timeout),
+                tracked.certain_until(),
+            ]
         });
         let joins = self.nodes.iter().map(|node| node.join_by);
-        let overdue = (0..self.faults.len()).map(|at| self.overdue_at(at));
-        let others = [settle, self.witnesses_due()]
+        let overdue = (0..self.faults.len()).map(|at| self.chaos_recovery_due(at));
+        let others = [settle, self.conflict_due()]
             .into_iter()
             .chain(faults)
             .chain(joins)
@@ -283,115 +293,115 @@ impl Judge {
         due.filter(|due| *due > self.now).min()
     }
 
-    /// Q: the height that nodes holding a quorum have reached.
+    /// Returns the height that a quorum of nodes has reached.
     #[must_use]
     pub const fn quorum_height(&self) -> u64 {
-        self.heights.q
+        self.heights.quorum
     }
 
-    /// The last height that a node reported.
+    /// Returns the last height that a node reported.
     #[must_use]
     pub fn height(&self, node: &str) -> Option<u64> {
-        let last = self.nodes[self.index(node)?].last.as_ref()?;
+        let last = self.nodes[self.node_index(node)?].last.as_ref()?;
         Some(last.height)
     }
 
-    /// Whether the network can be ready: Q ≥ 1 and every node that starts by itself answers. The engine records `Ready` once it
-    /// [is together](Self::is_together) too, or has had `limits.settle` for that.
+    /// Whether the quorum height is at least 1 and every auto-started node responds. The engine records `Ready` once
+    /// the nodes [have also caught up](Self::is_caught_up), or after waiting `limits.settle` for that.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.waiting_for_ready().is_none()
     }
 
-    /// Whether every node that the run has started is with the others, as far as `max_lag` will ask that of it. A quorum does not wait for a pod
-    /// that comes late, and it is not that node's doing that it begins behind.
+    /// Whether every running node is within `max_lag` of the quorum height, or that invariant is disabled. The quorum
+    /// does not wait for a pod that starts late, so initial lag is not the node's failure.
     #[must_use]
-    pub fn is_together(&self) -> bool {
+    pub fn is_caught_up(&self) -> bool {
         let mut started = self.nodes.iter().filter(|node| node.alive == Some(true));
-        self.off(Invariant::MaxLag) || started.all(|node| self.has_joined(node.best))
+        self.is_disabled(Invariant::MaxLag) || started.all(|node| self.has_joined(node.max_height))
     }
 
-    /// Whether the start is over, so that a process that ends is the chain's doing: also while *ready* only waits for a node that is behind.
-    fn has_begun(&self) -> bool {
+    /// Whether startup is over, so that a process exit counts against the chain. Also true while `Ready` only waits for
+    /// a lagging node.
+    fn is_past_startup(&self) -> bool {
         let answered = self.nodes.iter().all(|node| !node.started || node.last.is_some());
-        self.ready.is_some() || self.heights.q > 0 && answered
+        self.ready.is_some() || self.heights.quorum > 0 && answered
     }
 
-    /// Whether a node that was started and has this height now is with the others.
+    /// Whether a newly started node at `height` has caught up.
     fn has_joined(&self, height: u64) -> bool {
-        height > 0 && self.heights.q.saturating_sub(height) <= self.plan.invariants.max_lag
+        height > 0 && self.heights.quorum.saturating_sub(height) <= self.plan.invariants.max_lag
     }
 
-    /// What is missing before the network [can be ready](Self::is_ready), in words; `None`: nothing.
+    /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
     #[must_use]
     pub fn waiting_for_ready(&self) -> Option<String> {
         let auto = |i: &usize| self.plan.network.nodes[*i].start == Start::Auto;
-        let missing = |i: &usize| auto(i) && (self.nodes[*i].last.is_none() || self.nodes[*i].silence.is_some());
+        let missing = |i: &usize| auto(i) && (self.nodes[*i].last.is_none() || self.nodes[*i].rpc_failure.is_some());
         let missing: Vec<usize> = (0..self.nodes.len()).filter(missing).collect();
         if !missing.is_empty() {
             return Some(format!(
-                "answers of {}",
-                list(missing.into_iter().map(|i| self.nodes[i].words()))
+                "responses from {}",
+                join_list(missing.into_iter().map(|i| self.nodes[i].describe()))
             ));
         }
-        (self.heights.q == 0).then(|| format!("the first block; {}", self.heights_words()))
+        (self.heights.quorum == 0).then(|| format!("the first block; {}", self.describe_heights()))
     }
 
-    /// Whether the recovery that is judged after the last step is complete, and what is missing. It counts from
-    /// [`Phase::Settling`], or from the last *revert verified* after it.
+    /// Checks whether the final recovery is complete. It is measured from [`Phase::Settling`], or from the last revert
+    /// verified after that.
     ///
     /// # Errors
-    /// What is still awaited, in words.
-    pub fn settled(&self) -> Result<(), String> {
-        let missing = self.unsettled();
+    /// A description of the conditions that are still unmet.
+    pub fn check_settled(&self) -> Result<(), String> {
+        let missing = self.unmet_recovery();
         if missing.is_empty() {
             return Ok(());
         }
-        Err(list(missing.into_iter().map(|(_, words)| words)))
+        Err(join_list(missing.into_iter().map(|(_, text)| text)))
     }
 
-    /// Whether the limit of the recovery after the last step is over, so that what is missing is in the report.
+    /// Whether `limits.settle` has expired, so that any unmet recovery condition is in the report.
     #[must_use]
     pub const fn is_settle_over(&self) -> bool {
         self.settle_judged
     }
 
-    /// The report so far; after the last record, the verdict. Before [`Record::End`] it is what the report of a run would be
-    /// that was cut off here.
+    /// Returns the report so far. Before [`Record::End`] it is the report of a run that was cut off at this point.
     #[must_use]
     pub fn report(&self) -> Report {
-        self.make_report()
+        self.build_report()
     }
 
-    /// Takes in what was observed.
+    /// Processes a record that holds an observation.
     fn observe(&mut self, record: &Record) {
         self.track_invalid_responses(record);
         match record {
-            Record::Sample(sample) => self.sample(sample),
+            Record::Sample(sample) => self.on_sample(sample),
             Record::Silent {
                 node,
                 sent,
                 cause,
                 detail,
-            } => self.silent(node, *sent, *cause, detail),
+            } => self.on_rpc_failure(node, *sent, *cause, detail),
             Record::Headers { node, headers, .. } => {
-                let Some(i) = self.index(node) else { return };
+                let Some(i) = self.node_index(node) else { return };
                 for header in headers.iter().filter(|header| header.height > 0) {
-                    self.header_given(i, header);
+                    self.on_header(i, header);
                 }
             }
             Record::AppState { node, height, hash, .. } => {
-                if let Some(i) = self.index(node) {
-                    self.app_state_given(i, *height, hash);
+                if let Some(i) = self.node_index(node) {
+                    self.on_app_state(i, *height, hash);
                 }
             }
             Record::Peers { node, count, .. } => {
-                if let Some(i) = self.index(node) {
+                if let Some(i) = self.node_index(node) {
                     self.nodes[i].peers = Some(*count);
-                    if self.nodes[i].most_peers < Some(*count) {
-                        self.nodes[i].most_peers = Some(*count);
-                        // Whether all know one another is a part of it where they were found.
-                        self.view_stale = true;
+                    if self.nodes[i].max_peers < Some(*count) {
+                        self.nodes[i].max_peers = Some(*count);
+                        // On an attached network, the liveness view depends on whether the nodes form a full mesh.
+                        self.views_stale = true;
                     }
                 }
             }
@@ -400,11 +410,11 @@ impl Judge {
                 sent,
                 height,
                 powers,
-            } => self.validator_set(node, *sent, *height, powers),
+            } => self.on_validator_set(node, *sent, *height, powers),
             Record::Late { by, .. } => {
-                self.late.push_back((self.now, *by));
-                if self.late.len() > 1000 {
-                    self.late.pop_front();
+                self.poll_delays.push_back((self.now, *by));
+                if self.poll_delays.len() > 1000 {
+                    self.poll_delays.pop_front();
                 }
             }
             Record::Log {
@@ -414,30 +424,30 @@ impl Judge {
                 written,
                 ..
             } => {
-                if let Some(i) = self.index(node) {
+                if let Some(i) = self.node_index(node) {
                     let at = written.unwrap_or(self.now);
-                    if self.complaints.len() < COMPLAINTS && self.is_complaint(pattern) {
-                        self.complaints.push((at, i, line.clone()));
+                    if self.fatal_lines.len() < MAX_FATAL_LINES && self.is_fatal_pattern(pattern) {
+                        self.fatal_lines.push((at, i, line.clone()));
                     }
                     self.logs.insert((pattern.clone(), i), (at, line.clone()));
                 }
             }
-            Record::LogsFollowed => self.log_reads = Some(logs::Reads::new()),
+            Record::LogsFollowed => self.log_reads = Some(logs::LogReads::new()),
             Record::LogsRead { step, gaps } => drop(self.log_reads.get_or_insert_default().insert(*step, gaps.clone())),
-            Record::Node { node, event } => self.process(node, event),
-            Record::Tx { id, event } => self.tx(id, event),
+            Record::Node { node, event } => self.on_node_event(node, event),
+            Record::Tx { id, event } => self.on_tx(id, event),
             Record::Balances {
                 step,
                 node,
                 height,
                 told,
-            } => self.balances_told(*step, node, *height, told),
+            } => self.on_balances(*step, node, *height, told),
             Record::Load {
                 id,
                 sent,
                 accepted,
                 refused,
-            } => self.load(
+            } => self.on_load(
                 id,
                 LoadCounts {
                     sent: *sent,
@@ -445,29 +455,29 @@ impl Judge {
                     refused: *refused,
                 },
             ),
-            Record::Followed { id } => self.load_followed(id),
-            Record::Committed { id, after } => self.load_committed(id, *after),
+            Record::Followed { id } => self.on_load_tracked(id),
+            Record::Committed { id, after } => self.on_load_committed(id, *after),
             _ => {}
         }
     }
 
-    /// Takes in what was done, also while the run is being taken down.
-    fn happen(&mut self, record: &Record) {
+    /// Processes a record that holds an action or a lifecycle event, including during the teardown.
+    fn apply_event(&mut self, record: &Record) {
         match record {
             Record::Begin { .. } => self.begun = self.begun.or(Some(self.now)),
-            Record::Phase(phase) => self.enter(*phase),
+            Record::Phase(phase) => self.enter_phase(*phase),
             Record::Ready if self.ready.is_none() => {
                 self.ready = Some(self.now);
-                self.q_ready = self.heights.q;
-                self.view_stale = true;
+                self.ready_height = self.heights.quorum;
+                self.views_stale = true;
             }
-            Record::Step { step, state } => self.step_state(*step, state),
+            Record::Step { step, state } => self.on_step_state(*step, state),
             Record::Fault {
                 id,
                 state,
                 targets,
                 detail,
-            } => self.fault_state(id, *state, targets, detail),
+            } => self.on_fault_state(id, *state, targets, detail),
             Record::Upgrade {
                 id,
                 node,
@@ -475,9 +485,9 @@ impl Judge {
                 to,
                 back,
                 state,
-            } if self.closed.is_none() => self.moved(id, node, (from, to), *back, state),
+            } if self.closed.is_none() => self.on_upgrade(id, node, (from, to), *back, state),
             Record::Membership { id, node, power, state } if self.closed.is_none() => {
-                self.membership(id, node, *power, state);
+                self.on_membership(id, node, *power, state);
             }
             Record::Proposal {
                 id,
@@ -486,139 +496,143 @@ impl Judge {
                 ..
             } => {
                 self.proposals.push((id.clone(), *height));
-                self.stopped_by_plans();
+                self.attribute_plan_halts();
             }
             Record::Trouble {
                 code,
                 node,
                 expected,
-                seen,
-            } => self.trouble(code, node.as_deref(), expected, seen),
+                seen: observed,
+            } => self.on_infra_error(code, node.as_deref(), expected, observed),
             Record::Interrupted { signal } if self.closed.is_none() => {
                 self.interrupted = true;
-                self.find(Draft {
-                    expected: "the run goes to its end".to_owned(),
-                    seen: format!("interrupted by {signal}"),
-                    ..Draft::new("run/interrupted", Class::Interrupted, self.now)
+                self.add_finding(DraftFinding {
+                    expected: "the run completes".to_owned(),
+                    observed: format!("interrupted by {signal}"),
+                    ..DraftFinding::new("run/interrupted", Class::Interrupted, self.now)
                 });
             }
             Record::End if self.ended.is_none() => {
                 self.ended = Some(self.now);
                 for draft in self.missing_at_end() {
-                    self.find(draft);
+                    self.add_finding(draft);
                 }
             }
             _ => {}
         }
     }
 
-    fn enter(&mut self, phase: Phase) {
-        let word = match phase {
+    fn enter_phase(&mut self, phase: Phase) {
+        let name = match phase {
             Phase::Preparing => "preparing",
             Phase::Starting => "starting",
             Phase::Running => "running",
             Phase::Settling => "settling",
             Phase::TearingDown => "tearing-down",
         };
-        self.phases.entry(word).or_insert(self.now);
+        self.phases.entry(name).or_insert(self.now);
         match phase {
             Phase::Preparing | Phase::Starting | Phase::Running => {}
             Phase::Settling => {
-                self.ending(|_| true);
-                self.goal = self.goal.or(Some(self.heights.q));
-                self.settle_mark = Some((self.heights.m, self.now));
-                self.settle_anew();
+                self.mark_ending(|_| true);
+                self.coverage_goal = self.coverage_goal.or(Some(self.heights.quorum));
+                self.settle_mark = Some((self.heights.max, self.now));
+                self.restart_settle();
             }
             Phase::TearingDown if self.closed.is_none() => {
-                self.refresh();
-                self.expectations(self.now);
-                self.stall();
-                self.settle();
-                self.expectations_end();
-                self.close();
+                self.refresh_views();
+                self.evaluate_expectations(self.now);
+                self.check_stall();
+                self.check_settle_timeout();
+                self.finish_expectations();
+                self.check_evidence();
                 self.closed = Some(self.now);
             }
             Phase::TearingDown => {}
         }
     }
 
-    fn step_state(&mut self, step: usize, state: &StepState) {
+    fn on_step_state(&mut self, step: usize, state: &StepState) {
         if step >= self.steps.len() {
             return;
         }
         match state {
             StepState::Waiting => {}
             StepState::Began => {
-                self.expect_began(step);
+                self.on_step_started(step);
                 let plan = Arc::clone(&self.plan);
                 if let Some(step) = plan.steps.get(step) {
-                    self.membership_over(&step.action);
+                    self.end_membership_halts(&step.action);
                 }
                 match self.plan.steps.get(step).map(|step| step.action.clone()) {
-                    Some(Action::Heal { faults }) => self.ending(|life| faults.iter().any(|id| life.is_of(id))),
+                    Some(Action::Heal { faults }) => {
+                        self.mark_ending(|tracked| faults.iter().any(|id| tracked.matches_id(id)))
+                    }
                     Some(Action::Start { nodes }) => {
-                        let nodes: Vec<usize> = nodes.iter().filter_map(|name| self.index(name)).collect();
-                        self.ending(|life| life.ends_by_start() && life.targets.iter().any(|i| nodes.contains(i)));
+                        let nodes: Vec<usize> = nodes.iter().filter_map(|name| self.node_index(name)).collect();
+                        self.mark_ending(|tracked| {
+                            tracked.ends_by_start() && tracked.targets.iter().any(|i| nodes.contains(i))
+                        });
                     }
                     _ => {}
                 }
             }
             StepState::Ended => {
                 self.steps[step].ended = Some(self.now);
-                self.load_ended(step);
+                self.on_load_ended(step);
                 if let Some(Action::Start { nodes }) = self.plan.steps.get(step).map(|step| step.action.clone()) {
-                    self.brought_back(&nodes, self.steps[step].began.unwrap_or(self.now));
+                    self.release_nodes(&nodes, self.steps[step].began.unwrap_or(self.now));
                 }
             }
             StepState::Failed {
                 code,
                 class,
                 expected,
-                seen,
+                seen: observed,
             } => {
                 let now = self.now;
                 let track = &mut self.steps[step];
                 track.ended = Some(now);
-                track.failed = Some(seen.clone());
+                track.failed = Some(observed.clone());
                 let since = track.began.unwrap_or(now);
                 if self.is_expect(step) {
                     self.steps[step]
                         .decided
-                        .get_or_insert((now, Answer::Failed(seen.clone())));
+                        .get_or_insert((now, StepOutcome::Failed(observed.clone())));
                 }
-                let told = self.told_of_fault(code, step) || self.told_of_node(code, step);
-                if !self.notes.about_step(code, step) && !told {
-                    self.find(Draft {
+                let reported = self.is_explained_by_fault(code, step) || self.is_explained_by_node(code, step);
+                if !self.findings.has_for_step(code, step) && !reported {
+                    self.add_finding(DraftFinding {
                         expected: expected.clone(),
-                        seen: seen.clone(),
+                        observed: observed.clone(),
                         step: Some(step),
-                        ..Draft::new(code.clone(), *class, since)
+                        ..DraftFinding::new(code.clone(), *class, since)
                     });
                 }
             }
         }
     }
 
-    fn index(&self, node: &str) -> Option<usize> {
+    fn node_index(&self, node: &str) -> Option<usize> {
         self.by_name.get(node).copied()
     }
 
-    fn off(&self, invariant: Invariant) -> bool {
+    fn is_disabled(&self, invariant: Invariant) -> bool {
         self.plan.invariants.off.contains(&invariant)
     }
 
-    fn expect(&self, step: usize) -> Option<&Expect> {
+    fn expectation(&self, step: usize) -> Option<&Expect> {
         match self.plan.steps.get(step).map(|step| &step.action) {
             Some(Action::Expect(expect)) => Some(expect),
             _ => None,
         }
     }
 
-    /// Whether a text that was found in a log is none that an expectation looks for.
-    fn is_complaint(&self, pattern: &str) -> bool {
+    /// Whether a log pattern is a fatal pattern, as opposed to one that an expectation searches for.
+    fn is_fatal_pattern(&self, pattern: &str) -> bool {
         let looked_for = |step: &trialnet_model::Step| match &step.action {
             Action::Expect(Expect {
-                what: trialnet_model::What::Log { contains },
+                what: trialnet_model::Condition::Log { contains },
                 ..
             }) => contains == pattern,
             _ => false,
@@ -627,26 +641,32 @@ impl Judge {
     }
 
     fn is_expect(&self, step: usize) -> bool {
-        self.expect(step).is_some()
+        self.expectation(step).is_some()
     }
 
-    fn find(&mut self, draft: Draft) {
+    fn add_finding(&mut self, draft: DraftFinding) {
         if self.follows_from_deletion(&draft) {
             return;
         }
-        let faults = self.faults_on();
+        let faults = self.active_fault_ids();
         let found = self.now;
-        self.notes.add(Draft { found, ..draft }, faults);
+        self.findings.add(
+            DraftFinding {
+                detected: found,
+                ..draft
+            },
+            faults,
+        );
     }
 
-    /// Each node's last height, for messages.
-    fn heights_words(&self) -> String {
-        list(self.nodes.iter().filter(|node| node.started).map(Track::words))
+    /// Lists the last height of each started node, for messages.
+    fn describe_heights(&self) -> String {
+        join_list(self.nodes.iter().filter(|node| node.started).map(NodeTrack::describe))
     }
 }
 
-/// When what a record tells was asked for.
-const fn sent(record: &Record) -> Option<Ms> {
+/// Returns when the request behind a record was sent.
+const fn sent_at(record: &Record) -> Option<Ms> {
     match record {
         Record::Sample(sample) => Some(sample.sent),
         Record::Silent { sent, .. } | Record::Peers { sent, .. } | Record::Validators { sent, .. } => Some(*sent),
@@ -654,8 +674,8 @@ const fn sent(record: &Record) -> Option<Ms> {
     }
 }
 
-/// A duration for messages: tenths of a second are enough above one.
-fn short(time: Ms) -> String {
+/// Formats a duration, truncated to tenths of a second from one second up.
+fn format_duration(time: Ms) -> String {
     if time.0 < 1000 {
         time.to_string()
     } else {
@@ -663,8 +683,8 @@ fn short(time: Ms) -> String {
     }
 }
 
-/// Items with commas; of many only the first, and how many more.
-fn list(items: impl IntoIterator<Item = String>) -> String {
+/// Joins items with commas, shortening a long list to its first items and a count.
+fn join_list(items: impl IntoIterator<Item = String>) -> String {
     const SHOWN: usize = 8;
     let items: Vec<String> = items.into_iter().collect();
     let more = items.len().saturating_sub(SHOWN);

@@ -1,101 +1,106 @@
-//! Growth, silence, lag and processes.
+//! Liveness checks: stalls, RPC failures, lag, and process exits and restarts.
 
-use trialnet_model::quorum::Forecast;
-use trialnet_model::record::{NodeEvent, Silence};
+use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::record::{NodeEvent, RpcFailure};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Invariant, Ms, crash};
 
 use super::effects::{is_quorum, weight};
-use super::nodes::{Damaged, Found, Quiet, cause_words};
-use super::notes::Draft;
-use super::{Judge, short};
+use super::findings::DraftFinding;
+use super::nodes::{Corruption, FailureStreak, Reported, describe_cause};
+use super::{Judge, format_duration};
 
-/// So many samples in a row have to be too far behind.
-const BEHIND: u32 = 3;
+/// The number of consecutive lagging samples that make a finding.
+const LAG_SAMPLES: u32 = 3;
 
-/// So long a node on which no fault is may leave requests without an answer. It does not depend on the chain: a node has to answer
-/// also while the chain stands still. One request that times out (two seconds) is not enough.
-const SILENT: Ms = Ms(3000);
-/// The same where trialnet's own way to the node is lost, which is opened again as soon as that can be. An API server that is gone altogether is known
-/// sooner (`infra/cluster-unreachable`).
-const LOST: Ms = Ms(15_000);
-/// The same where a busy cluster answers, and takes its time to open that way. It is tried again and again meanwhile.
-const OPENING: Ms = Ms(30_000);
+/// How long RPC requests to a node without a fault may fail. It is independent of the chain, because a node must
+/// respond during a halt too. A single request timeout (two seconds) is not enough.
+const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
+/// How long a port-forward may be down while trialnet reopens it. An unreachable API server is detected sooner
+/// (`infra/cluster-unreachable`).
+const FORWARD_LOST_TIMEOUT: Ms = Ms(15_000);
+/// How long a busy but responsive cluster may take to open a port-forward while trialnet retries.
+const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 
-/// With each change of the faults the chain has `max_stall` anew; but while it has to go on all the time, no longer than so many times that.
-const CHANGES: u64 = 3;
+/// Each change of the faults resets the `max_stall` timer, but a stall during which progress is always required may
+/// last at most this multiple of it.
+const MAX_STALL_FACTOR: u64 = 3;
 
-/// Troubles after which nothing can be said of liveness any more: whatever held the nodes is gone.
-const GROUND: [&str; 2] = ["infra/guard-died", "infra/lease-lost"];
+/// Infrastructure errors after which liveness cannot be judged, because the infrastructure that ran the nodes is gone.
+const INFRA_LOST_CODES: [&str; 2] = ["infra/guard-died", "infra/lease-lost"];
 
 impl Judge {
-    /// The longest stall that is allowed now.
+    /// Returns the longest stall that is currently allowed.
     pub(super) fn stall_limit(&self) -> Ms {
-        self.plan.invariants.max_stall + self.view.slow
+        self.plan.invariants.max_stall + self.liveness_view.delay_allowance
     }
 
-    /// Since when Q has to have grown, if it has to grow at all, and how long that may take: since the last change of the faults, and since it has to
-    /// go on without a break, through all changes.
+    /// Returns the stall timers as (start, timeout), if progress is required: one since the last change of the faults,
+    /// and one across all changes since progress became required.
     fn stall_spans(&self) -> impl Iterator<Item = (Ms, Ms)> {
-        let judged = self.stalled != Found::Yes && !self.ground_gone && self.view.forecast == Some(Forecast::MustGoOn);
-        let ready = self.ready.filter(|_| judged && !self.off(Invariant::MaxStall));
+        let judged = self.stalled != Reported::Yes
+            && !self.infra_lost
+            && self.liveness_view.required == Some(ExpectedLiveness::MustGoOn);
+        let ready = self.ready.filter(|_| judged && !self.is_disabled(Invariant::MaxStall));
         let spans = ready.map(|ready| {
-            let grew = ready.max(self.heights.q_grew);
-            let through = self.plan.invariants.max_stall + self.view.slow_of_late;
-            let since = grew.max(self.view.goes_on.unwrap_or(self.view.since));
+            let grew = ready.max(self.heights.quorum_grew);
+            let through = self.plan.invariants.max_stall + self.liveness_view.peak_delay_allowance;
+            let since = grew.max(self.liveness_view.live_since.unwrap_or(self.liveness_view.since));
             [
-                (grew.max(self.view.since), self.stall_limit()),
-                (since, Ms(through.0.saturating_mul(CHANGES))),
+                (grew.max(self.liveness_view.since), self.stall_limit()),
+                (since, Ms(through.0.saturating_mul(MAX_STALL_FACTOR))),
             ]
         });
-        let judged_from = |(from, limit)| (self.clear_from(self.stalled, from, limit), limit);
+        let judged_from = |(from, limit)| (self.timer_start(self.stalled, from, limit), limit);
         spans.into_iter().flatten().map(judged_from)
     }
 
-    /// The last moments at which Q may have grown in time.
+    /// Returns the deadlines by which the quorum height must grow.
     pub(super) fn stalls_due(&self) -> impl Iterator<Item = Ms> {
         self.stall_spans().map(|(from, limit)| from + limit)
     }
 
-    /// Q has to grow. The open interval counts, up to the last moment at which it was seen not to have grown: where nothing is
-    /// observed there is no stall, only silence or a gap.
-    pub(super) fn stall(&mut self) {
+    /// Reports a stall of the quorum height. An ongoing stall counts only up to its last observation: without
+    /// observations there is an RPC failure or a gap, not a stall.
+    pub(super) fn check_stall(&mut self) {
         let now = self.now;
-        // Asked with every record, so what takes longer comes after this.
+        // This runs for every record, so the cheap check comes first.
         if !self.stall_spans().any(|(from, limit)| now.since(from) > limit) {
             return;
         }
-        let Some(until) = self.seen_still() else { return };
-        let long = self.stall_spans().find(|(from, limit)| until.since(*from) > *limit);
-        let Some((from, limit)) = long else { return };
-        let q = self.heights.q;
-        let seen = format!(
-            "Q stayed at {q} for {}; {}",
-            short(until.since(from)),
-            self.heights_words()
-        );
-        let draft = Draft {
-            height: Some(q),
-            expected: format!("growth of the quorum's height within {limit}"),
-            seen,
-            ..Draft::new("liveness/stall", Class::LivenessFailed, from)
+        let Some(until) = self.stall_confirmed_until() else {
+            return;
         };
-        self.stalled = self.find_unless_starved(draft, limit);
+        let duration = self.stall_spans().find(|(from, limit)| until.since(*from) > *limit);
+        let Some((from, limit)) = duration else { return };
+        let q = self.heights.quorum;
+        let observed = format!(
+            "quorum height stayed at {q} for {}; {}",
+            format_duration(until.since(from)),
+            self.describe_heights()
+        );
+        let draft = DraftFinding {
+            height: Some(q),
+            expected: format!("the quorum height grows within {limit}"),
+            observed,
+            ..DraftFinding::new("liveness/stall", Class::LivenessFailed, from)
+        };
+        self.stalled = self.report_unless_starved(draft, limit);
     }
 
-    /// Until when Q certainly did not grow: the latest moment at which nodes without which there is no quorum were seen at Q or
-    /// below. A dead process stays where it is.
+    /// Returns the time until which the quorum height certainly did not grow: the latest time at which enough nodes to
+    /// block a quorum were observed at or below it. A dead process counts as observed now.
     #[must_use]
-    pub fn seen_still(&self) -> Option<Ms> {
-        let engine = self.net.engine;
+    pub fn stall_confirmed_until(&self) -> Option<Ms> {
+        let engine = self.net.consensus;
         let weigh = |power: &u64| weight(engine, *power);
         let total: u128 = self.net.powers.iter().map(weigh).sum();
         let mut still: Vec<(Ms, u128)> = Vec::new();
         for (node, power) in self.nodes.iter().zip(&self.net.powers) {
-            if *power == 0 || node.best > self.heights.q {
+            if *power == 0 || node.max_height > self.heights.quorum {
                 continue;
             }
-            let last = node.last.as_ref().map(|seen| seen.sent);
+            let last = node.last.as_ref().map(|observed| observed.sent);
             let until = if node.alive == Some(false) {
                 Some(self.now)
             } else {
@@ -104,7 +109,7 @@ impl Judge {
             still.extend(until.map(|until| (until, weigh(power))));
         }
         still.sort_unstable_by(|a, b| b.cmp(a));
-        // Whoever holds the other keys is not seen, and cannot be counted on.
+        // Keys that belong to no node are not observed, so their votes cannot be relied on.
         let mut blocking = self.net.powers.last().map_or(0, weigh);
         still.into_iter().find_map(|(until, weight)| {
             blocking += weight;
@@ -112,147 +117,161 @@ impl Judge {
         })
     }
 
-    /// A node did not answer.
-    pub(super) fn silent(&mut self, name: &str, sent: Ms, cause: Silence, detail: &str) {
-        let Some(i) = self.index(name) else { return };
-        self.heard(i, sent);
-        let excused = self.silence_excused(i) || self.ground_gone;
+    /// Processes a failed status request.
+    pub(super) fn on_rpc_failure(&mut self, name: &str, sent: Ms, cause: RpcFailure, detail: &str) {
+        let Some(i) = self.node_index(name) else { return };
+        self.record_poll(i, sent);
+        let excused = self.is_rpc_excused(i) || self.infra_lost;
         let node = &mut self.nodes[i];
         if node.last.as_ref().is_some_and(|last| last.sent >= sent) {
             return;
         }
-        // What is known of the way says nothing of the node, and a way that opens slowly nothing of one that is lost.
-        let way = |cause| Some(cause).filter(|cause| matches!(cause, Silence::Tunnel | Silence::Opening));
-        let quiet = match &mut node.silence {
-            Some(quiet) if way(quiet.cause) == way(cause) => quiet,
-            other => other.insert(Quiet {
+        // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
+        let forward_failure =
+            |cause| Some(cause).filter(|cause| matches!(cause, RpcFailure::Tunnel | RpcFailure::Opening));
+        let streak = match &mut node.rpc_failure {
+            Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
+            other => other.insert(FailureStreak {
                 since: sent,
                 last: sent,
                 cause,
                 detail: String::new(),
-                found: Found::No,
+                reported: Reported::No,
             }),
         };
-        quiet.last = quiet.last.max(sent);
-        quiet.cause = cause;
-        detail.clone_into(&mut quiet.detail);
+        streak.last = streak.last.max(sent);
+        streak.cause = cause;
+        detail.clone_into(&mut streak.detail);
         if excused {
-            quiet.since = sent;
+            streak.since = sent;
         }
-        self.silence(i);
+        self.check_rpc_failure(i);
     }
 
-    fn silence(&mut self, i: usize) {
+    fn check_rpc_failure(&mut self, i: usize) {
         let node = &self.nodes[i];
-        let (Some(quiet), Some(ready)) = (&node.silence, self.ready) else {
+        let (Some(streak), Some(ready)) = (&node.rpc_failure, self.ready) else {
             return;
         };
-        let limit = match quiet.cause {
-            Silence::Opening => OPENING,
-            Silence::Tunnel => LOST,
-            Silence::Timeout | Silence::Refused | Silence::Broken | Silence::Garbage => SILENT,
+        let limit = match streak.cause {
+            RpcFailure::Opening => FORWARD_OPEN_TIMEOUT,
+            RpcFailure::Tunnel => FORWARD_LOST_TIMEOUT,
+            RpcFailure::Timeout | RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Garbage => RPC_FAILURE_TIMEOUT,
         };
-        let since = self.clear_from(quiet.found, quiet.since.max(ready), limit);
-        let long = quiet.last.since(since);
-        if quiet.found == Found::Yes || long <= limit {
+        let since = self.timer_start(streak.reported, streak.since.max(ready), limit);
+        let duration = streak.last.since(since);
+        if streak.reported == Reported::Yes || duration <= limit {
             return;
         }
         let process = match node.alive {
-            Some(true) => " while its process is there",
-            Some(false) => ", and its process is gone",
+            Some(true) => " while its process is running",
+            Some(false) => ", and its process has exited",
             None => "",
         };
-        let detail = if quiet.detail.is_empty() {
+        let detail = if streak.detail.is_empty() {
             String::new()
         } else {
-            format!(" ({})", quiet.detail)
+            format!(" ({})", streak.detail)
         };
-        let seen = format!("{} for {}{process}{detail}", cause_words(quiet.cause), short(long));
-        let (code, class, expected) = match quiet.cause {
-            Silence::Tunnel | Silence::Opening => (
+        let observed = format!(
+            "{} for {}{process}{detail}",
+            describe_cause(streak.cause),
+            format_duration(duration)
+        );
+        let (code, class, expected) = match streak.cause {
+            RpcFailure::Tunnel | RpcFailure::Opening => (
                 "infra/tunnel",
                 Class::Infrastructure,
-                "trialnet's connection to the node",
+                "a connection from trialnet to the node",
             ),
-            Silence::Timeout => ("liveness/hang", Class::LivenessFailed, "an answer over RPC"),
-            Silence::Refused | Silence::Broken | Silence::Garbage => {
-                ("liveness/silent", Class::LivenessFailed, "an answer over RPC")
+            RpcFailure::Timeout => ("liveness/hang", Class::LivenessFailed, "an RPC response"),
+            RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Garbage => {
+                ("liveness/silent", Class::LivenessFailed, "an RPC response")
             }
         };
-        let draft = Draft {
+        let draft = DraftFinding {
             node: Some(i),
-            height: Some(node.best),
-            expected: format!("{expected} at least every {limit}: no fault is on this node"),
-            seen,
-            ..Draft::new(code, class, since)
+            height: Some(node.max_height),
+            expected: format!("{expected} at least every {limit}, as no fault targets this node"),
+            observed,
+            ..DraftFinding::new(code, class, since)
         };
-        let found = self.find_unless_starved(draft, limit);
-        if let Some(quiet) = &mut self.nodes[i].silence {
-            quiet.found = found;
+        let reported = self.report_unless_starved(draft, limit);
+        if let Some(streak) = &mut self.nodes[i].rpc_failure {
+            streak.reported = reported;
         }
     }
 
-    /// Whether a finding says already that a node is silent, or that it has ended by itself.
-    fn is_found_silent(&self, i: usize) -> bool {
+    /// Whether a finding already reports that the node does not respond or has exited.
+    fn is_reported_down(&self, i: usize) -> bool {
         let node = &self.nodes[i];
-        let silent = node.silence.as_ref().is_some_and(|quiet| quiet.found == Found::Yes);
-        silent || self.is_lost(i)
+        let silent = node
+            .rpc_failure
+            .as_ref()
+            .is_some_and(|streak| streak.reported == Reported::Yes);
+        silent || self.has_crashed(i)
     }
 
-    /// Whether it is known what is the matter with a node that has left a request unanswered at a moment: a finding says it, or it has answered since.
+    /// Whether a request that the node failed at `since` is accounted for: a finding reports the failure, or the node
+    /// has responded since.
     #[must_use]
-    pub fn knows_of(&self, node: &str, since: Ms) -> bool {
-        let known = |i: usize| self.is_found_silent(i) || self.nodes[i].fresh(since).is_some();
-        self.index(node).is_none_or(known)
+    pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
+        let known = |i: usize| self.is_reported_down(i) || self.nodes[i].sample_since(since).is_some();
+        self.node_index(node).is_none_or(known)
     }
 
-    /// Whether a step failed with this code because its node does not answer, which a finding about the node says already.
-    pub(super) fn told_of_node(&self, code: &str, step: usize) -> bool {
+    /// Whether this step failure results from an unresponsive node that already has a finding.
+    pub(super) fn is_explained_by_node(&self, code: &str, step: usize) -> bool {
         match self.plan.steps.get(step).map(|step| &step.action) {
             Some(Action::Tx(tx)) => {
-                code == "infra/rpc" && self.index(&tx.node).is_some_and(|i| self.is_found_silent(i))
+                code == "infra/rpc" && self.node_index(&tx.node).is_some_and(|i| self.is_reported_down(i))
             }
             _ => false,
         }
     }
 
-    /// Whether a node has ended by itself, which was found: nobody waits for it any more.
-    pub(super) fn is_lost(&self, i: usize) -> bool {
-        self.nodes[i].gone && !self.off(Invariant::Restarts)
+    /// Whether the node has exited unexpectedly and has a finding for it, so that the judge no longer waits for it.
+    pub(super) fn has_crashed(&self, i: usize) -> bool {
+        self.nodes[i].crashed && !self.is_disabled(Invariant::Restarts)
     }
 
-    /// A node that answers has to name validators. Looked at with each of its samples, which come once a second at least.
-    pub(super) fn powerless(&mut self, i: usize, sent: Ms) {
-        let excused = self.silence_excused(i) || self.ground_gone || self.ready.is_none();
+    /// Reports a node that keeps returning a validator set without voting power. Runs on each sample, so at least once
+    /// a second.
+    pub(super) fn check_zero_power(&mut self, i: usize, sent: Ms) {
+        let excused = self.is_rpc_excused(i) || self.infra_lost || self.ready.is_none();
         let node = &mut self.nodes[i];
-        let Some((since, found)) = &mut node.powerless else {
+        let Some((since, reported)) = &mut node.zero_power else {
             return;
         };
         if excused {
             *since = sent;
         }
-        let (since, long) = (*since, sent.since(*since));
-        if *found || long <= SILENT {
+        let (since, duration) = (*since, sent.since(*since));
+        if *reported || duration <= RPC_FAILURE_TIMEOUT {
             return;
         }
-        *found = true;
-        let draft = Draft {
+        *reported = true;
+        let draft = DraftFinding {
             node: Some(i),
-            height: Some(node.best),
-            expected: "a validator set that can decide: no fault is on this node".to_owned(),
-            seen: format!("a set without any voting power for {}; it is not believed", short(long)),
-            ..Draft::new("liveness/garbage", Class::LivenessFailed, since)
+            height: Some(node.max_height),
+            expected: "a validator set with voting power, as no fault targets this node".to_owned(),
+            observed: format!(
+                "a validator set without any voting power for {}; it is ignored",
+                format_duration(duration)
+            ),
+            ..DraftFinding::new("liveness/garbage", Class::LivenessFailed, since)
         };
-        self.find(draft);
+        self.add_finding(draft);
     }
 
-    /// Counts a sample of a node that is too far behind.
-    pub(super) fn lag(&mut self, i: usize, height: u64, sent: Ms) {
-        // An answer that took long is compared with what the others had when it was asked for.
-        let behind = self.blocks_behind(self.heights.q_at(sent), height);
+    /// Counts a sample toward the `max_lag` check.
+    pub(super) fn check_lag(&mut self, i: usize, height: u64, sent: Ms) {
+        // A slow response is compared with the quorum height at the time of its request.
+        let behind = self.blocks_behind(self.heights.quorum_at(sent), height);
         let max = self.plan.invariants.max_lag;
-        let judged = self.ready.is_some_and(|ready| sent >= ready) && !self.ground_gone && !self.off(Invariant::MaxLag);
-        let excused = !judged || behind <= max || self.lag_excused(i);
+        let judged =
+            self.ready.is_some_and(|ready| sent >= ready) && !self.infra_lost && !self.is_disabled(Invariant::MaxLag);
+        let excused = !judged || behind <= max || self.is_lag_excused(i);
         let run = &mut self.nodes[i].behind;
         if excused {
             *run = (0, sent);
@@ -263,35 +282,35 @@ impl Judge {
         }
         run.0 += 1;
         let (count, since) = *run;
-        if count != BEHIND {
+        if count != LAG_SAMPLES {
             return;
         }
-        let draft = Draft {
+        let draft = DraftFinding {
             node: Some(i),
             height: Some(height),
             expected: format!("at most {max} blocks behind the quorum"),
-            seen: format!(
-                "{behind} blocks behind in {BEHIND} samples in a row; {}",
-                self.heights_words()
+            observed: format!(
+                "{behind} blocks behind in {LAG_SAMPLES} consecutive samples; {}",
+                self.describe_heights()
             ),
-            ..Draft::new("liveness/lag", Class::LivenessFailed, since)
+            ..DraftFinding::new("liveness/lag", Class::LivenessFailed, since)
         };
-        // It fell behind before it was seen to be, perhaps while it got no processor.
+        // The node fell behind before that was observed, possibly while it was starved of CPU.
         let limit = self.plan.invariants.max_stall;
-        if self.find_unless_starved_since(draft, since.since(limit), limit) == Found::Unclear {
-            // It is counted again from the next on.
+        if self.report_unless_starved_since(draft, since.since(limit), limit) == Reported::Inconclusive {
+            // Restart the count with the next sample.
             self.nodes[i].behind = (0, sent);
         }
     }
 
-    /// Takes in what happened to a process.
-    pub(super) fn process(&mut self, name: &str, event: &NodeEvent) {
-        let Some(i) = self.index(name) else { return };
+    /// Processes an event of a node's process.
+    pub(super) fn on_node_event(&mut self, name: &str, event: &NodeEvent) {
+        let Some(i) = self.node_index(name) else { return };
         match event {
-            NodeEvent::Started { generation, .. } => self.process_started(i, *generation),
+            NodeEvent::Started { generation, .. } => self.on_process_started(i, *generation),
             NodeEvent::Exited { asked: true, .. } => {
-                self.nodes[i].raised = false;
-                self.process_ended(i);
+                self.nodes[i].restarted = false;
+                self.on_requested_exit(i);
             }
             NodeEvent::Exited {
                 asked: false,
@@ -303,35 +322,36 @@ impl Judge {
                 ..
             } => {
                 self.nodes[i].alive = Some(false);
-                let how = ending(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
+                let how = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
                 self.nodes[i].exit = Some(how.clone());
-                self.nodes[i].code = *code;
-                self.halts(i);
-                // That a damaged node does not come up again is the chain's doing, also while the fault that held it down ends.
-                let damaged = self.nodes[i].damaged == Damaged::Started;
-                if self.exit_excused(i) && !damaged {
+                self.nodes[i].exit_code = *code;
+                self.attribute_halt_exit(i);
+                // A corrupted node that fails to start counts against the chain, even while the fault that held it down
+                // is being reverted.
+                let damaged = self.nodes[i].corruption == Corruption::Started;
+                if self.is_exit_excused(i) && !damaged {
                     return;
                 }
                 self.nodes[i].restarts += 1;
-                self.nodes[i].gone = true;
-                if self.off(Invariant::Restarts) || self.ground_gone {
+                self.nodes[i].crashed = true;
+                if self.is_disabled(Invariant::Restarts) || self.infra_lost {
                     return;
                 }
-                // While the network starts the chain has promised nothing yet.
-                let (code, class) = match self.has_begun() {
+                // An exit during startup is not a liveness failure.
+                let (code, class) = match self.is_past_startup() {
                     true => ("liveness/exit", Class::LivenessFailed),
                     false => ("infra/exit-at-start", Class::Infrastructure),
                 };
-                self.find(Draft {
+                self.add_finding(DraftFinding {
                     node: Some(i),
-                    height: Some(self.nodes[i].best),
-                    expected: "no exit that no step caused".to_owned(),
-                    seen: how,
-                    ..Draft::new(code, class, self.now)
+                    height: Some(self.nodes[i].max_height),
+                    expected: "no unexpected exit".to_owned(),
+                    observed: how,
+                    ..DraftFinding::new(code, class, self.now)
                 });
             }
             NodeEvent::Wiped => {
-                self.begins_after_txs(i);
+                self.mark_wiped_after_txs(i);
                 let node = &mut self.nodes[i];
                 node.wiped = self.now;
                 node.floor = 0;
@@ -340,65 +360,65 @@ impl Judge {
                 let node = &mut self.nodes[i];
                 node.wiped = self.now;
                 node.floor = 0;
-                node.damaged = Damaged::Down;
+                node.corruption = Corruption::Down;
             }
         }
     }
 
-    fn process_started(&mut self, i: usize, generation: u32) {
-        self.doubt_txs(i);
-        self.note_restart(i);
-        let by_step = self.start_step_runs(i);
-        let excused = by_step || self.restart_excused(i) || !self.has_begun();
+    fn on_process_started(&mut self, i: usize, generation: u32) {
+        self.mark_txs_stale(i);
+        self.record_restart(i);
+        let by_step = self.is_start_step_running(i);
+        let excused = by_step || self.is_restart_excused(i) || !self.is_past_startup();
         let settle = self.plan.limits.settle;
-        let known = self.nodes[i].gone;
+        let known = self.nodes[i].crashed;
         let node = &mut self.nodes[i];
         node.alive = Some(true);
-        node.raised = generation > 1;
-        node.gone = false;
-        node.code = None;
-        if node.damaged == Damaged::Down {
-            node.damaged = Damaged::Started;
+        node.restarted = generation > 1;
+        node.crashed = false;
+        node.exit_code = None;
+        if node.corruption == Corruption::Down {
+            node.corruption = Corruption::Started;
         }
         if !node.started || by_step {
             node.started = true;
             node.join_by = Some(self.now + settle);
-            self.view_stale = true;
-            self.mix();
+            self.views_stale = true;
+            self.update_mixed_periods();
         }
         if generation < 2 || excused || known {
             return;
         }
         self.nodes[i].restarts += 1;
-        if self.off(Invariant::Restarts) || self.ground_gone {
+        if self.is_disabled(Invariant::Restarts) || self.infra_lost {
             return;
         }
-        self.find(Draft {
+        self.add_finding(DraftFinding {
             node: Some(i),
-            height: Some(self.nodes[i].best),
-            expected: "no restart that no step caused".to_owned(),
-            seen: format!("a process was started for the {generation}. time"),
-            ..Draft::new("liveness/restart", Class::LivenessFailed, self.now)
+            height: Some(self.nodes[i].max_height),
+            expected: "no unexpected restart".to_owned(),
+            observed: format!("a process was restarted (start number {generation})"),
+            ..DraftFinding::new("liveness/restart", Class::LivenessFailed, self.now)
         });
     }
 
-    /// A process was told to end: some step has to have said so.
-    fn process_ended(&mut self, i: usize) {
+    /// Processes a requested exit, which a step must explain.
+    fn on_requested_exit(&mut self, i: usize) {
         self.nodes[i].alive = Some(false);
-        if self.restart_excused(i) || self.ready.is_none() || self.interrupted {
+        if self.is_restart_excused(i) || self.ready.is_none() || self.interrupted {
             return;
         }
-        self.nodes[i].gone = true;
-        self.find(Draft {
+        self.nodes[i].crashed = true;
+        self.add_finding(DraftFinding {
             node: Some(i),
-            height: Some(self.nodes[i].best),
-            expected: "faults strike the nodes that they name and no others".to_owned(),
-            seen: "its process was terminated, and no step says so".to_owned(),
-            ..Draft::new("infra/fault-stronger", Class::Infrastructure, self.now)
+            height: Some(self.nodes[i].max_height),
+            expected: "faults affect only their targets".to_owned(),
+            observed: "the process was terminated, but no step targets this node".to_owned(),
+            ..DraftFinding::new("infra/fault-stronger", Class::Infrastructure, self.now)
         });
     }
 
-    fn start_step_runs(&self, i: usize) -> bool {
+    fn is_start_step_running(&self, i: usize) -> bool {
         let name = &self.nodes[i].name;
         self.plan.steps.iter().any(|step| {
             let runs = self
@@ -409,97 +429,102 @@ impl Judge {
         })
     }
 
-    /// Takes in that something outside the chain failed.
-    pub(super) fn trouble(&mut self, code: &str, node: Option<&str>, expected: &str, seen: &str) {
+    /// Processes an infrastructure error.
+    pub(super) fn on_infra_error(&mut self, code: &str, node: Option<&str>, expected: &str, observed: &str) {
         if self.accepts_deletion(code) {
             return;
         }
         self.deleted_externally |= self.ends_with_deletion(code);
-        self.ground_gone |= self.deleted_externally;
-        let i = node.and_then(|name| self.index(name));
+        self.infra_lost |= self.deleted_externally;
+        let i = node.and_then(|name| self.node_index(name));
         if let Some(i) = i {
-            self.nodes[i].troubled = true;
+            self.nodes[i].has_infra_error = true;
         }
-        self.ground_gone |= GROUND.contains(&code);
-        // Whoever held a fault may have let go of it.
-        self.ending(|_| true);
-        // Whoever still wanted something of a network that is being taken down on request is told that it is gone.
+        self.infra_lost |= INFRA_LOST_CODES.contains(&code);
+        // The component that maintained a fault may have released it.
+        self.mark_ending(|_| true);
+        // After an interruption, pending requests fail because the network is being torn down.
         if self.interrupted {
             return;
         }
-        self.find(Draft {
+        self.add_finding(DraftFinding {
             node: i,
             expected: expected.to_owned(),
-            seen: seen.to_owned(),
-            ..Draft::new(code.to_owned(), Class::Infrastructure, self.now)
+            observed: observed.to_owned(),
+            ..DraftFinding::new(code.to_owned(), Class::Infrastructure, self.now)
         });
     }
 
-    /// How late polls were since a moment, at most.
-    fn lateness(&self, since: Ms) -> Ms {
-        let late = self.late.iter().rev().take_while(|(at, _)| *at >= since);
+    /// Returns the longest poll delay since `since`.
+    fn max_poll_delay(&self, since: Ms) -> Ms {
+        let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
         late.map(|(_, by)| *by).max().unwrap_or_default()
     }
 
-    pub(super) fn lateness_words(&self, since: Ms) -> String {
-        match self.lateness(since) {
+    pub(super) fn describe_poll_delay(&self, since: Ms) -> String {
+        match self.max_poll_delay(since) {
             Ms(0) => String::new(),
-            by => format!("; polls came up to {} late", short(by)),
+            by => format!("; polls were up to {} late", format_duration(by)),
         }
     }
 
-    /// Whether trialnet got so little CPU since a moment that a wait of `limit` says nothing of the chain.
-    pub(super) fn starved(&self, since: Ms, limit: Ms) -> Option<Ms> {
-        let late = self.lateness(since);
-        (late > bearable(limit)).then_some(late)
+    /// Returns the poll delay if trialnet was so starved of CPU since `since` that a timeout of `limit` proves nothing
+    /// about the chain.
+    pub(super) fn starvation_delay(&self, since: Ms, limit: Ms) -> Option<Ms> {
+        let late = self.max_poll_delay(since);
+        (late > tolerable_delay(limit)).then_some(late)
     }
 
-    /// From when on a time is judged: where it could not be told before, from the last poll on that came too late for that.
-    fn clear_from(&self, found: Found, from: Ms, limit: Ms) -> Ms {
-        let spoils = |(_, by): &&(Ms, Ms)| *by > bearable(limit);
-        let last = self.late.iter().rev().find(spoils);
-        let after = last.filter(|_| found == Found::Unclear).map(|(at, _)| *at + Ms(1));
+    /// Returns when a timer starts: at `from`, or after the last excessive poll delay if the earlier result was
+    /// inconclusive.
+    fn timer_start(&self, reported: Reported, from: Ms, limit: Ms) -> Ms {
+        let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(limit);
+        let last = self.poll_delays.iter().rev().find(is_excessive);
+        let after = last
+            .filter(|_| reported == Reported::Inconclusive)
+            .map(|(at, _)| *at + Ms(1));
         after.map_or(from, |after| from.max(after))
     }
 
-    /// Notes a failure of liveness, or that trialnet itself was starved.
-    pub(super) fn find_unless_starved(&mut self, draft: Draft, limit: Ms) -> Found {
+    /// Reports a liveness failure, or `evidence/starved` if polls were too late to judge it.
+    pub(super) fn report_unless_starved(&mut self, draft: DraftFinding, limit: Ms) -> Reported {
         let since = draft.since;
-        self.find_unless_starved_since(draft, since, limit)
+        self.report_unless_starved_since(draft, since, limit)
     }
 
-    /// The same of what may have had its cause before it began.
-    fn find_unless_starved_since(&mut self, draft: Draft, since: Ms, limit: Ms) -> Found {
+    /// Reports a liveness failure, or `evidence/starved` if polls were too late since `since`, which may precede the
+    /// failure.
+    fn report_unless_starved_since(&mut self, draft: DraftFinding, since: Ms, limit: Ms) -> Reported {
         let liveness = draft.class == Class::LivenessFailed;
-        let Some(late) = self.starved(since, limit).filter(|_| liveness) else {
-            self.find(draft);
-            return Found::Yes;
+        let Some(late) = self.starvation_delay(since, limit).filter(|_| liveness) else {
+            self.add_finding(draft);
+            return Reported::Yes;
         };
-        self.find(Draft {
+        self.add_finding(DraftFinding {
             expected: format!(
-                "polls at most {} late, to judge: {}",
-                short(bearable(limit)),
+                "polls at most {} late, to evaluate: {}",
+                format_duration(tolerable_delay(limit)),
                 draft.expected
             ),
-            seen: format!("polls up to {} late, and {}", short(late), draft.seen),
+            observed: format!("polls up to {} late, and {}", format_duration(late), draft.observed),
             code: "evidence/starved".into(),
             class: Class::Inconclusive,
             ..draft
         });
-        Found::Unclear
+        Reported::Inconclusive
     }
 }
 
-/// How a process ended.
-fn ending(component: &str, code: Option<i32>, signal: Option<i32>) -> String {
+/// Describes how a process exited.
+fn describe_exit(component: &str, code: Option<i32>, signal: Option<i32>) -> String {
     match (code, signal) {
-        (_, Some(signal)) => format!("{component} ended by signal {signal}"),
+        (_, Some(signal)) => format!("{component} was terminated by signal {signal}"),
         (Some(code), None) => format!("{component} exited with code {code}"),
-        (None, None) => format!("{component} ended"),
+        (None, None) => format!("{component} exited"),
     }
 }
 
-/// How late a poll may come at most, where a time of `limit` is judged.
-const fn bearable(limit: Ms) -> Ms {
+/// Returns the longest poll delay that is tolerable when judging a timeout of `limit`.
+const fn tolerable_delay(limit: Ms) -> Ms {
     Ms(limit.0 / 5)
 }

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::{Expect, NodeName, What};
+use trialnet_model::{Condition, Expect, NodeName};
 
 use super::Judge;
 
-/// The [`trialnet_model::record::Record::LogsRead`] records so far: the gaps by step, or by `None` for the whole run.
-pub(super) type Reads = BTreeMap<Option<usize>, BTreeMap<NodeName, String>>;
+/// The [`trialnet_model::wait_for_record::Record::LogsRead`] records so far: the gaps by step, or by `None` for the
+/// whole run.
+pub(super) type LogReads = BTreeMap<Option<usize>, BTreeMap<NodeName, String>>;
 
 /// How far the logs of an expectation have been read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reading {
+pub(super) enum LogStatus {
     /// The expectation is not about logs, or the run does not record how far they were read.
     Untracked,
     /// Lines may still be found.
@@ -23,17 +24,18 @@ pub(super) enum Reading {
 }
 
 impl Judge {
-    /// How far the logs of `nodes` have been read for the deadline of `step`, or for the end of the run if it is `None`.
-    pub(super) fn log_reading(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> Reading {
-        let (What::Log { .. }, Some(reads)) = (&expect.what, &self.log_reads) else {
-            return Reading::Untracked;
+    /// Returns how far the logs of `nodes` have been read for the deadline of `step`, or for the end of the run if it
+    /// is `None`.
+    pub(super) fn log_status(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> LogStatus {
+        let (Condition::Log { .. }, Some(reads)) = (&expect.what, &self.log_reads) else {
+            return LogStatus::Untracked;
         };
         let Some(gaps) = reads.get(&step) else {
-            return Reading::Pending;
+            return LogStatus::Pending;
         };
         match nodes.iter().find_map(|i| gaps.get_key_value(&self.nodes[*i].name)) {
-            Some((node, reason)) => Reading::Incomplete(format!("the log of {node} is incomplete: {reason}")),
-            None => Reading::Complete,
+            Some((node, reason)) => LogStatus::Incomplete(format!("the log of {node} is incomplete: {reason}")),
+            None => LogStatus::Complete,
         }
     }
 }

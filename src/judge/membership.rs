@@ -1,4 +1,4 @@
-//! Changes of validators: since when each is in force, and what must not grow where one has halted the chain.
+//! Validator set changes: when each takes effect, and block growth after one that halts the chain.
 
 use std::collections::BTreeMap;
 
@@ -6,83 +6,83 @@ use trialnet_model::membership::Membership;
 use trialnet_model::record::MembershipState;
 use trialnet_model::{Action, Ms, Step, Tx, TxBody};
 
-use super::faults::Cut;
-use super::{Judge, list};
+use super::faults::CutBaseline;
+use super::{Judge, join_list};
 
-/// What is known of a step that changes validators.
+/// The state of a step that changes the validator set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Changed {
-    /// Each node with its new power, and the height of the validator set that had it first.
-    in_force: Vec<(usize, u64, u64)>,
-    /// M when the last of them was in force, and what grew beyond it.
-    pub(super) cut: Option<Cut>,
-    /// Something has begun since that changes who validates, or who runs.
+pub(super) struct MembershipTrack {
+    /// The applied changes, as (node, new power, height of the first validator set with that power).
+    applied: Vec<(usize, u64, u64)>,
+    /// The max height when the last change took effect, and any growth beyond it.
+    pub(super) cut: Option<CutBaseline>,
+    /// When a later step began to change the validator set or the set of running nodes.
     pub(super) until: Option<Ms>,
 }
 
 impl Judge {
-    /// Takes in how far a change of a voting power has come.
-    pub(super) fn membership(&mut self, id: &str, node: &str, power: u64, state: &MembershipState) {
-        let (Some(step), Some(i)) = (self.membership_step(id), self.index(node)) else {
+    /// Processes the progress of a voting power change.
+    pub(super) fn on_membership(&mut self, id: &str, node: &str, power: u64, state: &MembershipState) {
+        let (Some(step), Some(i)) = (self.membership_step(id), self.node_index(node)) else {
             return;
         };
         let MembershipState::InForce { height } = state else {
             return;
         };
-        let cut = Cut {
-            from: self.now + self.grace(),
-            base: self.heights.m,
-            grew: None,
+        let cut = CutBaseline {
+            from: self.now + self.grace_period(),
+            base: self.heights.max,
+            growth: None,
         };
-        let changed = self.changed.entry(step).or_default();
-        changed.in_force.push((i, power, *height));
+        let changed = self.memberships.entry(step).or_default();
+        changed.applied.push((i, power, *height));
         changed.cut = Some(cut);
     }
 
     fn membership_step(&self, id: &str) -> Option<usize> {
-        let of_it = |(_, membership): &(&Step, &Membership)| membership.id == id;
-        self.plan.memberships().find(of_it).map(|(step, _)| step.index)
+        let has_id = |(_, membership): &(&Step, &Membership)| membership.id == id;
+        self.plan.memberships().find(has_id).map(|(step, _)| step.index)
     }
 
-    /// A step begins after which a chain that halts for its validators may go on again.
-    pub(super) fn membership_over(&mut self, action: &Action) {
+    /// Ends the halt window of earlier validator set changes if `action` may let the chain resume.
+    pub(super) fn end_membership_halts(&mut self, action: &Action) {
         let changes = match action {
             Action::Start { .. } | Action::Heal { .. } | Action::Membership(_) => true,
             Action::Tx(Tx { body, .. }) => matches!(body, TxBody::Power { .. }),
             _ => false,
         };
         if changes {
-            for changed in self.changed.values_mut() {
+            for changed in self.memberships.values_mut() {
                 changed.until = changed.until.or(Some(self.now));
             }
         }
     }
 
-    /// What halts the chain, a fault or a change of validators: M when it was seen and what grew since, and until when it certainly does. `None`:
-    /// it was not seen yet.
-    pub(super) fn cut_of(&self, id: &str) -> Option<(&Cut, Option<Ms>)> {
-        if let Some(life) = self.faults.iter().find(|life| life.fault.id == id) {
-            return Some((life.cut.as_ref()?, life.certain_until()));
+    /// Returns the baseline of the fault or validator set change `id`, and the time until which it certainly halts the
+    /// chain. `None` if it is not verified yet.
+    pub(super) fn cut_of(&self, id: &str) -> Option<(&CutBaseline, Option<Ms>)> {
+        if let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) {
+            return Some((tracked.cut.as_ref()?, tracked.certain_until()));
         }
-        let changed = self.changed.get(&self.membership_step(id)?)?;
+        let changed = self.memberships.get(&self.membership_step(id)?)?;
         Some((changed.cut.as_ref()?, changed.until))
     }
 
-    /// A validator set in which each power stands for the node that has its key; the observer knows whose it was at first.
-    pub(super) fn by_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
-        let holder = |name: &String| match self.index(name) {
-            Some(i) => self.nodes[self.holders[i]].name.clone(),
+    /// Re-keys a validator set by the current holder of each key. The observer names keys after their original nodes.
+    pub(super) fn by_key_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+        let holder = |name: &String| match self.node_index(name) {
+            Some(i) => self.nodes[self.key_holders[i]].name.clone(),
             None => name.clone(),
         };
         powers.iter().map(|(name, power)| (holder(name), *power)).collect()
     }
 
-    /// Two nodes have changed their keys. The chain's validator set is what it was, so nobody tells it again.
-    pub(super) fn keys_moved(&mut self, from: &str, to: &str) {
-        let (Some(a), Some(b)) = (self.index(from), self.index(to)) else {
+    /// Swaps the keys of two nodes. The chain's validator set is unchanged, so the observer does not report it again.
+    pub(super) fn swap_keys(&mut self, from: &str, to: &str) {
+        let (Some(a), Some(b)) = (self.node_index(from), self.node_index(to)) else {
             return;
         };
-        for holder in &mut self.holders {
+        for holder in &mut self.key_holders {
             *holder = match *holder {
                 holder if holder == a => b,
                 holder if holder == b => a,
@@ -94,43 +94,46 @@ impl Judge {
             set.extend(powers.0.map(|power| (to.to_owned(), power)));
             set.extend(powers.1.map(|power| (from.to_owned(), power)));
         }
-        self.count_powers();
+        self.update_powers();
     }
 
-    /// The validator set that a node told last, by the nodes that have the keys, and its height.
+    /// Returns the height and the validator set that a node last reported, keyed by the current key holders.
     #[must_use]
     pub fn validators_of(&self, node: &str) -> Option<(u64, &BTreeMap<String, u64>)> {
-        let told = self.nodes[self.index(node)?].validators.as_ref()?;
-        Some((told.0, &told.1))
+        let reported = self.nodes[self.node_index(node)?].validators.as_ref()?;
+        Some((reported.0, &reported.1))
     }
 
-    /// Whether a node has this power in the validator set that counts, which has to have been reported: the greatest height for which it was.
+    /// Returns the greatest height at which a reported validator set gives the node this power, provided that the
+    /// effective set does too.
     #[must_use]
-    pub fn power_in_force(&self, node: &str, power: u64) -> Option<u64> {
-        let counts = self.net.powers.get(self.index(node)?) == Some(&power);
+    pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
+        let counts = self.net.powers.get(self.node_index(node)?) == Some(&power);
         let sets = self.nodes.iter().filter_map(|node| node.validators.as_ref());
-        let told = sets.filter(|(_, set)| set.get(node).copied().unwrap_or(0) == power);
-        told.map(|(height, _)| *height).max().filter(|_| counts)
+        let reported = sets.filter(|(_, set)| set.get(node).copied().unwrap_or(0) == power);
+        reported.map(|(height, _)| *height).max().filter(|_| counts)
     }
 
-    /// The validator set that counts, in words.
+    /// Describes the effective validator set.
     #[must_use]
-    pub fn validator_words(&self) -> String {
+    pub fn describe_validators(&self) -> String {
         let powers = self.nodes.iter().zip(&self.net.powers);
         let validators = powers.filter(|(_, power)| **power > 0);
-        list(validators.map(|(node, power)| format!("{}={power}", node.name)))
+        join_list(validators.map(|(node, power)| format!("{}={power}", node.name)))
     }
 
-    /// What became of the validators by a step, in a few words.
-    pub(super) fn membership_words(&self, step: usize) -> String {
-        let in_force = self.changed.get(&step).map(|changed| changed.in_force.as_slice());
+    /// Describes the validator set changes that a step made.
+    pub(super) fn describe_membership(&self, step: usize) -> String {
+        let applied = self.memberships.get(&step).map(|changed| changed.applied.as_slice());
         let mut at: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        for (i, power, height) in in_force.unwrap_or_default() {
+        for (i, power, height) in applied.unwrap_or_default() {
             at.entry(*height)
                 .or_default()
                 .push(format!("{}={power}", self.nodes[*i].name));
         }
-        let words = at.into_iter();
-        list(words.map(|(height, powers)| format!("{} in the set of height {height}", powers.join(", "))))
+        let by_height = at.into_iter();
+        join_list(
+            by_height.map(|(height, powers)| format!("{} in the validator set at height {height}", powers.join(", "))),
+        )
     }
 }

@@ -1,251 +1,256 @@
-//! What is known of each node, and the heights Q and M.
+//! Tracks the state of each node, the quorum height and the max height.
 
 use std::collections::BTreeMap;
 
-use trialnet_model::record::{Sample, Silence};
+use trialnet_model::record::{RpcFailure, Sample};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Invariant, Ms, NodeName, Plan, Start};
 
-use super::agreement::Noted;
+use super::agreement::Comparison;
 use super::effects::{is_quorum, weight};
-use super::notes::Draft;
-use super::{GAP, Judge, list, short};
+use super::findings::DraftFinding;
+use super::{Judge, MAX_GAP, format_duration, join_list};
 
-/// One node as it has shown itself.
+/// The observed state of a node.
 #[derive(Clone, Debug)]
-pub(super) struct Track {
+pub(super) struct NodeTrack {
     pub(super) name: String,
     /// Whether its process was ever started.
     pub(super) started: bool,
-    /// Whether its process is there; unknown until the backend says.
+    /// Whether its process is running; `None` until the backend reports it.
     pub(super) alive: Option<bool>,
-    /// It exited without being asked, and that was found; its silence is no other finding.
-    pub(super) gone: bool,
-    /// How its process ended by itself the last time, and what it wrote before.
+    /// Whether it exited unexpectedly. Its RPC failures are then not a separate finding.
+    pub(super) crashed: bool,
+    /// A description of its last unrequested exit, including its last log lines.
     pub(super) exit: Option<String>,
-    /// With which exit code.
-    pub(super) code: Option<i32>,
-    /// The height that it ever reported at most.
-    pub(super) best: u64,
-    /// Its last answer, by the time of sending.
-    pub(super) last: Option<Seen>,
+    /// The exit code of that exit.
+    pub(super) exit_code: Option<i32>,
+    /// The highest height that it ever reported.
+    pub(super) max_height: u64,
+    /// Its latest sample, by send time.
+    pub(super) last: Option<LastSample>,
     /// The highest height since its data was last removed.
     pub(super) floor: u64,
     /// When its data was last removed.
     pub(super) wiped: Ms,
-    pub(super) damaged: Damaged,
-    /// Whether a process of it was started anew, and since then nobody has ended it or was about to.
-    pub(super) raised: bool,
-    /// It does not answer.
-    pub(super) silence: Option<Quiet>,
-    /// When it was last asked with any outcome.
-    pub(super) heard: Option<Ms>,
-    /// The end of the last time in which it was not observed.
+    pub(super) corruption: Corruption,
+    /// Whether its process has restarted, and no termination was requested or planned since.
+    pub(super) restarted: bool,
+    /// Its current streak of failed requests, if any.
+    pub(super) rpc_failure: Option<FailureStreak>,
+    /// When it was last polled, with any result.
+    pub(super) last_polled: Option<Ms>,
+    /// The end of its last observation gap.
     pub(super) gap: Option<Ms>,
-    /// The last time, longer than a gap may be, in which it gave no answer; and the last one that no fault explains.
-    mute: Option<(Ms, Ms)>,
-    mute_unexplained: Option<(Ms, Ms)>,
-    /// Samples in a row that were too far behind, and since when.
+    /// The last interval longer than `MAX_GAP` without a response, and the last such interval that no fault explains.
+    outage: Option<(Ms, Ms)>,
+    unexplained_outage: Option<(Ms, Ms)>,
+    /// The number of consecutive lagging samples, and the time of the first.
     pub(super) behind: (u32, Ms),
-    /// Samples in a row, since recovery is judged after the last step, that were with the others.
+    /// The number of consecutive caught-up samples during the final recovery.
     pub(super) settled: u32,
     pub(super) peers: Option<u64>,
-    /// The most that it had so far.
-    pub(super) most_peers: Option<u64>,
+    /// The highest peer count so far.
+    pub(super) max_peers: Option<u64>,
     pub(super) validators: Option<(u64, BTreeMap<String, u64>)>,
-    /// Since when it reports a validator set without any power, and whether that was found.
-    pub(super) powerless: Option<(Ms, bool)>,
+    /// Since when it has reported a validator set without voting power, and whether that has a finding.
+    pub(super) zero_power: Option<(Ms, bool)>,
     /// Exits and restarts that no step caused.
     pub(super) restarts: u64,
-    /// Started after the others: not judged until it is with them, or until this moment.
+    /// For a node that started late: it is not judged until it catches up or this deadline passes.
     pub(super) join_by: Option<Ms>,
-    /// Something outside the chain failed on this node.
-    pub(super) troubled: bool,
+    /// Whether an infrastructure error occurred on this node.
+    pub(super) has_infra_error: bool,
 }
 
-/// The last answer of a node.
+/// The latest sample of a node.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct LastSample {
     pub(super) sent: Ms,
     pub(super) height: u64,
     pub(super) version: String,
 }
 
-/// Whether a node's files were damaged on purpose, as long as nobody knows whether it bears that.
+/// The state of a node whose files were deliberately corrupted, until it shows that it can recover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Damaged {
+pub(super) enum Corruption {
     No,
-    /// It has not been started since.
+    /// The node has not been started since.
     Down,
-    /// It was, and has not answered.
+    /// The node has been started but has not reported a block.
     Started,
 }
 
-/// A time without an answer.
+/// A streak of failed requests.
 #[derive(Clone, Debug)]
-pub(super) struct Quiet {
-    /// The first request without an answer since this is judged.
+pub(super) struct FailureStreak {
+    /// When the first failed request that is not excused was sent.
     pub(super) since: Ms,
-    /// The last one.
+    /// When the last failed request was sent.
     pub(super) last: Ms,
-    pub(super) cause: Silence,
+    pub(super) cause: RpcFailure,
     pub(super) detail: String,
-    pub(super) found: Found,
+    pub(super) reported: Reported,
 }
 
-/// Whether what goes on was found already.
+/// Whether an ongoing failure already has a finding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum Reported {
     #[default]
     No,
-    /// Polls came too late to tell; if it goes on with polls in time, it is told then.
-    Unclear,
+    /// Polls were too late to judge. The failure is reported if it persists once polls are on time.
+    Inconclusive,
     Yes,
 }
 
-impl Track {
+impl NodeTrack {
     pub(super) fn new(plan: &Plan, node: usize) -> Self {
         let node = &plan.network.nodes[node];
         Self {
             name: node.name.clone(),
             started: node.start == Start::Auto,
             alive: None,
-            gone: false,
+            crashed: false,
             exit: None,
-            code: None,
-            best: 0,
+            exit_code: None,
+            max_height: 0,
             last: None,
             floor: 0,
             wiped: Ms(0),
-            damaged: Damaged::No,
-            raised: false,
-            silence: None,
-            heard: None,
+            corruption: Corruption::No,
+            restarted: false,
+            rpc_failure: None,
+            last_polled: None,
             gap: None,
-            mute: None,
-            mute_unexplained: None,
+            outage: None,
+            unexplained_outage: None,
             behind: (0, Ms(0)),
             settled: 0,
             peers: None,
-            most_peers: None,
+            max_peers: None,
             validators: None,
-            powerless: None,
+            zero_power: None,
             restarts: 0,
             join_by: None,
-            troubled: false,
+            has_infra_error: false,
         }
     }
 
-    /// Its last answer if the request was sent after `since` and it has not fallen silent again.
-    pub(super) fn fresh(&self, since: Ms) -> Option<&Seen> {
+    /// Returns the latest sample if it was requested after `since` and no request has failed since.
+    pub(super) fn sample_since(&self, since: Ms) -> Option<&LastSample> {
         self.last
             .as_ref()
-            .filter(|seen| seen.sent > since && self.silence.is_none())
+            .filter(|observed| observed.sent > since && self.rpc_failure.is_none())
     }
 
-    /// Whether it gave no answer for longer than a gap may be since a moment; `explained`: also where a fault explains that.
-    pub(super) fn was_mute(&self, since: Ms, explained: bool) -> bool {
-        let mute = if explained { self.mute } else { self.mute_unexplained };
-        mute.is_some_and(|(from, to)| to.since(from.max(since)) > GAP)
+    /// Whether the node gave no response for longer than `MAX_GAP` after `since`. With `explained`, outages that a
+    /// fault explains count too.
+    pub(super) fn had_outage(&self, since: Ms, explained: bool) -> bool {
+        let outage = if explained {
+            self.outage
+        } else {
+            self.unexplained_outage
+        };
+        outage.is_some_and(|(from, to)| to.since(from.max(since)) > MAX_GAP)
     }
 
-    /// Whether it is trialnet's own way to it that is broken, and nothing is known of the node.
-    pub(super) fn is_cut_off(&self) -> bool {
-        self.silence
+    /// Whether trialnet's port-forward to the node is down, so that the node's state is unknown.
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.rpc_failure
             .as_ref()
-            .is_some_and(|quiet| matches!(quiet.cause, Silence::Tunnel | Silence::Opening))
+            .is_some_and(|streak| matches!(streak.cause, RpcFailure::Tunnel | RpcFailure::Opening))
     }
 
-    /// Its state in a few words.
-    pub(super) fn words(&self) -> String {
-        match (&self.last, &self.silence) {
-            (_, Some(quiet)) if quiet.cause == Silence::Garbage => {
-                format!("{} invalid response ({})", self.name, quiet.detail)
+    /// Describes the node's state briefly.
+    pub(super) fn describe(&self) -> String {
+        match (&self.last, &self.rpc_failure) {
+            (_, Some(streak)) if streak.cause == RpcFailure::Garbage => {
+                format!("{} invalid response ({})", self.name, streak.detail)
             }
-            (_, Some(quiet)) => format!("{} silent ({})", self.name, cause_words(quiet.cause)),
-            (Some(seen), None) => format!("{} {}", self.name, seen.height),
+            (_, Some(streak)) => format!("{} unreachable ({})", self.name, describe_cause(streak.cause)),
+            (Some(observed), None) => format!("{} {}", self.name, observed.height),
             (None, None) => format!("{} not observed", self.name),
         }
     }
 }
 
-/// A cause of silence in words.
-pub(super) const fn cause_words(cause: Silence) -> &'static str {
+/// Describes the cause of an RPC failure.
+pub(super) const fn describe_cause(cause: RpcFailure) -> &'static str {
     match cause {
-        Silence::Refused => "connection refused",
-        Silence::Timeout => "no answer in time",
-        Silence::Broken => "connection broken",
-        Silence::Garbage => "invalid responses",
-        Silence::Tunnel => "trialnet's tunnel is down",
-        Silence::Opening => "trialnet's tunnel is not open yet",
+        RpcFailure::Refused => "connection refused",
+        RpcFailure::Timeout => "request timed out",
+        RpcFailure::Broken => "connection broken",
+        RpcFailure::Garbage => "invalid responses",
+        RpcFailure::Tunnel => "trialnet's port-forward is down",
+        RpcFailure::Opening => "trialnet's port-forward is not open yet",
     }
 }
 
-/// So many broken links are kept.
-const KEEP_LINKS: usize = 1000;
+/// The maximum number of stored parent hash mismatches.
+const MAX_MISMATCHES: usize = 1000;
 
-/// A header whose parent is not what the same node gave for the height below.
+/// A header whose parent hash differs from the hash that the same node reported for the previous height.
 #[derive(Clone, Debug)]
-pub(super) struct BrokenLink {
+pub(super) struct ParentMismatch {
     pub(super) node: usize,
     pub(super) height: u64,
-    /// The hash that it gave for the height below.
+    /// The hash that the node reported for the previous height.
     pub(super) below: String,
     pub(super) parent: String,
     pub(super) since: Ms,
     pub(super) faults: Vec<String>,
 }
 
-/// Q and M.
+/// The quorum height and the max height.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Heights {
-    /// The height that nodes holding a quorum have reached.
-    pub(super) q: u64,
-    /// The first value of Q above 0.
-    first_q: u64,
-    /// When Q last grew.
-    pub(super) q_grew: Ms,
-    /// The growth of Q of late: (when, Q then), for samples that took long.
+    /// The height that a quorum of nodes has reached.
+    pub(super) quorum: u64,
+    /// The first nonzero quorum height.
+    first_quorum: u64,
+    /// When the quorum height last grew.
+    pub(super) quorum_grew: Ms,
+    /// Recent quorum heights as (time, height), for judging slow responses.
     pub(super) recent: std::collections::VecDeque<(Ms, u64)>,
     /// The highest height on any node.
-    pub(super) m: u64,
-    /// When M last grew.
-    pub(super) m_grew: Ms,
+    pub(super) max: u64,
+    /// When the max height last grew.
+    pub(super) max_grew: Ms,
 }
 
 impl Heights {
-    /// Q at an earlier moment, as far back as it is remembered.
-    pub(super) fn q_at(&self, moment: Ms) -> u64 {
+    /// Returns the quorum height at an earlier time, limited by the stored history.
+    pub(super) fn quorum_at(&self, moment: Ms) -> u64 {
         let before = self.recent.iter().rev().find(|(at, _)| *at <= moment);
-        before.or(self.recent.front()).map_or(self.q, |(_, q)| *q)
+        before.or(self.recent.front()).map_or(self.quorum, |(_, q)| *q)
     }
 }
 
 impl Judge {
-    /// Takes in a node's answer.
-    pub(super) fn sample(&mut self, sample: &Sample) {
-        let Some(i) = self.index(&sample.node) else { return };
-        self.heard(i, sample.sent);
-        // The tip of a chain without finality is nobody's word.
-        if sample.height > 0 && !sample.hash.is_empty() && self.tips.depth == 0 {
-            self.hash_given(i, sample.height, &sample.hash, None);
+    /// Processes a status sample.
+    pub(super) fn on_sample(&mut self, sample: &Sample) {
+        let Some(i) = self.node_index(&sample.node) else { return };
+        self.record_poll(i, sample.sent);
+        // Without instant finality, the tip's hash may still change.
+        if sample.height > 0 && !sample.hash.is_empty() && self.pending.depth == 0 {
+            self.compare_hash(i, sample.height, &sample.hash, None);
         }
-        self.chain_id(i, &sample.chain);
-        let excused = self.silence_excused(i);
+        self.check_chain_id(i, &sample.chain);
+        let excused = self.is_rpc_excused(i);
         let node = &mut self.nodes[i];
         if node.last.as_ref().is_some_and(|last| last.sent >= sample.sent) {
             return;
         }
         if let Some(last) = node.last.as_ref().map(|last| last.sent)
-            && sample.sent.since(last) > GAP
+            && sample.sent.since(last) > MAX_GAP
         {
-            node.mute = Some((last, sample.sent));
+            node.outage = Some((last, sample.sent));
             if !excused {
-                node.mute_unexplained = node.mute;
+                node.unexplained_outage = node.outage;
             }
         }
         node.started = true;
-        node.silence = None;
+        node.rpc_failure = None;
         match &mut node.last {
             Some(last) => {
                 last.sent = sample.sent;
@@ -253,37 +258,37 @@ impl Judge {
                 last.version.clone_from(&sample.version);
             }
             none => {
-                *none = Some(Seen {
+                *none = Some(LastSample {
                     sent: sample.sent,
                     height: sample.height,
                     version: sample.version.clone(),
                 });
             }
         }
-        if self.nodes[i].damaged == Damaged::Started && sample.height > 0 {
-            self.nodes[i].damaged = Damaged::No;
+        if self.nodes[i].corruption == Corruption::Started && sample.height > 0 {
+            self.nodes[i].corruption = Corruption::No;
         }
-        self.floor(i, sample);
-        self.grow(i, sample.height, sample.sent);
-        self.stopped_by_plans();
-        self.cut_growth(i, sample.height, sample.sent);
+        self.check_regression(i, sample);
+        self.update_heights(i, sample.height, sample.sent);
+        self.attribute_plan_halts();
+        self.check_cut_growth(i, sample.height, sample.sent);
         self.count_blocks_under_faults(sample);
-        self.recovering(i, sample.height, sample.sent);
-        self.lag(i, sample.height, sample.sent);
-        self.powerless(i, sample.sent);
+        self.track_recovery(i, sample.height, sample.sent);
+        self.check_lag(i, sample.height, sample.sent);
+        self.check_zero_power(i, sample.sent);
     }
 
-    /// How many blocks a node at `height` lacks to reach `target`. Nodes report height 0 before their first block,
-    /// whatever the chain's initial height is.
+    /// Returns how many blocks a node at `height` lacks to reach `target`. Nodes report height 0 before their first
+    /// block, whatever the chain's initial height is.
     pub(super) fn blocks_behind(&self, target: u64, height: u64) -> u64 {
         if height > 0 {
             return target.saturating_sub(height);
         }
         let first = self.plan.network.initial_height.or_else(|| self.blocks.lowest());
-        target.saturating_sub(first.unwrap_or(self.heights.first_q).saturating_sub(1))
+        target.saturating_sub(first.unwrap_or(self.heights.first_quorum).saturating_sub(1))
     }
 
-    fn chain_id(&mut self, i: usize, chain: &str) {
+    fn check_chain_id(&mut self, i: usize, chain: &str) {
         if chain.is_empty() {
             return;
         }
@@ -291,26 +296,26 @@ impl Judge {
             None => self.chain = Some(chain.to_owned()),
             Some(known) if known == chain => {}
             Some(known) => {
-                let (expected, seen) = (
-                    format!("chain id {known}, as the other nodes"),
-                    format!("chain id {chain}"),
+                let (expected, observed) = (
+                    format!("chain ID {known}, as on the other nodes"),
+                    format!("chain ID {chain}"),
                 );
-                self.find(Draft {
+                self.add_finding(DraftFinding {
                     node: Some(i),
                     expected,
-                    seen,
-                    ..Draft::new("infra/other-chain", Class::Infrastructure, self.now)
+                    observed,
+                    ..DraftFinding::new("infra/other-chain", Class::Infrastructure, self.now)
                 });
             }
         }
     }
 
-    /// A node's height never goes back, unless its data was removed.
-    fn floor(&mut self, i: usize, sample: &Sample) {
+    /// Checks that a node's height never decreases unless its data was removed.
+    fn check_regression(&mut self, i: usize, sample: &Sample) {
         if sample.height < self.nodes[i].floor
-            && let Some(kept) = self.kept_height(i)
+            && let Some(kept) = self.regression_floor(i)
         {
-            // The new pod has none of the old one's data, or a node none of what it could not write.
+            // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
             self.nodes[i].floor = kept;
             self.nodes[i].wiped = sample.sent;
         }
@@ -320,47 +325,47 @@ impl Judge {
         }
         let floor = node.floor;
         node.floor = floor.max(sample.height);
-        let least = floor.saturating_sub(self.tips.depth.saturating_sub(1));
-        if sample.height < least && !self.off(Invariant::HeightBack) {
+        let least = floor.saturating_sub(self.pending.depth.saturating_sub(1));
+        if sample.height < least && !self.is_disabled(Invariant::HeightBack) {
             let before = if least == floor {
                 "as this node reported before".to_owned()
             } else {
-                format!("since this node reported {floor} before and only blocks that are not final may go")
+                format!("because this node reported {floor} before and only non-final blocks may be dropped")
             };
-            self.find(Draft {
+            self.add_finding(DraftFinding {
                 node: Some(i),
                 height: Some(sample.height),
                 expected: format!("a height of {least} or more, {before}"),
-                seen: format!("height {}", sample.height),
-                ..Draft::new("safety/height-back", Class::SafetyViolated, sample.sent)
+                observed: format!("height {}", sample.height),
+                ..DraftFinding::new("safety/height-back", Class::SafetyViolated, sample.sent)
             });
         }
     }
 
-    fn grow(&mut self, i: usize, height: u64, sent: Ms) {
-        if height <= self.nodes[i].best {
+    fn update_heights(&mut self, i: usize, height: u64, sent: Ms) {
+        if height <= self.nodes[i].max_height {
             return;
         }
-        self.nodes[i].best = height;
-        self.finals(i);
-        if height > self.heights.m {
-            self.heights.m = height;
-            self.heights.m_grew = sent;
+        self.nodes[i].max_height = height;
+        self.flush_finalized(i);
+        if height > self.heights.max {
+            self.heights.max = height;
+            self.heights.max_grew = sent;
         }
-        if height > self.heights.q {
-            self.raise_q(sent);
+        if height > self.heights.quorum {
+            self.update_quorum_height(sent);
         }
     }
 
-    /// Counts Q anew. Heights that were reached stay reached, also by nodes killed since, so Q never falls.
-    fn raise_q(&mut self, at: Ms) {
-        let engine = self.net.engine;
+    /// Recomputes the quorum height. A node's height still counts after it is killed, so the result never decreases.
+    fn update_quorum_height(&mut self, at: Ms) {
+        let engine = self.net.consensus;
         let total = self.net.powers.iter().map(|power| weight(engine, *power)).sum();
-        // Nodes that are not above Q cannot raise it.
+        // Only nodes above the quorum height can raise it.
         let above = || {
             let votes = self.nodes.iter().zip(&self.net.powers);
-            let above = votes.filter(|(node, _)| node.best > self.heights.q);
-            above.map(|(node, power)| (node.best, weight(engine, *power)))
+            let above = votes.filter(|(node, _)| node.max_height > self.heights.quorum);
+            above.map(|(node, power)| (node.max_height, weight(engine, *power)))
         };
         if !is_quorum(engine, above().map(|(_, power)| power).sum(), total) {
             return;
@@ -371,45 +376,45 @@ impl Judge {
         for (best, power) in reached {
             part += power;
             if is_quorum(engine, part, total) {
-                if self.heights.q == 0 {
-                    self.heights.first_q = best;
+                if self.heights.quorum == 0 {
+                    self.heights.first_quorum = best;
                     // Without a known initial height, the history before the run may be long, pruned or absent.
                     let first = self.plan.network.initial_height.unwrap_or(best.saturating_add(1));
                     self.blocks.require_from(first);
                 }
-                self.heights.q = best;
-                self.heights.q_grew = at;
+                self.heights.quorum = best;
+                self.heights.quorum_grew = at;
                 self.heights.recent.push_back((at, best));
                 if self.heights.recent.len() > 256 {
                     self.heights.recent.pop_front();
                 }
-                self.stalled = Found::No;
+                self.stalled = Reported::No;
                 return;
             }
         }
     }
 
-    /// Takes in a validator set. The set that most nodes reported last is the one that counts; of two equally frequent ones the
-    /// one of the greater height. Until a node reports one, the genesis counts. A set without any power is garbage: under it nothing
-    /// could ever be decided, and Q would stand still for good. It is never believed; [`Judge::powerless`] finds it.
-    pub(super) fn validator_set(&mut self, node: &str, sent: Ms, height: u64, powers: &BTreeMap<String, u64>) {
-        let Some(i) = self.index(node) else { return };
+    /// Processes a reported validator set. The effective set is the one that most nodes last reported, with ties going
+    /// to the greater height; before any report it is the genesis set. A set without voting power is ignored, because
+    /// it would freeze the quorum height; [`Judge::check_zero_power`] reports it.
+    pub(super) fn on_validator_set(&mut self, node: &str, sent: Ms, height: u64, powers: &BTreeMap<String, u64>) {
+        let Some(i) = self.node_index(node) else { return };
         if powers.values().all(|power| *power == 0) {
-            self.nodes[i].powerless.get_or_insert((sent, false));
+            self.nodes[i].zero_power.get_or_insert((sent, false));
             return;
         }
-        self.nodes[i].powerless = None;
-        self.nodes[i].validators = Some((height, self.by_holder(powers)));
-        // Where nobody knows whose key is whose, the file says how they vote.
+        self.nodes[i].zero_power = None;
+        self.nodes[i].validators = Some((height, self.by_key_holder(powers)));
+        // If the mapping of keys to nodes is unknown, the scenario's voting powers apply.
         if !self.plan.network.knows_keys() {
-            self.found_powers(node, powers);
+            self.check_attached_powers(node, powers);
             return;
         }
-        self.count_powers();
+        self.update_powers();
     }
 
-    /// Reckons with the validator set that counts.
-    pub(super) fn count_powers(&mut self) {
+    /// Updates the voting powers from the effective validator set.
+    pub(super) fn update_powers(&mut self) {
         let mut sets: Vec<(usize, u64, &BTreeMap<String, u64>)> = Vec::new();
         for (height, set) in self.nodes.iter().filter_map(|node| node.validators.as_ref()) {
             match sets.iter_mut().find(|(_, _, known)| *known == set) {
@@ -430,17 +435,18 @@ impl Judge {
         powers.push(foreign);
         if powers != self.net.powers {
             self.net.powers = powers;
-            self.view_stale = true;
-            self.raise_q(self.now);
+            self.views_stale = true;
+            self.update_quorum_height(self.now);
         }
         if count * 2 > self.nodes.len() {
-            self.jailed();
+            self.check_jailed();
         }
     }
 
-    /// Validators that have lost their power although no step takes it: the chain has jailed them, and no sum that was made beforehand holds any more.
-    fn jailed(&mut self) {
-        if !self.plan.network.jails || self.misfits {
+    /// Reports validators that lost their power without a step that removes it. The chain has jailed them, which
+    /// invalidates the earlier quorum analysis.
+    fn check_jailed(&mut self) {
+        if !self.plan.network.jails || self.power_mismatch {
             return;
         }
         let voting = self.plan.network.nodes.iter().zip(&self.net.powers);
@@ -457,19 +463,22 @@ impl Judge {
         if names.is_empty() {
             return;
         }
-        self.misfits = true;
-        self.trouble(
+        self.power_mismatch = true;
+        self.on_infra_error(
             "infra/jailed",
             Some(&names[0]),
             "validators keep their power unless a step changes it",
-            &format!("the chain has taken it from {}", list(names.iter().cloned())),
+            &format!(
+                "the chain removed the voting power of {}",
+                join_list(names.iter().cloned())
+            ),
         );
     }
 
-    /// What found nodes say of the voting powers has to fit the file, by which all sums are reckoned: as many validators, with the same shares to one per
-    /// cent of the whole.
-    fn found_powers(&mut self, node: &str, reported: &BTreeMap<String, u64>) {
-        if self.plan.network.attach.is_none() || self.misfits {
+    /// Checks that the voting powers that attached nodes report match the scenario, on which the quorum analysis
+    /// relies: the same number of validators, with shares that differ by at most 1% of the total.
+    fn check_attached_powers(&mut self, node: &str, reported: &BTreeMap<String, u64>) {
+        if self.plan.network.attach.is_none() || self.power_mismatch {
             return;
         }
         let voting = |powers: &mut dyn Iterator<Item = u64>| {
@@ -477,57 +486,58 @@ impl Judge {
             powers.sort_unstable_by(|a, b| b.cmp(a));
             powers
         };
-        let said = voting(&mut self.plan.network.nodes.iter().map(|node| node.power));
-        let seen = voting(&mut reported.values().copied());
+        let declared = voting(&mut self.plan.network.nodes.iter().map(|node| node.power));
+        let observed = voting(&mut reported.values().copied());
         let sum = |powers: &[u64]| powers.iter().map(|power| u128::from(*power)).sum::<u128>();
-        let (all_said, all_seen) = (sum(&said), sum(&seen));
+        let (declared_total, observed_total) = (sum(&declared), sum(&observed));
         let near = |(a, b): (&u64, &u64)| {
-            (u128::from(*a) * all_seen).abs_diff(u128::from(*b) * all_said) * 100 <= all_said * all_seen
+            (u128::from(*a) * observed_total).abs_diff(u128::from(*b) * declared_total) * 100
+                <= declared_total * observed_total
         };
-        if said.len() == seen.len() && said.iter().zip(&seen).all(near) {
+        if declared.len() == observed.len() && declared.iter().zip(&observed).all(near) {
             return;
         }
-        self.misfits = true;
-        let shown = |powers: &[u64]| list(powers.iter().map(u64::to_string));
-        let expected = format!("validators with the powers of the file: {}", shown(&said));
-        self.trouble(
+        self.power_mismatch = true;
+        let shown = |powers: &[u64]| join_list(powers.iter().map(u64::to_string));
+        let expected = format!("validators with the scenario's voting powers: {}", shown(&declared));
+        self.on_infra_error(
             "infra/found-powers",
             Some(node),
             &expected,
-            &format!("powers {}", shown(&seen)),
+            &format!("voting powers {}", shown(&observed)),
         );
     }
 
-    /// A node was asked: is there a gap before this?
-    pub(super) fn heard(&mut self, i: usize, sent: Ms) {
-        let before = self.nodes[i].heard;
-        self.nodes[i].heard = before.max(Some(sent));
+    /// Records that a node was polled, and checks for an observation gap before this poll.
+    pub(super) fn record_poll(&mut self, i: usize, sent: Ms) {
+        let before = self.nodes[i].last_polled;
+        self.nodes[i].last_polled = before.max(Some(sent));
         let (Some(before), Some(ready)) = (before, self.ready) else {
             return;
         };
         let gap = sent.since(before.max(ready));
-        if gap <= GAP {
+        if gap <= MAX_GAP {
             return;
         }
         self.nodes[i].gap = Some(sent);
         self.nodes[i].behind.0 = 0;
-        if gap > GAP.max(self.plan.invariants.max_stall) {
-            self.gap_found(i, before, gap);
+        if gap > MAX_GAP.max(self.plan.invariants.max_stall) {
+            self.report_gap(i, before, gap);
         }
     }
 
-    pub(super) fn gap_found(&mut self, i: usize, since: Ms, gap: Ms) {
-        self.find(Draft {
+    pub(super) fn report_gap(&mut self, i: usize, since: Ms, gap: Ms) {
+        self.add_finding(DraftFinding {
             node: Some(i),
-            height: Some(self.nodes[i].best),
-            expected: format!("an observation at least every {GAP}"),
-            seen: format!("none for {}{}", short(gap), self.lateness_words(since)),
-            ..Draft::new("evidence/gap", Class::Inconclusive, since)
+            height: Some(self.nodes[i].max_height),
+            expected: format!("an observation at least every {MAX_GAP}"),
+            observed: format!("none for {}{}", format_duration(gap), self.describe_poll_delay(since)),
+            ..DraftFinding::new("evidence/gap", Class::Inconclusive, since)
         });
     }
 
-    /// A node gave a hash for a height.
-    pub(super) fn hash_given(
+    /// Compares the block hash that a node reported for a height.
+    pub(super) fn compare_hash(
         &mut self,
         i: usize,
         height: u64,
@@ -535,55 +545,55 @@ impl Judge {
         header: Option<&trialnet_model::record::Header>,
     ) {
         let known = self.blocks.conflicts.len();
-        let noted = self.blocks.note(i, height, hash, header, self.now);
+        let comparison = self.blocks.insert(i, height, hash, header, self.now);
         if self.blocks.conflicts.len() > known {
-            let faults = self.faults_on();
+            let faults = self.active_fault_ids();
             if let Some(conflict) = self.blocks.conflicts.get_mut(&height) {
                 conflict.faults = faults;
             }
         }
-        self.conflicts_changed |= noted != Noted::Agrees;
-        if let Noted::Changed { was } = noted
-            && !self.off(Invariant::HashChange)
+        self.conflicts_changed |= comparison != Comparison::Agrees;
+        if let Comparison::Changed { previous: was } = comparison
+            && !self.is_disabled(Invariant::HashChange)
         {
-            self.find(Draft {
+            self.add_finding(DraftFinding {
                 node: Some(i),
                 height: Some(height),
-                expected: format!("hash {was}, as this node gave before"),
-                seen: format!("hash {hash}"),
-                ..Draft::new("safety/hash-change", Class::SafetyViolated, self.now)
+                expected: format!("hash {was}, as this node reported before"),
+                observed: format!("hash {hash}"),
+                ..DraftFinding::new("safety/hash-change", Class::SafetyViolated, self.now)
             });
         }
         let Some(header) = header else { return };
-        if height < 2 || header.parent.is_empty() || self.off(Invariant::ParentLink) {
+        if height < 2 || header.parent.is_empty() || self.is_disabled(Invariant::ParentLink) {
             return;
         }
-        if let Some(below) = self.blocks.own(i, height - 1)
+        if let Some(below) = self.blocks.hash_from(i, height - 1)
             && below != header.parent
-            && self.links.len() < KEEP_LINKS
+            && self.links.len() < MAX_MISMATCHES
         {
-            self.links.push(BrokenLink {
+            self.links.push(ParentMismatch {
                 node: i,
                 height,
                 below: below.to_owned(),
                 parent: header.parent.clone(),
                 since: self.now,
-                faults: self.faults_on(),
+                faults: self.active_fault_ids(),
             });
             self.conflicts_changed = true;
         }
     }
 
-    /// A node gave the application's state after a height.
-    pub(super) fn state_given(&mut self, i: usize, height: u64, hash: &str) {
+    /// Compares the application state that a node reported after a height.
+    pub(super) fn compare_state(&mut self, i: usize, height: u64, hash: &str) {
         let known = self.states.conflicts.len();
-        let noted = self.states.note(i, height, hash, None, self.now);
+        let comparison = self.states.insert(i, height, hash, None, self.now);
         if self.states.conflicts.len() > known {
-            let faults = self.faults_on();
+            let faults = self.active_fault_ids();
             if let Some(conflict) = self.states.conflicts.get_mut(&height) {
                 conflict.faults = faults;
             }
         }
-        self.conflicts_changed |= noted != Noted::Agrees;
+        self.conflicts_changed |= comparison != Comparison::Agrees;
     }
 }

@@ -1,49 +1,52 @@
-//! Small scripted networks: every finding both ways, and properties that hold for all of them.
+//! Tests of the judge on small simulated networks: positive and negative cases for every finding, and general
+//! properties.
 
+mod attached;
 mod causes;
+mod chaos;
+mod conflicts;
 mod cuts;
+mod deadlines;
 mod decisions;
 mod evidence;
 mod exhaustion;
 mod expectations;
+mod fault_lifecycle;
 mod fault_scope;
-mod found;
+mod finality;
 mod initial_height;
 mod invariants;
-mod laws;
-mod lives;
 mod logs;
-mod moments;
-mod rehearsal;
-mod tips;
+mod properties;
 mod upgrades;
-mod witnesses;
 
 use std::collections::BTreeMap;
 
-use trialnet_model::quorum::Engine;
-use trialnet_model::record::{FaultState, Header, NodeEvent, Phase, Record, Sample, Silence, Stamped, StepState};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::record::{
+    FaultState, Header, NodeEvent, Phase, Record, RpcFailure, Sample, StepState, TimedRecord,
+};
 use trialnet_model::verdict::{Class, Finding, Report, Verdict};
 use trialnet_model::*;
 
-use super::{Answer, Judge};
+use super::{Judge, StepOutcome};
 
 const BLOCK: u64 = 200;
 
-/// How a node shows itself.
+/// The behavior of a simulated node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// With the tip, or catching up with it.
+    /// Follows the tip, or catches up with it.
     Follows,
-    /// Answers and stays where it is.
-    Stays,
-    /// Does not answer.
-    Mute(Silence),
-    /// Is not asked at all.
-    Unseen,
+    /// Responds, but its height does not change.
+    Stalled,
+    /// Does not respond.
+    Unreachable(RpcFailure),
+    /// Is not polled.
+    Unpolled,
 }
 
-/// A network that is played, its records, and a judge that sees each at once.
+/// A simulated network, its records, and a judge that receives each record immediately.
 struct Sim {
     plan: Plan,
     at: u64,
@@ -52,18 +55,18 @@ struct Sim {
     live: bool,
     height: Vec<u64>,
     mode: Vec<Mode>,
-    told: Vec<(u64, u64)>,
-    /// The height at which trialnet lost its way to the node.
-    away: Vec<Option<u64>>,
-    /// Hashes other than the right ones, by node and height.
-    lies: BTreeMap<(usize, u64), String>,
-    /// What is taken off the height in a node's samples.
-    under: Vec<u64>,
-    /// Whether the nodes give their application's state.
+    last_report: Vec<(u64, u64)>,
+    /// The height at which trialnet lost its port-forward to the node.
+    disconnected_at: Vec<Option<u64>>,
+    /// Wrong hashes, by node and height.
+    wrong_hashes: BTreeMap<(usize, u64), String>,
+    /// The number of blocks by which a node's samples understate its height.
+    understate_by: Vec<u64>,
+    /// Whether the nodes report their application state.
     states: bool,
-    records: Vec<Stamped>,
+    records: Vec<TimedRecord>,
     judge: Judge,
-    found: Vec<Finding>,
+    findings: Vec<Finding>,
 }
 
 fn plan(nodes: usize) -> Plan {
@@ -78,7 +81,7 @@ fn plan(nodes: usize) -> Plan {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet_model::SyncBy::Blocks,
+        sync: trialnet_model::SyncMode::Blocks,
     };
     Plan {
         format: FORMAT,
@@ -89,7 +92,7 @@ fn plan(nodes: usize) -> Plan {
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: Engine::Bft,
+            engine: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "1".to_owned(),
@@ -130,11 +133,11 @@ fn names(nodes: &[usize]) -> Vec<String> {
 /// Adds steps to a plan. Each `with_*` method returns the index of the new step.
 trait PlanExt {
     fn step(&mut self, id: Option<&str>, action: Action) -> usize;
-    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: Lasts) -> usize;
+    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: FaultDuration) -> usize;
     fn with_split(&mut self, id: &str, sides: &[&[usize]]) -> usize;
     fn with_delay(&mut self, id: &str, latency: u64) -> usize;
     fn with_load(&mut self, rate: f64, nodes: &[usize], lasts: u64) -> usize;
-    fn with_expect(&mut self, what: What, nodes: Option<&[usize]>, window: Window) -> usize;
+    fn with_expect(&mut self, what: Condition, nodes: Option<&[usize]>, window: Window) -> usize;
     fn with_heal(&mut self, id: &str) -> usize;
     fn fault_mut(&mut self, step: usize) -> &mut Fault;
 }
@@ -162,7 +165,7 @@ impl PlanExt for Plan {
         index
     }
 
-    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: Lasts) -> usize {
+    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: FaultDuration) -> usize {
         let fault = Fault {
             id: id.to_owned(),
             kind,
@@ -181,10 +184,10 @@ impl PlanExt for Plan {
             one_way: false,
         };
         let all: Vec<usize> = sides.concat();
-        self.with_fault(id, kind, &all, Lasts::UntilHealed)
+        self.with_fault(id, kind, &all, FaultDuration::UntilHealed)
     }
 
-    /// All links are slow until the end.
+    /// Adds a delay on all links that lasts until it is healed.
     fn with_delay(&mut self, id: &str, latency: u64) -> usize {
         let nodes: Vec<usize> = (0..self.network.nodes.len()).collect();
         let name = |node: usize| self.network.nodes[node].name.clone();
@@ -195,10 +198,10 @@ impl PlanExt for Plan {
             jitter: Ms(0),
             each: Vec::new(),
         };
-        self.with_fault(id, kind, &nodes, Lasts::UntilHealed)
+        self.with_fault(id, kind, &nodes, FaultDuration::UntilHealed)
     }
 
-    /// Transactions at a rate a second to these nodes, for so many milliseconds.
+    /// Adds a load of `rate` transactions per second to these nodes for `lasts` milliseconds.
     fn with_load(&mut self, rate: f64, nodes: &[usize], lasts: u64) -> usize {
         let load = Load {
             id: "l".to_owned(),
@@ -211,7 +214,7 @@ impl PlanExt for Plan {
         self.step(Some("l"), Action::Load(load))
     }
 
-    fn with_expect(&mut self, what: What, nodes: Option<&[usize]>, window: Window) -> usize {
+    fn with_expect(&mut self, what: Condition, nodes: Option<&[usize]>, window: Window) -> usize {
         let nodes = nodes.map(names);
         self.step(None, Action::Expect(Expect { what, nodes, window }))
     }
@@ -227,7 +230,7 @@ impl PlanExt for Plan {
 }
 
 impl Sim {
-    /// A network that is up and ready at height 1.
+    /// Starts a network and runs it until it is ready.
     fn up(plan: &Plan) -> Self {
         let mut sim = Self::begin(plan);
         sim.ready();
@@ -238,7 +241,7 @@ impl Sim {
         let nodes = plan.network.nodes.len();
         let auto = |node: &Node| match node.start {
             Start::Auto => Mode::Follows,
-            Start::Manual => Mode::Mute(Silence::Refused),
+            Start::Manual => Mode::Unreachable(RpcFailure::Refused),
         };
         let mut sim = Self {
             plan: plan.clone(),
@@ -247,14 +250,14 @@ impl Sim {
             live: true,
             height: vec![0; nodes],
             mode: plan.network.nodes.iter().map(auto).collect(),
-            told: vec![(u64::MAX, 0); nodes],
-            away: vec![None; nodes],
-            lies: BTreeMap::new(),
-            under: vec![0; nodes],
+            last_report: vec![(u64::MAX, 0); nodes],
+            disconnected_at: vec![None; nodes],
+            wrong_hashes: BTreeMap::new(),
+            understate_by: vec![0; nodes],
             states: true,
             records: Vec::new(),
             judge: Judge::new(plan),
-            found: Vec::new(),
+            findings: Vec::new(),
         };
         sim.push(Record::Begin {
             format: FORMAT,
@@ -283,18 +286,19 @@ impl Sim {
     }
 
     fn push(&mut self, record: Record) {
-        let record = Stamped {
+        let record = TimedRecord {
             at: Ms(self.at),
             record,
         };
-        self.found.extend(self.judge.feed(&record));
+        self.findings.extend(self.judge.feed(&record));
         if let Some(due) = self.judge.next_due() {
             assert!(due > Ms(self.at), "due {due} is not later than {}", self.at);
         }
         self.records.push(record);
     }
 
-    /// Plays for so many milliseconds: a poll of every node each 200 ms, unchanged answers once a second.
+    /// Simulates `time` milliseconds. Each node is polled every 200 ms, and unchanged responses are recorded once a
+    /// second.
     fn run(&mut self, time: u64) {
         for _ in 0..time / BLOCK {
             self.at += BLOCK;
@@ -310,29 +314,32 @@ impl Sim {
 
     fn poll(&mut self, i: usize) {
         let mut before = self.height[i];
-        // A node goes on whose way to trialnet is lost.
-        let away = matches!(self.mode[i], Mode::Mute(Silence::Tunnel | Silence::Opening));
-        if away || self.mode[i] == Mode::Follows {
+        // A node keeps following the chain while its port-forward is down.
+        let disconnected = matches!(
+            self.mode[i],
+            Mode::Unreachable(RpcFailure::Tunnel | RpcFailure::Opening)
+        );
+        if disconnected || self.mode[i] == Mode::Follows {
             self.height[i] = self.tip.min(before + 10).max(before);
         }
-        if away {
-            self.away[i].get_or_insert(before);
-        } else if let Some(height) = self.away[i].take() {
+        if disconnected {
+            self.disconnected_at[i].get_or_insert(before);
+        } else if let Some(height) = self.disconnected_at[i].take() {
             before = height;
         }
-        let heartbeat = self.at >= self.told[i].1 + 1000;
+        let heartbeat = self.at >= self.last_report[i].1 + 1000;
         match self.mode[i] {
-            Mode::Unseen => {}
-            Mode::Mute(cause) => {
-                if heartbeat || self.told[i].0 != u64::MAX {
-                    self.told[i] = (u64::MAX, self.at);
-                    self.silent(i, cause);
+            Mode::Unpolled => {}
+            Mode::Unreachable(cause) => {
+                if heartbeat || self.last_report[i].0 != u64::MAX {
+                    self.last_report[i] = (u64::MAX, self.at);
+                    self.rpc_failure(i, cause);
                 }
             }
-            Mode::Follows | Mode::Stays => {
-                if heartbeat || self.told[i].0 != self.height[i] {
-                    self.told[i] = (self.height[i], self.at);
-                    let shown = self.height[i].saturating_sub(self.under[i]);
+            Mode::Follows | Mode::Stalled => {
+                if heartbeat || self.last_report[i].0 != self.height[i] {
+                    self.last_report[i] = (self.height[i], self.at);
+                    let shown = self.height[i].saturating_sub(self.understate_by[i]);
                     self.sample(i, shown);
                 }
                 if self.height[i] > before {
@@ -346,7 +353,7 @@ impl Sim {
     }
 
     fn hash(&self, i: usize, height: u64) -> String {
-        let lie = self.lies.get(&(i, height)).cloned();
+        let lie = self.wrong_hashes.get(&(i, height)).cloned();
         lie.unwrap_or_else(|| {
             if height == 0 {
                 String::new()
@@ -374,7 +381,7 @@ impl Sim {
         }));
     }
 
-    fn silent(&mut self, i: usize, cause: Silence) {
+    fn rpc_failure(&mut self, i: usize, cause: RpcFailure) {
         self.push(Record::Silent {
             node: format!("validator-{i}"),
             sent: Ms(self.at),
@@ -473,7 +480,7 @@ impl Sim {
         });
     }
 
-    /// The step that injects a fault, to *verified*.
+    /// Runs a fault step until the fault is verified.
     fn inject(&mut self, step: usize) {
         let id = self.plan.steps[step].id.clone().expect("faults have ids here");
         self.began(step);
@@ -483,19 +490,19 @@ impl Sim {
         self.ended(step);
     }
 
-    /// The end of a fault, to *revert verified*.
+    /// Reverts a fault and verifies the revert.
     fn revert(&mut self, id: &str) {
         self.fault(id, FaultState::Reverted);
         self.fault(id, FaultState::RevertVerified);
     }
 
-    /// Kills a node in a declared way.
+    /// Runs a kill step on a node.
     fn kill(&mut self, step: usize, i: usize) {
         let id = self.plan.steps[step].id.clone().expect("faults have ids here");
         self.began(step);
         self.fault(&id, FaultState::Planned);
         self.exited(i, true);
-        self.mode[i] = Mode::Mute(Silence::Refused);
+        self.mode[i] = Mode::Unreachable(RpcFailure::Refused);
         self.fault(&id, FaultState::Injected);
         self.fault(&id, FaultState::Verified);
         self.ended(step);
@@ -507,16 +514,16 @@ impl Sim {
         self.revert(id);
     }
 
-    /// An `expect` step that is over after so many milliseconds.
-    fn expect(&mut self, step: usize, time: u64) -> Answer {
+    /// Runs an `expect` step for `time` milliseconds and returns its outcome.
+    fn expect(&mut self, step: usize, time: u64) -> StepOutcome {
         self.began(step);
         self.run(time);
-        let answer = self.judge.answer(step);
+        let answer = self.judge.step_outcome(step);
         self.ended(step);
         answer
     }
 
-    /// The end of a run after which nothing is missing.
+    /// Settles and tears down the network, and returns the report.
     fn finish(&mut self) -> Report {
         self.push(Record::Phase(Phase::Settling));
         self.run(2000);
@@ -530,7 +537,7 @@ impl Sim {
         self.report()
     }
 
-    /// The report, which has to be the same from the file.
+    /// Returns the report, and checks that replaying the serialized records gives the same one.
     fn report(&self) -> Report {
         let report = self.judge.report();
         let lines: Vec<String> = self
@@ -543,13 +550,13 @@ impl Sim {
         for line in lines {
             again.feed(&serde_json::from_str(&line).unwrap());
         }
-        assert_eq!(again.report(), report, "offline is as live");
-        // What is in the report was said when it was found.
+        assert_eq!(again.report(), report, "the offline report equals the live one");
+        // Every finding in the report was also returned by `feed`.
         for finding in &report.findings {
-            let said = |found: &&Finding| found.code == finding.code && found.step == finding.step;
+            let is_same = |found: &&Finding| found.code == finding.code && found.step == finding.step;
             let cut_off = finding.code == "run/cut-off";
             assert!(
-                cut_off || self.found.iter().any(|found| said(&found)),
+                cut_off || self.findings.iter().any(|found| is_same(&found)),
                 "not announced: {finding:?}"
             );
         }
@@ -558,7 +565,7 @@ impl Sim {
 }
 
 #[track_caller]
-fn passes(report: &Report) {
+fn assert_passed(report: &Report) {
     assert_eq!(report.verdict, Verdict::Passed, "{:#?}", report.findings);
     assert!(report.findings.is_empty());
     assert_eq!(report.coverage.compared, report.coverage.of);
@@ -569,9 +576,9 @@ fn passes(report: &Report) {
     );
 }
 
-/// The one finding with this code; the verdict is its class.
+/// Asserts that exactly one finding has this code and that its class is the verdict, and returns it.
 #[track_caller]
-fn caught<'a>(report: &'a Report, code: &str, class: Class, node: Option<usize>) -> &'a Finding {
+fn assert_finding<'a>(report: &'a Report, code: &str, class: Class, node: Option<usize>) -> &'a Finding {
     let all: Vec<&Finding> = report.findings.iter().filter(|finding| finding.code == code).collect();
     let [finding] = all.as_slice() else {
         panic!("one {code} in {:#?}", report.findings)
@@ -588,23 +595,23 @@ fn caught<'a>(report: &'a Report, code: &str, class: Class, node: Option<usize>)
     finding
 }
 
-/// The only finding.
+/// Asserts that the report has only this finding, and returns it.
 #[track_caller]
-fn only<'a>(report: &'a Report, code: &str, class: Class, node: Option<usize>) -> &'a Finding {
+fn assert_only_finding<'a>(report: &'a Report, code: &str, class: Class, node: Option<usize>) -> &'a Finding {
     assert_eq!(report.findings.len(), 1, "{:#?}", report.findings);
-    caught(report, code, class, node)
+    assert_finding(report, code, class, node)
 }
 
-/// Class and code of each finding, its node, height and step.
-fn told(findings: &[Finding]) -> Vec<String> {
-    let words = |finding: &Finding| {
+/// Summarizes each finding as its class, code, node, height and step.
+fn summarize(findings: &[Finding]) -> Vec<String> {
+    let describe = |finding: &Finding| {
         let node = finding.node.as_ref().map(|node| node.replace("validator-", " of "));
         let height = finding.height.map(|height| format!(" at {height}"));
         let step = finding.step.map(|step| format!(" in step {step}"));
         let details: String = [node, height, step].into_iter().flatten().collect();
         format!("{:?} {}{details}", finding.class, finding.code)
     };
-    findings.iter().map(words).collect()
+    findings.iter().map(describe).collect()
 }
 
 fn log_line(sim: &mut Sim, i: usize, pattern: &str, line: &str) {

@@ -1,4 +1,4 @@
-//! Upgrades: who is on the way to which version, which versions run side by side, and whether a batch may be followed by the next.
+//! Upgrades: the progress of each node, the periods of mixed versions, and the gate between batches.
 
 use std::sync::Arc;
 
@@ -8,198 +8,211 @@ use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::verdict::{Class, MixedReport, MoveReport, UpgradeReport};
 use trialnet_model::{Action, FaultKind, Ms, NodeName, Step};
 
-use super::faults::Life;
-use super::nodes::Track;
-use super::notes::Draft;
-use super::{Judge, list};
+use super::faults::FaultTrack;
+use super::findings::DraftFinding;
+use super::nodes::NodeTrack;
+use super::{Judge, join_list};
 
-/// So long, or three blocks, nothing has to grow for a chain to stand still.
-const STILL: Ms = Ms::secs(3);
+/// How long the max height must stay unchanged for the chain to count as halted, unless three block times are longer.
+const MIN_HALT_TIME: Ms = Ms::secs(3);
 
-/// What is known of the gate of a batch.
+/// The status of a batch's gate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GateSeen {
-    /// Its nodes are with the others and the network has grown; the quorum's height.
+pub enum GateStatus {
+    /// The batch's nodes have caught up and the chain has grown. Holds the quorum height.
     Passed(u64),
-    /// The process of this node has ended, so that it cannot be passed any more.
-    Ended(NodeName),
-    /// It is not passed: the node that is not with the others, if it is one, and what was seen.
-    Waits(Option<NodeName>, String),
+    /// This node's process has exited, so the gate can no longer be passed.
+    Exited(NodeName),
+    /// Not passed yet. Holds the node that has not caught up, if any, and the observation.
+    Waiting(Option<NodeName>, String),
 }
 
-/// A node on its way from one version to another.
+/// The upgrade or rollback of one node.
 #[derive(Clone, Debug)]
-pub(super) struct Moving {
+pub(super) struct NodeUpgrade {
     step: usize,
     node: usize,
     from: String,
     to: String,
-    back: bool,
+    rollback: bool,
     begun: Ms,
     replaced: Option<Ms>,
     verified: Option<Ms>,
-    reports: Option<String>,
+    reported_version: Option<String>,
     genesis: Option<String>,
     gated: Option<Ms>,
     failed: Option<(Ms, String)>,
 }
 
-/// A time in which nodes of the network ran different versions.
+/// A period in which the nodes ran different versions.
 #[derive(Clone, Debug)]
-pub(super) struct Mixed {
+pub(super) struct MixedPeriod {
     from: Ms,
     to: Option<Ms>,
     versions: Vec<String>,
 }
 
-impl Life {
-    /// Whether it is a batch of an upgrade that has not passed its gate: until then whatever its nodes do is its doing.
-    pub(super) const fn is_moving(&self) -> bool {
+impl FaultTrack {
+    /// Whether this is an upgrade batch that has not passed its gate. Until then, the upgrade explains any behavior of
+    /// its nodes.
+    pub(super) const fn is_upgrading(&self) -> bool {
         matches!(self.fault.kind, FaultKind::Upgrade) && self.planned.is_some() && self.gated.is_none()
     }
 
-    /// Whether it has ended or halted a node, and is not over.
+    /// Whether the fault currently keeps the node stopped or paused.
     fn holds_down(&self, node: usize) -> bool {
-        let down = self.fault.kind.ends_processes() || self.fault.kind == FaultKind::Pause;
-        down && self.declared() && self.holds(node)
+        let down = self.fault.kind.terminates_processes() || self.fault.kind == FaultKind::Pause;
+        down && self.is_declared() && self.applies_to(node)
     }
 }
 
 impl Judge {
-    /// Takes in how far a node has come.
-    pub(super) fn moved(&mut self, id: &str, node: &str, (from, to): (&str, &str), back: bool, state: &UpgradeState) {
+    /// Processes the progress of a node's upgrade.
+    pub(super) fn on_upgrade(
+        &mut self,
+        id: &str,
+        node: &str,
+        (from, to): (&str, &str),
+        back: bool,
+        state: &UpgradeState,
+    ) {
         let now = self.now;
-        let of_it = |step: &&Step| matches!(&step.action, Action::Upgrade(upgrade) if upgrade.id == id);
-        let Some(step) = self.plan.steps.iter().find(of_it).map(|step| step.index) else {
+        let matching = |step: &&Step| matches!(&step.action, Action::Upgrade(upgrade) if upgrade.id == id);
+        let Some(step) = self.plan.steps.iter().find(matching).map(|step| step.index) else {
             return;
         };
-        let Some(i) = self.index(node) else { return };
+        let Some(i) = self.node_index(node) else { return };
         if *state == UpgradeState::Begun {
-            self.moves.push(Moving {
+            self.node_upgrades.push(NodeUpgrade {
                 step,
                 node: i,
                 from: from.to_owned(),
                 to: to.to_owned(),
-                back,
+                rollback: back,
                 begun: now,
                 replaced: None,
                 verified: None,
-                reports: None,
+                reported_version: None,
                 genesis: None,
                 gated: None,
                 failed: None,
             });
             return;
         }
-        let known = |one: &&mut Moving| (one.step, one.node, one.back) == (step, i, back);
-        let Some(one) = self.moves.iter_mut().rev().find(known) else {
+        let known = |entry: &&mut NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, i, back);
+        let Some(entry) = self.node_upgrades.iter_mut().rev().find(known) else {
             return;
         };
         match state {
             UpgradeState::Begun => {}
             UpgradeState::Replaced => {
-                one.replaced = Some(now);
-                to.clone_into(&mut self.runs[i]);
-                self.mix();
+                entry.replaced = Some(now);
+                to.clone_into(&mut self.versions[i]);
+                self.update_mixed_periods();
                 let plan = Arc::clone(&self.plan);
                 if let Action::Upgrade(Upgrade { keys: Some(keys), .. }) = &plan.steps[step].action
                     && keys.to == node
                 {
-                    self.keys_moved(&keys.from, &keys.to);
+                    self.swap_keys(&keys.from, &keys.to);
                 }
             }
             UpgradeState::Verified { reports } => {
-                one.verified = Some(now);
-                one.reports = Some(reports.clone());
+                entry.verified = Some(now);
+                entry.reported_version = Some(reports.clone());
             }
-            UpgradeState::Genesis { reports } => one.genesis = Some(reports.clone()),
+            UpgradeState::Genesis { reports } => entry.genesis = Some(reports.clone()),
             UpgradeState::Gated { .. } => {
-                one.gated = Some(now);
-                self.gated(step, i, back);
+                entry.gated = Some(now);
+                self.on_gate_passed(step, i, back);
             }
-            UpgradeState::Failed { code, expected, seen } => {
-                one.failed = Some((now, seen.clone()));
-                let (begun, words) = (one.begun, self.last_words(i, seen));
-                for at in self.lives_of(step, i, back) {
+            UpgradeState::Failed {
+                code,
+                expected,
+                seen: observed,
+            } => {
+                entry.failed = Some((now, observed.clone()));
+                let (begun, text) = (entry.begun, self.with_exit(i, observed));
+                for at in self.batches_of(step, i, back) {
                     self.faults[at].failed = Some(now);
                 }
-                self.view_stale = true;
-                let height = self.nodes[i].last.as_ref().map(|seen| seen.height);
-                self.find(Draft {
+                self.views_stale = true;
+                let height = self.nodes[i].last.as_ref().map(|observed| observed.height);
+                self.add_finding(DraftFinding {
                     node: Some(i),
                     height,
                     expected: expected.clone(),
-                    seen: words,
+                    observed: text,
                     step: Some(step),
-                    ..Draft::new(code.clone(), Class::ExpectationFailed, begun)
+                    ..DraftFinding::new(code.clone(), Class::ExpectationFailed, begun)
                 });
             }
         }
     }
 
-    /// What was seen of a node, with how its process ended, if it did.
-    fn last_words(&self, i: usize, seen: &str) -> String {
+    /// Appends the node's exit description to an observation, if its process has exited.
+    fn with_exit(&self, i: usize, observed: &str) -> String {
         let node = &self.nodes[i];
         match node.exit.as_ref().filter(|_| node.alive == Some(false)) {
-            Some(exit) => format!("{seen}: {exit}"),
-            None => seen.to_owned(),
+            Some(exit) => format!("{observed}: {exit}"),
+            None => observed.to_owned(),
         }
     }
 
-    /// A node has passed its gate. With the last of its batch the batch is over, and so is each that had failed on these nodes: by the way back, or by a later step.
-    fn gated(&mut self, step: usize, i: usize, back: bool) {
+    /// Records that a node passed its gate. The last node of a batch completes the batch, and also any failed batch on
+    /// these nodes, which a rollback or a later step has thus repaired.
+    fn on_gate_passed(&mut self, step: usize, i: usize, back: bool) {
         let now = self.now;
-        let done = |one: &Moving| one.gated.is_some();
-        for at in self.lives_of(step, i, back) {
-            let life = &self.faults[at];
-            let passed = life.targets.iter().all(|node| {
-                let last = |one: &&Moving| (one.step, one.node, one.back) == (step, *node, back);
-                self.moves.iter().rev().find(last).is_some_and(done)
+        let done = |entry: &NodeUpgrade| entry.gated.is_some();
+        for at in self.batches_of(step, i, back) {
+            let tracked = &self.faults[at];
+            let passed = tracked.targets.iter().all(|node| {
+                let last = |entry: &&NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, *node, back);
+                self.node_upgrades.iter().rev().find(last).is_some_and(done)
             });
             if !passed {
                 continue;
             }
-            let targets = life.targets.clone();
-            for (other, life) in self.faults.iter_mut().enumerate() {
-                let mended = life.failed.is_some() && life.targets.iter().all(|node| targets.contains(node));
-                if other == at || mended {
-                    life.gated = life.gated.or(Some(now));
-                    life.failed = None;
-                    life.reverted = life.reverted.or(Some(now));
-                    life.revert_verified = life.revert_verified.or(Some(now));
-                    life.recovered = life.recovered.or(Some(now));
+            let targets = tracked.targets.clone();
+            for (other, tracked) in self.faults.iter_mut().enumerate() {
+                let repaired = tracked.failed.is_some() && tracked.targets.iter().all(|node| targets.contains(node));
+                if other == at || repaired {
+                    tracked.gated = tracked.gated.or(Some(now));
+                    tracked.failed = None;
+                    tracked.reverted = tracked.reverted.or(Some(now));
+                    tracked.revert_verified = tracked.revert_verified.or(Some(now));
+                    tracked.recovered = tracked.recovered.or(Some(now));
                 }
             }
         }
-        self.view_stale = true;
+        self.views_stale = true;
     }
 
-    /// The batch of a step that a node is in, on the way there or on the way back.
-    fn lives_of(&self, step: usize, i: usize, back: bool) -> Vec<usize> {
+    /// Returns the fault indices of the step's upgrade or rollback batches that contain the node.
+    fn batches_of(&self, step: usize, i: usize, back: bool) -> Vec<usize> {
         let Some(Action::Upgrade(upgrade)) = self.plan.steps.get(step).map(|step| &step.action) else {
             return Vec::new();
         };
         let batches = upgrade.batches.iter();
         let ids = batches.map(|batch| if back { &batch.back } else { &batch.forth });
         let ids: Vec<&str> = ids.map(|fault| fault.id.as_str()).collect();
-        let of_it = |at: &usize| {
-            let life = &self.faults[*at];
-            ids.contains(&life.fault.id.as_str()) && life.targets.contains(&i)
+        let matching = |at: &usize| {
+            let tracked = &self.faults[*at];
+            ids.contains(&tracked.fault.id.as_str()) && tracked.targets.contains(&i)
         };
-        (0..self.faults.len()).filter(of_it).collect()
+        (0..self.faults.len()).filter(matching).collect()
     }
 
-    /// Which versions run side by side from now on, once an upgrade has begun.
-    pub(super) fn mix(&mut self) {
-        if self.moves.is_empty() {
+    /// Updates the periods of mixed versions, once an upgrade has started.
+    pub(super) fn update_mixed_periods(&mut self) {
+        if self.node_upgrades.is_empty() {
             return;
         }
         let now = self.now;
-        let started = self.nodes.iter().zip(&self.runs).filter(|(node, _)| node.started);
+        let started = self.nodes.iter().zip(&self.versions).filter(|(node, _)| node.started);
         let mut versions: Vec<String> = started.map(|(_, version)| version.clone()).collect();
         versions.sort();
         versions.dedup();
-        let open = self.mixed.last_mut().filter(|mixed| mixed.to.is_none());
+        let open = self.mixed_periods.last_mut().filter(|mixed| mixed.to.is_none());
         match (open, versions.len() > 1) {
             (Some(open), true) if open.versions == versions => {}
             (open, mixed) => {
@@ -207,7 +220,7 @@ impl Judge {
                     open.to = Some(now);
                 }
                 if mixed {
-                    self.mixed.push(Mixed {
+                    self.mixed_periods.push(MixedPeriod {
                         from: now,
                         to: None,
                         versions,
@@ -217,191 +230,203 @@ impl Judge {
         }
     }
 
-    /// What is known of the gate of a batch, by the id of its fault; `goal` is the height that the quorum has to have reached.
+    /// Returns the status of a batch's gate. `id` is the batch's fault ID, and `goal` is the required quorum height.
     #[must_use]
-    pub fn gate(&self, id: &str, goal: u64) -> GateSeen {
-        let Some(at) = self.faults.iter().position(|life| life.fault.id == id) else {
-            return GateSeen::Waits(None, format!("there is no \"{id}\""));
+    pub fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
+        let Some(at) = self.faults.iter().position(|tracked| tracked.fault.id == id) else {
+            return GateStatus::Waiting(None, format!("unknown batch \"{id}\""));
         };
-        let life = &self.faults[at];
-        let gone = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.is_struck(**i);
-        if let Some(i) = life.targets.iter().find(gone) {
-            return GateSeen::Ended(self.nodes[*i].name.clone());
+        let tracked = &self.faults[at];
+        let gone = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.is_held_down(**i);
+        if let Some(i) = tracked.targets.iter().find(gone) {
+            return GateStatus::Exited(self.nodes[*i].name.clone());
         }
-        let (q, lag) = (self.heights.q, self.plan.invariants.max_lag);
-        // One that was with the others once may stand still since.
-        let with_others = |i: &usize| {
+        let (q, lag) = (self.heights.quorum, self.plan.invariants.max_lag);
+        // A node that caught up once may have stalled since.
+        let is_caught_up = |i: &usize| {
             let node = &self.nodes[*i];
             let near = |height: u64| self.blocks_behind(q, height) <= lag;
-            node.silence.is_none() && node.last.as_ref().is_some_and(|seen| near(seen.height))
+            node.rpc_failure.is_none() && node.last.as_ref().is_some_and(|observed| near(observed.height))
         };
-        let away = if life.recovered.is_some() {
-            life.targets.iter().copied().find(|i| !with_others(i))
+        let lagging = if tracked.recovered.is_some() {
+            tracked.targets.iter().copied().find(|i| !is_caught_up(i))
         } else {
-            let returning = self.returning(at);
-            returning.first().or(life.targets.first()).copied()
+            let returning = self.unrecovered_nodes(at);
+            returning.first().or(tracked.targets.first()).copied()
         };
-        match away {
-            None if q >= goal => GateSeen::Passed(q),
-            away => {
-                let name = away.map(|i| self.nodes[i].name.clone());
-                GateSeen::Waits(name, format!("the quorum's height is {q}; {}", self.heights_words()))
+        match lagging {
+            None if q >= goal => GateStatus::Passed(q),
+            lagging => {
+                let name = lagging.map(|i| self.nodes[i].name.clone());
+                GateStatus::Waiting(name, format!("quorum height is {q}; {}", self.describe_heights()))
             }
         }
     }
 
-    /// Whether another fault than an upgrade has taken a node away: they may strike meanwhile, and its end says nothing of the upgrade then.
-    fn is_struck(&self, i: usize) -> bool {
-        let other = |life: &&Life| life.fault.kind != FaultKind::Upgrade;
-        self.faults.iter().filter(other).any(|life| life.holds_down(i))
+    /// Whether a fault other than an upgrade holds the node down. Its exit is then not evidence about the upgrade.
+    fn is_held_down(&self, i: usize) -> bool {
+        let other = |tracked: &&FaultTrack| tracked.fault.kind != FaultKind::Upgrade;
+        self.faults.iter().filter(other).any(|tracked| tracked.holds_down(i))
     }
 
-    /// A node has ended by itself: where an upgrade wants that of it, which may be before its step has begun, that is its doing.
-    pub(super) fn halts(&mut self, i: usize) {
+    /// Attributes a node's exit to an upgrade that requires it to halt at this height, even if the step has not
+    /// started.
+    pub(super) fn attribute_halt_exit(&mut self, i: usize) {
         let name = &self.nodes[i].name;
         let upgrades = self.plan.upgrades().map(|(_, upgrade)| upgrade);
         let ends = |upgrade: &&Upgrade| {
             upgrade
                 .halt
-                .is_some_and(|height| self.halted(name, height) == Some(Ok(())))
+                .is_some_and(|height| self.check_halt_exit(name, height) == Some(Ok(())))
         };
         let batches = upgrades.filter(ends).flat_map(|upgrade| &upgrade.batches);
         let ids: Vec<String> = batches
             .filter(|batch| batch.nodes().contains(name))
             .map(|batch| batch.forth.id.clone())
             .collect();
-        self.begin(&ids);
+        self.mark_started(&ids);
     }
 
-    /// What these faults do has begun, maybe before their steps.
-    fn begin(&mut self, ids: &[String]) {
-        for life in self.faults.iter_mut().filter(|life| ids.contains(&life.fault.id)) {
-            life.early |= life.planned.is_none();
-            life.planned = life.planned.or(Some(self.now));
-            self.view_stale = true;
+    /// Marks these faults as started, possibly before their steps.
+    fn mark_started(&mut self, ids: &[String]) {
+        for tracked in self.faults.iter_mut().filter(|tracked| ids.contains(&tracked.fault.id)) {
+            tracked.halted_early |= tracked.planned.is_none();
+            tracked.planned = tracked.planned.or(Some(self.now));
+            self.views_stale = true;
         }
     }
 
-    /// Whether a node that has ended did so by itself, in good order and with the block of this height as its last; what it did instead. `None`: it has not
-    /// ended, or by another fault. Its last block may not have been seen any more.
+    /// Checks that a node exited cleanly with `height` as its last block, allowing for final blocks that were not
+    /// observed. The error describes the actual exit. `None` if the node is still running, or another fault stopped it.
     #[must_use]
-    pub fn halted(&self, node: &str, height: u64) -> Option<Result<(), String>> {
-        let i = self.index(node)?;
+    pub fn check_halt_exit(&self, node: &str, height: u64) -> Option<Result<(), String>> {
+        let i = self.node_index(node)?;
         let node = &self.nodes[i];
         if node.alive != Some(false) {
             return None;
         }
         let near = height.saturating_sub(self.plan.invariants.max_lag)..=height;
-        if node.code == Some(0) && near.contains(&node.best) {
+        if node.exit_code == Some(0) && near.contains(&node.max_height) {
             return Some(Ok(()));
         }
-        (!self.is_struck(i)).then(|| Err(end_of(node)))
+        (!self.is_held_down(i)).then(|| Err(describe_exit(node)))
     }
 
-    /// Where the chain has reached the height of a plan that has passed, it is the doing of the plan's step that it stands still.
-    pub(super) fn stopped_by_plans(&mut self) {
-        let m = self.heights.m;
+    /// Attributes the halt to the upgrade step once the chain reaches the height of a passed upgrade plan.
+    pub(super) fn attribute_plan_halts(&mut self) {
+        let m = self.heights.max;
         let reached: Vec<_> = self.proposals.extract_if(.., |(_, height)| *height <= m).collect();
         for (id, _) in reached {
             let upgrades = self.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
             let mut stopped: Vec<String> = batches.map(|batch| batch.forth.id.clone()).collect();
             stopped.push(id);
-            self.begin(&stopped);
+            self.mark_started(&stopped);
         }
     }
 
-    /// Whether a node stands still at a height for a plan: it runs, answers, and nobody has gone on for a while; what it does instead. `None`: it is not there yet.
+    /// Checks that a node is halted at an upgrade plan's height: it runs and responds, and no node has advanced for a
+    /// while. The error describes its actual behavior. `None` if that is not established yet.
     #[must_use]
-    pub fn stands(&self, node: &str, height: u64) -> Option<Result<(), String>> {
-        let i = self.index(node)?;
+    pub fn check_plan_halt(&self, node: &str, height: u64) -> Option<Result<(), String>> {
+        let i = self.node_index(node)?;
         let node = &self.nodes[i];
         if node.alive == Some(false) {
-            return (!self.is_struck(i)).then(|| Err(end_of(node)));
+            return (!self.is_held_down(i)).then(|| Err(describe_exit(node)));
         }
         let last = node.last.as_ref()?;
         if last.height > height {
-            return Some(Err(format!("it went on to height {}", last.height)));
+            return Some(Err(format!("the node continued to height {}", last.height)));
         }
-        let still = STILL.max(Ms(3 * self.plan.network.block_time.0));
-        let long = last.sent.since(self.heights.m_grew) >= still;
-        (last.height == height && node.silence.is_none() && long).then_some(Ok(()))
+        let still = MIN_HALT_TIME.max(Ms(3 * self.plan.network.block_time.0));
+        let long = last.sent.since(self.heights.max_grew) >= still;
+        (last.height == height && node.rpc_failure.is_none() && long).then_some(Ok(()))
     }
 
-    /// How many nodes of an upgrade have passed their gates.
+    /// Returns the number of nodes of an upgrade that have passed their gates.
     #[must_use]
-    pub fn moved_of(&self, id: &str) -> usize {
-        let of_it = |(_, upgrade): &(&Step, &Upgrade)| upgrade.id == id;
-        let step = self.plan.upgrades().find(of_it).map(|(step, _)| step.index);
-        let passed = |one: &&Moving| Some(one.step) == step && !one.back && one.gated.is_some();
-        self.moves.iter().filter(passed).count()
+    pub fn upgraded_count(&self, id: &str) -> usize {
+        let matching = |(_, upgrade): &(&Step, &Upgrade)| upgrade.id == id;
+        let step = self.plan.upgrades().find(matching).map(|(step, _)| step.index);
+        let passed = |entry: &&NodeUpgrade| Some(entry.step) == step && !entry.rollback && entry.gated.is_some();
+        self.node_upgrades.iter().filter(passed).count()
     }
 
-    /// Whether no fault holds any of these nodes down, as far as is known; an upgrade that has failed holds nobody.
+    /// Whether no fault is known to hold any of these nodes down. A failed upgrade holds no node down.
     #[must_use]
     pub fn are_free(&self, nodes: &[NodeName]) -> bool {
-        let nodes: Vec<usize> = nodes.iter().filter_map(|node| self.index(node)).collect();
-        let holds = |life: &Life| {
-            let taken = !life.early || life.injected.is_some();
-            !life.broken() && taken && nodes.iter().any(|i| life.holds_down(*i))
+        let nodes: Vec<usize> = nodes.iter().filter_map(|node| self.node_index(node)).collect();
+        let holds = |tracked: &FaultTrack| {
+            let taken = !tracked.halted_early || tracked.injected.is_some();
+            !tracked.has_failed() && taken && nodes.iter().any(|i| tracked.holds_down(*i))
         };
         !self.faults.iter().any(holds)
     }
 
-    /// Whether the process of a node is known to be gone.
+    /// Whether the node's process is known to have exited.
     #[must_use]
-    pub fn is_gone(&self, node: &str) -> bool {
-        self.index(node).is_some_and(|i| self.nodes[i].alive == Some(false))
+    pub fn has_exited(&self, node: &str) -> bool {
+        self.node_index(node)
+            .is_some_and(|i| self.nodes[i].alive == Some(false))
     }
 
-    /// How often a node has ended without a cause in the plan; `None`: there is no such node.
+    /// Returns the number of unexpected exits and restarts of a node; `None` if there is no such node.
     #[must_use]
     pub fn restarts(&self, node: &str) -> Option<u64> {
-        Some(self.nodes[self.index(node)?].restarts)
+        Some(self.nodes[self.node_index(node)?].restarts)
     }
 
-    /// What became of an upgrade in a few words.
-    pub(super) fn upgrade_words(&self, step: usize, upgrade: &Upgrade) -> String {
-        let moved = self.moved_of(&upgrade.id);
-        let back = self.moves.iter().filter(|one| one.step == step && one.back);
+    /// Describes the result of an upgrade briefly.
+    pub(super) fn describe_upgrade(&self, step: usize, upgrade: &Upgrade) -> String {
+        let moved = self.upgraded_count(&upgrade.id);
+        let back = self
+            .node_upgrades
+            .iter()
+            .filter(|entry| entry.step == step && entry.rollback);
         let back: Vec<String> = back
-            .filter(|one| one.gated.is_some())
-            .map(|one| self.nodes[one.node].name.clone())
+            .filter(|entry| entry.gated.is_some())
+            .map(|entry| self.nodes[entry.node].name.clone())
             .collect();
         if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
             return match moved {
                 2 => format!("{to} validates with the key of {from}"),
-                _ => format!("{to} did not take the place of {from}"),
+                _ => format!("{to} did not take over from {from}"),
             };
         }
-        let words = format!("{moved} of {} nodes moved to {}", upgrade.nodes().count(), upgrade.to);
+        let text = format!(
+            "{moved} of {} nodes upgraded to {}",
+            upgrade.nodes().count(),
+            upgrade.to
+        );
         if back.is_empty() {
-            return words;
+            return text;
         }
-        format!("{words}; back again: {}", list(back))
+        format!("{text}; rolled back: {}", join_list(back))
     }
 
-    /// What was seen of a node, with what its log complained of: since something was done to it the first line, and of one that has just fallen
-    /// behind the last. That says more than where its program ended.
-    pub(super) fn with_complaint(&self, draft: &Draft) -> String {
-        let seen = draft.seen.as_str();
-        let Some(i) = draft.node else { return seen.to_owned() };
-        let mut of_it = self.complaints.iter().filter(|(_, of, _)| *of == i);
+    /// Returns a finding's observation with a fatal log line of its node, which is more informative than the log's
+    /// tail: the first line since the upgrade began, or the last line for a liveness finding.
+    pub(super) fn with_fatal_line(&self, draft: &DraftFinding) -> String {
+        let observed = draft.observed.as_str();
+        let Some(i) = draft.node else {
+            return observed.to_owned();
+        };
+        let mut matching = self.fatal_lines.iter().filter(|(_, of, _)| *of == i);
         let line = if draft.code.starts_with("upgrade/") {
-            of_it.find(|(at, _, _)| *at >= draft.since)
+            matching.find(|(at, _, _)| *at >= draft.since)
         } else if draft.code.starts_with("liveness/") {
-            of_it.next_back()
+            matching.next_back()
         } else {
             None
         };
         let Some((_, _, line)) = line else {
-            return seen.to_owned();
+            return observed.to_owned();
         };
-        let head = seen.split_once(TAIL_LABEL).map_or(seen, |(head, _)| head);
+        let head = observed.split_once(TAIL_LABEL).map_or(observed, |(head, _)| head);
         if head.contains(line.trim()) {
             return head.to_owned();
         }
-        format!("{head}; its log says: {line}")
+        format!("{head}; log: {line}")
     }
 
     pub(super) fn upgrade_reports(&self) -> Vec<UpgradeReport> {
@@ -410,20 +435,20 @@ impl Judge {
             id: upgrade.id.clone(),
             step: step.index,
             to: upgrade.to.clone(),
-            nodes: (self.moves.iter())
-                .filter(|one| one.step == step.index)
-                .map(|one| MoveReport {
-                    node: self.nodes[one.node].name.clone(),
-                    from: one.from.clone(),
-                    to: one.to.clone(),
-                    back: one.back,
-                    begun_ms: ms(one.begun),
-                    replaced_ms: one.replaced.map(ms),
-                    verified_ms: one.verified.map(ms),
-                    reports: one.reports.clone(),
-                    genesis: one.genesis.clone(),
-                    gated_ms: one.gated.map(ms),
-                    failed_ms: one.failed.as_ref().map(|(at, _)| ms(*at)),
+            nodes: (self.node_upgrades.iter())
+                .filter(|entry| entry.step == step.index)
+                .map(|entry| MoveReport {
+                    node: self.nodes[entry.node].name.clone(),
+                    from: entry.from.clone(),
+                    to: entry.to.clone(),
+                    back: entry.rollback,
+                    begun_ms: ms(entry.begun),
+                    replaced_ms: entry.replaced.map(ms),
+                    verified_ms: entry.verified.map(ms),
+                    reports: entry.reported_version.clone(),
+                    genesis: entry.genesis.clone(),
+                    gated_ms: entry.gated.map(ms),
+                    failed_ms: entry.failed.as_ref().map(|(at, _)| ms(*at)),
                 })
                 .collect(),
         };
@@ -432,28 +457,28 @@ impl Judge {
 
     pub(super) fn mixed_reports(&self) -> Vec<MixedReport> {
         let ms = |at: Ms| self.since_ready(at);
-        let report = |mixed: &Mixed| MixedReport {
+        let report = |mixed: &MixedPeriod| MixedReport {
             versions: mixed.versions.clone(),
             from_ms: ms(mixed.from),
             to_ms: mixed.to.map(ms),
         };
-        self.mixed.iter().map(report).collect()
+        self.mixed_periods.iter().map(report).collect()
     }
 
-    /// The version that each node runs in the end, where any was moved.
-    pub(super) fn versions_now(&self) -> std::collections::BTreeMap<NodeName, String> {
-        if self.moves.is_empty() {
+    /// Returns the version that each node runs now; empty if no node was upgraded.
+    pub(super) fn current_versions(&self) -> std::collections::BTreeMap<NodeName, String> {
+        if self.node_upgrades.is_empty() {
             return std::collections::BTreeMap::new();
         }
-        let nodes = self.nodes.iter().zip(&self.runs);
+        let nodes = self.nodes.iter().zip(&self.versions);
         nodes
             .map(|(node, version)| (node.name.clone(), version.clone()))
             .collect()
     }
 }
 
-/// How a node has ended, and where it was then.
-fn end_of(node: &Track) -> String {
-    let exit = node.exit.as_deref().unwrap_or("it was ended");
-    format!("{exit}; it was at height {}", node.best)
+/// Describes how a node exited, and at which height.
+fn describe_exit(node: &NodeTrack) -> String {
+    let exit = node.exit.as_deref().unwrap_or("the process was terminated");
+    format!("{exit}; last height {}", node.max_height)
 }

@@ -1,26 +1,26 @@
-//! What the run says in the end: the findings together, the evidence that is missing, the report.
+//! Builds the report: combines the findings, checks for missing evidence and derives the verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::exhaustion::is_exhaustion;
-use trialnet_model::quorum::Forecast;
+use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::Header;
 use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::verdict::{Class, Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, FORMAT, FaultKind, Invariant, Lasts, Ms, Snapshot, Step};
+use trialnet_model::{Action, FORMAT, FaultDuration, FaultKind, Invariant, Ms, Snapshot, Step};
 
-use super::agreement::{Agreement, Conflict, Group};
-use super::expect::what_words;
-use super::faults::{Life, STEADY};
-use super::nodes::BrokenLink;
-use super::notes::{Draft, Note};
-use super::{Answer, GAP, Judge, TIE, WITNESSES, list, short};
+use super::agreement::{AgreementTable, Conflict, Group};
+use super::expect::describe_condition;
+use super::faults::{FaultTrack, RECOVERY_SAMPLES};
+use super::findings::{DraftFinding, FindingEntry};
+use super::nodes::ParentMismatch;
+use super::{CONFLICT_WAIT, Judge, MAX_GAP, StepOutcome, TIED_CONFLICT_WAIT, format_duration, join_list};
 
-/// After this many blocks, states of the application have to have been seen: they are asked for once a second only.
-const STATES_FROM: u64 = 10;
+/// The number of blocks after which application states must have been observed. They are polled only once a second.
+const APP_STATE_MIN_BLOCKS: u64 = 10;
 
-/// Findings that say that the chain, or a node of it, does not go on: it may be for a fault that is stronger than asked.
-const GOES_ON: [&str; 5] = [
+/// Findings about a lack of progress, which a fault that exceeded its scope may have caused.
+const NO_PROGRESS_CODES: [&str; 5] = [
     "liveness/stall",
     "liveness/lag",
     "liveness/silent",
@@ -29,20 +29,20 @@ const GOES_ON: [&str; 5] = [
 ];
 
 impl Judge {
-    pub(super) fn make_report(&self) -> Report {
-        let mut notes = self.notes.list.clone();
+    pub(super) fn build_report(&self) -> Report {
+        let mut entries = self.findings.entries.clone();
         if self.ended.is_none() {
-            let faults = self.faults_on();
-            let alone = |draft| Note {
+            let faults = self.active_fault_ids();
+            let to_entry = |draft| FindingEntry {
                 draft,
                 faults: faults.clone(),
-                more: 0,
-                last: None,
+                repeats: 0,
+                last_height: None,
             };
-            notes.extend(self.missing_at_end().into_iter().map(alone));
+            entries.extend(self.missing_at_end().into_iter().map(to_entry));
         }
-        notes.extend(self.conflict_notes());
-        let mut findings: Vec<Finding> = notes.iter().map(|note| self.finding(note)).collect();
+        entries.extend(self.conflict_findings());
+        let mut findings: Vec<Finding> = entries.iter().map(|entry| self.to_finding(entry)).collect();
         findings.sort_by(|a, b| (a.class, a.since_ms, &a.code, &a.node).cmp(&(b.class, b.since_ms, &b.code, &b.node)));
         // An exhausted resource is the cause of the other findings of its class; one of the whole host names it best.
         findings.sort_by_key(|finding| {
@@ -62,54 +62,58 @@ impl Judge {
             findings,
             steps: self.plan.steps.iter().map(|step| self.step_report(step)).collect(),
             faults: (self.faults.iter())
-                .filter(|life| life.planned.is_some() || life.fault.kind != FaultKind::Upgrade)
-                .map(|life| self.fault_report(life))
+                .filter(|tracked| tracked.planned.is_some() || tracked.fault.kind != FaultKind::Upgrade)
+                .map(|tracked| self.fault_report(tracked))
                 .collect(),
             upgrades: self.upgrade_reports(),
             mixed: self.mixed_reports(),
-            versions: self.versions_now(),
+            versions: self.current_versions(),
             timings: self.timings(),
             off: self.plan.invariants.off.iter().copied().collect(),
         }
     }
 
-    /// What has been found since the last call.
-    pub(super) fn announce(&mut self) -> Vec<Finding> {
+    /// Returns the findings that are new since the last call.
+    pub(super) fn take_new_findings(&mut self) -> Vec<Finding> {
         let mut fresh = Vec::new();
-        if self.conflicts_changed && self.witnessed() {
+        if self.conflicts_changed && self.is_conflict_reportable() {
             self.conflicts_changed = false;
-            for note in self.conflict_notes() {
+            for entry in self.conflict_findings() {
                 if self
                     .conflicts_announced
-                    .insert((note.draft.code.clone().into_owned(), note.draft.node))
+                    .insert((entry.draft.code.clone().into_owned(), entry.draft.node))
                 {
-                    fresh.push(self.finding(&note));
+                    fresh.push(self.to_finding(&entry));
                 }
             }
         }
-        fresh.extend(self.notes.list[self.announced..].iter().map(|note| self.finding(note)));
-        self.announced = self.notes.list.len();
+        fresh.extend(
+            self.findings.entries[self.announced..]
+                .iter()
+                .map(|entry| self.to_finding(entry)),
+        );
+        self.announced = self.findings.entries.len();
         fresh
     }
 
-    /// Whether every node that answers has spoken of some conflict, or has had its time.
-    fn witnessed(&self) -> bool {
-        let silent = |i: usize, conflict: &Conflict| {
-            !self.silence_excused(i) && !conflict.groups.iter().any(|group| group.who.contains(i))
+    /// Whether some conflict can be reported: every reachable node has reported that height, or the wait has expired.
+    fn is_conflict_reportable(&self) -> bool {
+        let is_missing = |i: usize, conflict: &Conflict| {
+            !self.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
         };
-        let heard = |conflict: &Conflict| !(0..self.nodes.len()).any(|i| silent(i, conflict));
+        let all_reported = |conflict: &Conflict| !(0..self.nodes.len()).any(|i| is_missing(i, conflict));
         self.conflicts()
-            .any(|conflict| self.now > held_until(conflict) || heard(conflict))
-            // Whether it is the height below that is wrong shows when another node has given it.
+            .any(|conflict| self.now > conflict_deadline(conflict) || all_reported(conflict))
+            // A second report of the previous height shows whether that height is the wrong one.
             || self
-                .broken_links()
-                .any(|link| self.now > link.since + WITNESSES || self.blocks.speakers(link.height - 1) >= 2)
+                .parent_mismatches()
+                .any(|link| self.now > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2)
     }
 
-    /// When a conflict is no longer held back.
-    pub(super) fn witnesses_due(&self) -> Option<Ms> {
-        let conflicts = self.conflicts().map(held_until);
-        let links = self.broken_links().map(|link| link.since + WITNESSES);
+    /// Returns the next time at which the wait for a conflict expires.
+    pub(super) fn conflict_due(&self) -> Option<Ms> {
+        let conflicts = self.conflicts().map(conflict_deadline);
+        let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
         let due = conflicts.chain(links).filter(|due| *due >= self.now).min();
         due.filter(|_| self.conflicts_changed)
     }
@@ -117,44 +121,48 @@ impl Judge {
     fn conflicts(&self) -> impl Iterator<Item = &Conflict> {
         let tables = [&self.blocks, &self.states].into_iter();
         let conflicts = tables.flat_map(|table| table.conflicts.values());
-        conflicts.filter(|conflict| conflict.between_nodes())
+        conflicts.filter(|conflict| conflict.is_between_nodes())
     }
 
-    fn finding(&self, note: &Note) -> Finding {
-        let draft = &note.draft;
-        let mut seen = self.with_complaint(draft);
-        seen.extend(self.invalid_response_for(draft));
-        if note.more > 0 {
-            let times = if note.more == 1 {
+    fn to_finding(&self, entry: &FindingEntry) -> Finding {
+        let draft = &entry.draft;
+        let mut observed = self.with_fatal_line(draft);
+        observed.extend(self.invalid_response_for(draft));
+        if entry.repeats > 0 {
+            let times = if entry.repeats == 1 {
                 "once".to_owned()
             } else {
-                format!("{} times", note.more)
+                format!("{} times", entry.repeats)
             };
-            let last = note
-                .last
+            let last = entry
+                .last_height
                 .map(|height| format!(", last at height {height}"))
                 .unwrap_or_default();
-            seen = format!("{seen}; and {times} more{last}");
+            observed = format!("{observed}; repeated {times}{last}");
         }
         let mut class = draft.class;
-        // What rests on a fault that had no effect proves nothing of the chain; nor does a chain that does not go on while more is struck than
-        // is named.
-        let rests = draft.rests_on.iter().map(|at| &self.faults[*at]);
-        let suffers = GOES_ON.contains(&&*draft.code);
-        let stronger = |life: &&Life| suffers && life.stronger && note.faults.contains(&life.fault.id);
-        let broken = rests.chain(self.faults.iter().filter(stronger)).find_map(Life::flaw);
+        // A finding that depends on an ineffective fault proves nothing about the chain. Neither does a lack of
+        // progress under a fault that exceeded its scope.
+        let dependencies = draft.depends_on.iter().map(|at| &self.faults[*at]);
+        let lacks_progress = NO_PROGRESS_CODES.contains(&&*draft.code);
+        let stronger = |tracked: &&FaultTrack| {
+            lacks_progress && tracked.exceeded_scope && entry.faults.contains(&tracked.fault.id)
+        };
+        let broken = dependencies
+            .chain(self.faults.iter().filter(stronger))
+            .find_map(FaultTrack::invalid_reason);
         let why = broken.clone().or_else(|| {
             let step = draft.step.filter(|step| self.is_expect(*step));
-            step.and_then(|step| self.tainted(step))
+            step.and_then(|step| self.taint_reason(step))
         });
         if let Some(why) = why
             && (broken.is_some() || draft.code.starts_with("expect/") || class == Class::Inconclusive)
         {
             class = Class::Infrastructure;
-            seen = format!("{seen}; but {why}");
+            observed = format!("{observed}; but {why}");
         } else if let Some(cause) = self.exhaustion_behind(draft) {
             class = Class::Infrastructure;
-            seen = format!("{seen}; probable cause: {cause}");
+            observed = format!("{observed}; probable cause: {cause}");
         }
         Finding {
             code: draft.code.clone().into_owned(),
@@ -162,163 +170,187 @@ impl Judge {
             node: draft.node.map(|i| self.nodes[i].name.clone()),
             height: draft.height,
             expected: draft.expected.clone(),
-            seen,
+            seen: observed,
             since_ms: self.since_ready(draft.since),
-            faults: note.faults.clone(),
+            faults: entry.faults.clone(),
             step: draft.step,
         }
     }
 
-    /// Milliseconds from *ready*; as long as there is none, from the last record.
+    /// Returns the milliseconds since the network became ready, or relative to the last record if it has not.
     pub(super) fn since_ready(&self, at: Ms) -> i64 {
         let signed = |ms: Ms| i64::try_from(ms.0).unwrap_or(i64::MAX);
         signed(at) - signed(self.ready.unwrap_or(self.now))
     }
 
-    /// Why what was judged of this step proves nothing: a fault in its window had no effect, or was not taken back.
-    pub(super) fn tainted(&self, step: usize) -> Option<String> {
+    /// Returns why this step's result proves nothing: a fault in its window was ineffective or could not be reverted.
+    pub(super) fn taint_reason(&self, step: usize) -> Option<String> {
         let track = &self.steps[step];
         let began = track.began.filter(|_| self.is_expect(step))?;
         let until = track
             .decided
             .as_ref()
             .map_or(self.closed.unwrap_or(self.now), |(at, _)| *at);
-        self.faults.iter().find_map(|life| {
-            let id = &life.fault.id;
-            let end = life.revert_verified.unwrap_or(Ms(u64::MAX));
-            // Steps follow one another: what began in the moment of the decision came after it.
+        self.faults.iter().find_map(|tracked| {
+            let id = &tracked.fault.id;
+            let end = tracked.revert_verified.unwrap_or(Ms(u64::MAX));
+            // Steps are sequential, so a fault that started at the time of the decision came after it.
             let in_window = |from: Ms| from < until && began <= end;
-            if let Some(flaw) = life.flaw()
-                && life.planned.is_some_and(in_window)
+            if let Some(flaw) = tracked.invalid_reason()
+                && tracked.planned.is_some_and(in_window)
             {
                 return Some(flaw);
             }
-            let stuck = life.stuck.map(|stuck| life.ending.or(life.reverted).unwrap_or(stuck));
+            let stuck = tracked
+                .revert_failed
+                .map(|stuck| tracked.ending.or(tracked.reverted).unwrap_or(stuck));
             stuck
                 .is_some_and(in_window)
-                .then(|| format!("\"{id}\" could not be taken back"))
+                .then(|| format!("\"{id}\" could not be reverted"))
         })
     }
 
-    /// Forks and differing application states, from all that is known now of who said what: the nodes in the smaller group are
-    /// the ones that are named.
-    fn conflict_notes(&self) -> Vec<Note> {
-        let mut notes = Vec::new();
-        if !self.off(Invariant::Fork) {
-            self.notes_of(&self.blocks, "safety/fork", "block", &mut notes);
+    /// Returns the findings for forks and diverging application states, based on all reports so far. They name the
+    /// nodes in the smaller group.
+    fn conflict_findings(&self) -> Vec<FindingEntry> {
+        let mut entries = Vec::new();
+        if !self.is_disabled(Invariant::Fork) {
+            self.add_conflict_findings(&self.blocks, "safety/fork", "block", &mut entries);
         }
-        if !self.off(Invariant::AppState) {
-            self.notes_of(&self.states, "safety/app-state", "application state", &mut notes);
+        if !self.is_disabled(Invariant::AppState) {
+            self.add_conflict_findings(&self.states, "safety/app-state", "application state", &mut entries);
         }
-        self.notes_of_links(&mut notes);
-        notes
+        self.add_mismatch_findings(&mut entries);
+        entries
     }
 
-    /// Where the height below is in dispute, a broken link has the same cause, and says nothing by itself.
-    fn broken_links(&self) -> impl Iterator<Item = &BrokenLink> {
-        let undisputed = |link: &&BrokenLink| !self.blocks.conflicts.contains_key(&(link.height - 1));
+    /// Returns the parent hash mismatches, except those whose previous height has a conflict and so has the same cause.
+    fn parent_mismatches(&self) -> impl Iterator<Item = &ParentMismatch> {
+        let undisputed = |link: &&ParentMismatch| !self.blocks.conflicts.contains_key(&(link.height - 1));
         self.links.iter().filter(undisputed)
     }
 
-    fn notes_of_links(&self, notes: &mut Vec<Note>) {
+    fn add_mismatch_findings(&self, entries: &mut Vec<FindingEntry>) {
         let mut by_node = BTreeMap::new();
-        for link in self.broken_links() {
-            once(notes, &mut by_node, (link.node, link.height), || {
+        for link in self.parent_mismatches() {
+            add_once_per_node(entries, &mut by_node, (link.node, link.height), || {
                 let (below, parent) = (&link.below, &link.parent);
-                let draft = Draft {
-                    expected: format!("parent {below}, as this node gave for height {}", link.height - 1),
-                    seen: format!("parent {parent}"),
-                    ..Draft::new("safety/parent-link", Class::SafetyViolated, link.since)
+                let draft = DraftFinding {
+                    expected: format!("parent {below}, as this node reported for height {}", link.height - 1),
+                    observed: format!("parent {parent}"),
+                    ..DraftFinding::new("safety/parent-link", Class::SafetyViolated, link.since)
                 };
                 (draft, link.faults.clone())
             });
         }
     }
 
-    fn notes_of(&self, table: &Agreement, code: &'static str, what: &str, notes: &mut Vec<Note>) {
-        let conflicts = || table.conflicts.iter().filter(|(_, conflict)| conflict.between_nodes());
-        // Who is alone at one height is the one who is wrong at another too, where two stand against two.
-        let clear = conflicts().filter(|(_, conflict)| !conflict.tied());
-        let alone = clear.flat_map(|(_, conflict)| conflict.split(&BTreeSet::new()).1);
-        // So is who contradicts itself.
-        let broken = self.broken_links().map(|link| link.node);
-        let doubted: BTreeSet<usize> = alone.flat_map(|group| group.who.iter()).chain(broken).collect();
+    fn add_conflict_findings(
+        &self,
+        table: &AgreementTable,
+        code: &'static str,
+        what: &str,
+        entries: &mut Vec<FindingEntry>,
+    ) {
+        let conflicts = || {
+            table
+                .conflicts
+                .iter()
+                .filter(|(_, conflict)| conflict.is_between_nodes())
+        };
+        // In a tie, suspect the nodes that are in the minority at another height.
+        let clear = conflicts().filter(|(_, conflict)| !conflict.is_tied());
+        let minorities = clear.flat_map(|(_, conflict)| conflict.split_majority(&BTreeSet::new()).1);
+        // Also suspect the nodes that contradict themselves.
+        let broken = self.parent_mismatches().map(|link| link.node);
+        let suspects: BTreeSet<usize> = minorities
+            .flat_map(|group| group.members.iter())
+            .chain(broken)
+            .collect();
         let mut by_node = BTreeMap::new();
         for (height, conflict) in conflicts() {
-            let (most, others) = conflict.split(&doubted);
+            let (most, others) = conflict.split_majority(&suspects);
             for group in others {
-                for node in group.who.iter() {
-                    once(notes, &mut by_node, (node, *height), || {
-                        let draft = Draft {
-                            expected: format!("one {what} at a height: {}", self.group_words(most)),
-                            seen: self.group_words(group),
-                            ..Draft::new(code, Class::SafetyViolated, conflict.since)
+                for node in group.members.iter() {
+                    add_once_per_node(entries, &mut by_node, (node, *height), || {
+                        let draft = DraftFinding {
+                            expected: format!("one {what} per height: {}", self.describe_group(most)),
+                            observed: self.describe_group(group),
+                            ..DraftFinding::new(code, Class::SafetyViolated, conflict.since)
                         };
                         (draft, conflict.faults.clone())
                     });
                 }
             }
         }
-        if let Some(note) = notes.last_mut() {
-            note.more += table.beyond;
+        if let Some(entry) = entries.last_mut() {
+            entry.repeats += table.overflow;
         }
     }
 
-    fn group_words(&self, group: &Group) -> String {
-        let others = group.who.len().saturating_sub(1);
+    fn describe_group(&self, group: &Group) -> String {
+        let others = group.members.len().saturating_sub(1);
         let more = if others == 0 {
             String::new()
         } else {
             format!(" and {others} more")
         };
-        let header = group.header.as_deref().map(header_words).unwrap_or_default();
+        let header = group.header.as_deref().map(describe_header).unwrap_or_default();
         format!("{} from {}{more}{header}", group.hash, self.nodes[group.first].name)
     }
 
-    /// What the recovery after the last step still waits for.
-    pub(super) fn unsettled(&self) -> Vec<(Option<usize>, String)> {
+    /// Returns the unmet conditions of the final recovery, each with its node if it has one.
+    pub(super) fn unmet_recovery(&self) -> Vec<(Option<usize>, String)> {
         let Some((mark, _)) = self.settle_mark else {
             return vec![(None, "the end of the last step".to_owned())];
         };
         let mut missing = Vec::new();
         let mut stays = Vec::new();
-        for (at, life) in self.faults.iter().enumerate().filter(|(_, life)| life.declared()) {
-            if life.may_stay() || life.broken() {
+        for (at, tracked) in self
+            .faults
+            .iter()
+            .enumerate()
+            .filter(|(_, tracked)| tracked.is_declared())
+        {
+            if tracked.may_persist() || tracked.has_failed() {
                 stays.push(at);
             } else {
-                missing.push((None, format!("the revert of \"{}\"", life.fault.id)));
+                missing.push((None, format!("the revert of \"{}\"", tracked.fault.id)));
             }
         }
-        let (forecast, quorum_side) = self.under(&stays);
-        let held = |i: usize| stays.iter().any(|at| self.faults[*at].holds(i));
-        if forecast == Forecast::MustGoOn {
+        let (required, quorum_side) = self.analyze_faults(&stays);
+        let held = |i: usize| stays.iter().any(|at| self.faults[*at].applies_to(i));
+        if required == ExpectedLiveness::MustGoOn {
             for (i, node) in self.nodes.iter().enumerate() {
-                // A node that was started late has to come in now, though the arithmetic does not count it yet.
+                // A node that started late must catch up now, although the quorum analysis does not count it yet.
                 let counts = quorum_side[i] || node.join_by.is_some();
-                let awaited = node.started && !node.troubled && !self.is_lost(i);
-                if awaited && counts && !held(i) && node.settled < STEADY {
+                let awaited = node.started && !node.has_infra_error && !self.has_crashed(i);
+                if awaited && counts && !held(i) && node.settled < RECOVERY_SAMPLES {
                     missing.push((
                         Some(i),
-                        format!("{} above height {mark} and with the others", node.words()),
+                        format!("{} to pass height {mark} and catch up", node.describe()),
                     ));
                 }
             }
         }
-        if let Some((count, first)) = self.holes().filter(|_| !self.off(Invariant::Coverage)) {
+        if let Some((count, first)) = self
+            .uncompared_heights()
+            .filter(|_| !self.is_disabled(Invariant::Coverage))
+        {
             missing.push((
                 None,
-                format!("{count} heights from {first} on compared between two nodes"),
+                format!("{count} heights from {first} on to be compared between two nodes"),
             ));
         }
         missing
     }
 
-    /// M may have grown while a fault was being taken back: recovery counts from the last one.
-    pub(super) fn settle_anew(&mut self) {
+    /// Restarts the final recovery, because the max height may have grown while a fault was being reverted.
+    pub(super) fn restart_settle(&mut self) {
         if self.settle_mark.is_none() || self.settle_judged {
             return;
         }
-        self.settle_mark = Some((self.heights.m, self.now));
+        self.settle_mark = Some((self.heights.max, self.now));
         for node in &mut self.nodes {
             node.settled = 0;
         }
@@ -328,179 +360,191 @@ impl Judge {
         Some(self.settle_mark?.1 + self.plan.limits.settle)
     }
 
-    /// The recovery after the last step has a limit.
-    pub(super) fn settle(&mut self) {
+    /// Reports the nodes that have not recovered when `limits.settle` expires.
+    pub(super) fn check_settle_timeout(&mut self) {
         if self.settle_judged || self.settle_due().is_none_or(|due| self.now <= due) {
             return;
         }
         self.settle_judged = true;
-        if self.interrupted || self.ground_gone {
+        if self.interrupted || self.infra_lost {
             return;
         }
         let since = self.settle_mark.map_or(self.now, |(_, from)| from);
-        for (i, words) in self.unsettled() {
+        for (i, text) in self.unmet_recovery() {
             let Some(i) = i else { continue };
-            let draft = Draft {
+            let draft = DraftFinding {
                 node: Some(i),
-                height: self.nodes[i].last.as_ref().map(|seen| seen.height),
+                height: self.nodes[i].last.as_ref().map(|observed| observed.height),
                 expected: format!("recovery within {} after the last step", self.plan.limits.settle),
-                seen: format!("awaited: {words}; Q is {}", self.heights.q),
-                ..Draft::new("liveness/not-recovered", Class::LivenessFailed, since)
+                observed: format!("waiting for {text}; quorum height is {}", self.heights.quorum),
+                ..DraftFinding::new("liveness/not-recovered", Class::LivenessFailed, since)
             };
-            self.find_unless_starved(draft, self.plan.limits.settle);
+            self.report_unless_starved(draft, self.plan.limits.settle);
         }
     }
 
-    /// Heights that had to be compared and were not: how many, and the first. Where fewer than two nodes that no declared fault
-    /// holds have a height, there is nothing to compare it with.
-    fn holes(&self) -> Option<(u64, u64)> {
-        let free = |(i, node): (usize, &super::nodes::Track)| {
-            (node.started && !node.troubled && !self.taken_away(i)).then_some(node.best)
+    /// Returns the number of required heights that were not compared, and the first of them. A height is required only
+    /// if at least two nodes that no declared fault has taken out have reached it.
+    fn uncompared_heights(&self) -> Option<(u64, u64)> {
+        let free = |(i, node): (usize, &super::nodes::NodeTrack)| {
+            (node.started && !node.has_infra_error && !self.is_taken_out(i)).then_some(node.max_height)
         };
         let mut best: Vec<u64> = self.nodes.iter().enumerate().filter_map(free).collect();
         best.sort_unstable_by(|a, b| b.cmp(a));
-        let second = self.tips.below(best.get(1).copied().unwrap_or(0));
-        self.blocks.holes(self.goal()?.min(second))
+        let second = self.pending.final_height(best.get(1).copied().unwrap_or(0));
+        self.blocks.uncompared(self.coverage_height()?.min(second))
     }
 
-    /// Q up to which heights have to be compared: at the end of the last step; in a run without one, two seconds before its end,
-    /// since headers are read after the heights.
-    fn goal(&self) -> Option<u64> {
-        let q = self.goal.or_else(|| {
+    /// Returns the height up to which blocks must be compared: the quorum height at the end of the last step. If the
+    /// run did not get that far, it uses two seconds before the end, because headers are fetched after heights.
+    fn coverage_height(&self) -> Option<u64> {
+        let q = self.coverage_goal.or_else(|| {
             let end = self.closed.unwrap_or(self.now);
             self.ready?;
-            Some(self.heights.q_at(Ms(end.0.saturating_sub(2000))))
+            Some(self.heights.quorum_at(Ms(end.0.saturating_sub(2000))))
         });
-        q.map(|q| self.tips.below(q))
+        q.map(|q| self.pending.final_height(q))
     }
 
     fn coverage(&self) -> Coverage {
-        let goal = self.goal().unwrap_or(0);
-        let holes = self.blocks.holes(goal).map_or(0, |(count, _)| count);
-        let compared = self.blocks.compared(goal);
+        let goal = self.coverage_height().unwrap_or(0);
+        let holes = self.blocks.uncompared(goal).map_or(0, |(count, _)| count);
+        let compared = self.blocks.count_compared(goal);
         Coverage {
             compared,
             of: compared.saturating_add(holes),
-            app_states: self.states.compared(u64::MAX),
+            app_states: self.states.count_compared(u64::MAX),
         }
     }
 
-    /// The worst class so far.
-    fn worst(&self) -> Class {
-        let notes = self.notes.list.iter().chain(&[]).map(|note| self.finding(note).class);
-        let conflicts = self.conflict_notes().into_iter().map(|note| note.draft.class);
-        notes.chain(conflicts).min().unwrap_or(Class::Passed)
+    /// Returns the most severe class so far.
+    fn worst_class(&self) -> Class {
+        let entries = self
+            .findings
+            .entries
+            .iter()
+            .chain(&[])
+            .map(|entry| self.to_finding(entry).class);
+        let conflicts = self.conflict_findings().into_iter().map(|entry| entry.draft.class);
+        entries.chain(conflicts).min().unwrap_or(Class::Passed)
     }
 
-    /// Observation ends here: what evidence is missing? Where the run has failed for a known reason, that is the answer.
-    pub(super) fn close(&mut self) {
-        if self.settle_mark.is_some() && !self.settle_judged && self.worst() >= Class::Inconclusive {
-            let missing = self.unsettled();
+    /// Reports missing evidence at the end of observation, unless the run has already failed for a known reason.
+    pub(super) fn check_evidence(&mut self) {
+        if self.settle_mark.is_some() && !self.settle_judged && self.worst_class() >= Class::Inconclusive {
+            let missing = self.unmet_recovery();
             if missing.iter().any(|(i, _)| i.is_some()) {
-                self.find(Draft {
-                    expected: "recovery after the last step is awaited to its end or its limit".to_owned(),
-                    seen: format!("still awaited: {}", list(missing.into_iter().map(|(_, words)| words))),
-                    ..Draft::new("evidence/not-evaluated", Class::Inconclusive, self.now)
+                self.add_finding(DraftFinding {
+                    expected: "the run waits until recovery after the last step completes or times out".to_owned(),
+                    observed: format!(
+                        "still waiting for {}",
+                        join_list(missing.into_iter().map(|(_, text)| text))
+                    ),
+                    ..DraftFinding::new("evidence/not-evaluated", Class::Inconclusive, self.now)
                 });
             }
         }
-        let Some(ready) = self.ready.filter(|_| self.worst() >= Class::Inconclusive) else {
+        let Some(ready) = self.ready.filter(|_| self.worst_class() >= Class::Inconclusive) else {
             return;
         };
         let now = self.now;
         if self.nodes.iter().all(|node| node.last.is_none()) {
-            self.find(Draft {
-                expected: "samples of the nodes".to_owned(),
-                seen: "no node gave a single one".to_owned(),
-                ..Draft::new("evidence/no-samples", Class::Inconclusive, ready)
+            self.add_finding(DraftFinding {
+                expected: "status samples from the nodes".to_owned(),
+                observed: "no node returned a sample".to_owned(),
+                ..DraftFinding::new("evidence/no-samples", Class::Inconclusive, ready)
             });
             return;
         }
         for i in 0..self.nodes.len() {
-            if self.silence_excused(i) || self.taken_away(i) {
+            if self.is_rpc_excused(i) || self.is_taken_out(i) {
                 continue;
             }
-            let heard = self.nodes[i].heard.unwrap_or(ready);
+            let heard = self.nodes[i].last_polled.unwrap_or(ready);
             if self.nodes[i].last.is_none() {
-                self.find(Draft {
+                self.add_finding(DraftFinding {
                     node: Some(i),
-                    expected: "a sample of each node that was started and has no declared fault".to_owned(),
-                    seen: "not a single one".to_owned(),
-                    ..Draft::new("evidence/unreachable", Class::Inconclusive, ready)
+                    expected: "a sample from each started node that has no declared fault".to_owned(),
+                    observed: "no sample".to_owned(),
+                    ..DraftFinding::new("evidence/unreachable", Class::Inconclusive, ready)
                 });
-            } else if now.since(heard) > GAP.max(self.plan.invariants.max_stall) {
-                self.gap_found(i, heard, now.since(heard));
+            } else if now.since(heard) > MAX_GAP.max(self.plan.invariants.max_stall) {
+                self.report_gap(i, heard, now.since(heard));
             }
         }
-        let met = |track: &super::expect::StepTrack| matches!(track.decided, Some((_, Answer::Met(_))));
-        if self.heights.q <= self.q_ready && !self.steps.iter().any(met) {
-            self.find(Draft {
-                height: Some(self.heights.q),
-                expected: "an expectation that held, or growth".to_owned(),
-                seen: format!("no expectation held and nothing grew; {}", self.heights_words()),
-                ..Draft::new("evidence/nothing-grew", Class::Inconclusive, ready)
+        let met = |track: &super::expect::StepTrack| matches!(track.decided, Some((_, StepOutcome::Met(_))));
+        if self.heights.quorum <= self.ready_height && !self.steps.iter().any(met) {
+            self.add_finding(DraftFinding {
+                height: Some(self.heights.quorum),
+                expected: "a met expectation, or new blocks".to_owned(),
+                observed: format!(
+                    "no expectation was met and no block was committed; {}",
+                    self.describe_heights()
+                ),
+                ..DraftFinding::new("evidence/nothing-grew", Class::Inconclusive, ready)
             });
         }
-        self.loads_committed();
-        self.states_seen(ready);
-        if self.off(Invariant::Coverage) {
+        self.check_load_commits();
+        self.check_app_state_evidence(ready);
+        if self.is_disabled(Invariant::Coverage) {
             return;
         }
-        if let Some((count, first)) = self.holes() {
-            self.find(Draft {
+        if let Some((count, first)) = self.uncompared_heights() {
+            self.add_finding(DraftFinding {
                 height: Some(first),
-                expected: "the hash of every height from two nodes or more".to_owned(),
-                seen: format!("{count} heights from fewer, the first is {first}"),
-                ..Draft::new("evidence/coverage", Class::Inconclusive, ready)
+                expected: "the hash of every height from at least two nodes".to_owned(),
+                observed: format!("{count} heights from fewer than two nodes, starting at {first}"),
+                ..DraftFinding::new("evidence/coverage", Class::Inconclusive, ready)
             });
         }
     }
 
-    /// In a run of some length the application's states have to be looked at. That they were given for common heights cannot be
-    /// asked for: some programs give the state of the moment only.
-    fn states_seen(&mut self, ready: Ms) {
+    /// Checks that a long enough run has observed some application state. Common heights cannot be required, because
+    /// some binaries report only their current state.
+    fn check_app_state_evidence(&mut self, ready: Ms) {
         let answered = self.nodes.iter().filter(|node| node.last.is_some()).count();
-        let long = self.blocks_behind(self.heights.q, 0) >= STATES_FROM && self.now.since(ready) >= GAP;
-        if self.off(Invariant::AppState) || answered < 2 || !long || !self.states.is_empty() {
+        let long =
+            self.blocks_behind(self.heights.quorum, 0) >= APP_STATE_MIN_BLOCKS && self.now.since(ready) >= MAX_GAP;
+        if self.is_disabled(Invariant::AppState) || answered < 2 || !long || !self.states.is_empty() {
             return;
         }
-        self.find(Draft {
-            height: Some(self.heights.q),
-            expected: "the application's state from the nodes, to compare it".to_owned(),
-            seen: "no node gave a single one".to_owned(),
-            ..Draft::new("evidence/app-state", Class::Inconclusive, ready)
+        self.add_finding(DraftFinding {
+            height: Some(self.heights.quorum),
+            expected: "application states from the nodes, for comparison".to_owned(),
+            observed: "no node returned an application state".to_owned(),
+            ..DraftFinding::new("evidence/app-state", Class::Inconclusive, ready)
         });
     }
 
-    /// What is missing once there are no more records.
-    pub(super) fn missing_at_end(&self) -> Vec<Draft> {
+    /// Returns the findings for evidence that is missing after the last record.
+    pub(super) fn missing_at_end(&self) -> Vec<DraftFinding> {
         let mut missing = Vec::new();
         let now = self.now;
         if self.ended.is_none() {
-            missing.push(Draft {
-                expected: "records to the end of the run".to_owned(),
-                seen: format!("the last record is of {} after the start", short(now)),
-                ..Draft::new("run/cut-off", Class::Interrupted, now)
+            missing.push(DraftFinding {
+                expected: "records up to the end of the run".to_owned(),
+                observed: format!("the records end {} after the start", format_duration(now)),
+                ..DraftFinding::new("run/cut-off", Class::Interrupted, now)
             });
             return missing;
         }
-        if self.worst() < Class::Inconclusive {
+        if self.worst_class() < Class::Inconclusive {
             return missing;
         }
-        let inconclusive = |code, since, expected: &str, seen: String| Draft {
+        let inconclusive = |code, since, expected: &str, observed: String| DraftFinding {
             expected: expected.to_owned(),
-            seen,
-            ..Draft::new(code, Class::Inconclusive, since)
+            observed,
+            ..DraftFinding::new(code, Class::Inconclusive, since)
         };
         if self.ready.is_none() {
-            let seen = self
+            let observed = self
                 .waiting_for_ready()
-                .unwrap_or_else(|| "ready was not recorded".to_owned());
+                .unwrap_or_else(|| "the `ready` record".to_owned());
             missing.push(inconclusive(
                 "evidence/not-ready",
                 now,
                 "a network that is ready",
-                format!("awaited: {seen}"),
+                format!("waiting for {observed}"),
             ));
         }
         for step in &self.plan.steps {
@@ -511,103 +555,107 @@ impl Judge {
                 track.ended.is_some()
             };
             if !done {
-                let seen = if track.began.is_some() {
-                    "it did not end"
+                let observed = if track.began.is_some() {
+                    "it did not finish"
                 } else {
-                    "it never began"
+                    "it never started"
                 };
-                missing.push(Draft {
+                missing.push(DraftFinding {
                     step: Some(step.index),
                     ..inconclusive(
                         "evidence/not-evaluated",
                         track.began.unwrap_or(now),
-                        &format!("step {} ({}) to its end", step.index + 1, self.title(step)),
-                        seen.to_owned(),
+                        &format!("step {} ({}) completes", step.index + 1, self.step_title(step)),
+                        observed.to_owned(),
                     )
                 });
             }
         }
-        for life in self.faults.iter().filter(|life| !life.broken()) {
-            let id = &life.fault.id;
-            if let (Some(planned), None) = (life.planned, life.verified)
-                && life.fault.lasts != Lasts::Itself
+        for tracked in self.faults.iter().filter(|tracked| !tracked.has_failed()) {
+            let id = &tracked.fault.id;
+            if let (Some(planned), None) = (tracked.planned, tracked.verified)
+                && tracked.fault.lasts != FaultDuration::Itself
             {
-                let expected = format!("a probe sees the effect of \"{id}\"");
+                let expected = format!("a probe confirms the effect of \"{id}\"");
                 let draft = inconclusive(
                     "evidence/fault-unverified",
                     planned,
                     &expected,
-                    "no such record".to_owned(),
+                    "no confirmation was recorded".to_owned(),
                 );
-                missing.push(Draft {
-                    step: life.step,
+                missing.push(DraftFinding {
+                    step: tracked.step,
                     ..draft
                 });
             }
             let step_ended = |step: usize| self.steps[step].ended.is_some();
-            if life.comes_again() && life.planned.is_none() && life.step.is_some_and(step_ended) {
-                let expected = format!("\"{id}\" begins when its time has come");
-                let draft = inconclusive("evidence/not-evaluated", now, &expected, "it never began".to_owned());
-                missing.push(Draft {
-                    step: life.step,
+            if tracked.is_pending_repeat() && tracked.planned.is_none() && tracked.step.is_some_and(step_ended) {
+                let expected = format!("\"{id}\" starts at its scheduled time");
+                let draft = inconclusive("evidence/not-evaluated", now, &expected, "it never started".to_owned());
+                missing.push(DraftFinding {
+                    step: tracked.step,
                     ..draft
                 });
             }
-            let ended = life.reverted.or(life.verified.filter(|_| !life.may_stay()));
-            if let (Some(reverted), None) = (ended, life.revert_verified) {
-                let expected = format!("a probe sees that \"{id}\" is gone");
+            let ended = tracked.reverted.or(tracked.verified.filter(|_| !tracked.may_persist()));
+            if let (Some(reverted), None) = (ended, tracked.revert_verified) {
+                let expected = format!("a probe confirms the revert of \"{id}\"");
                 let draft = inconclusive(
                     "evidence/revert-unverified",
                     reverted,
                     &expected,
-                    "no such record".to_owned(),
+                    "no confirmation was recorded".to_owned(),
                 );
-                missing.push(Draft {
-                    step: life.step,
+                missing.push(DraftFinding {
+                    step: tracked.step,
                     ..draft
                 });
             }
         }
-        missing.extend(self.rehearsal_missing());
+        missing.extend(self.missing_chaos_evidence());
         if missing.is_empty() {
-            missing.extend(self.recovery_missing());
+            missing.extend(self.missing_recovery_evidence());
         }
         missing
     }
 
-    /// A run that had steps and ended before recovery was judged, though nothing was found.
-    fn recovery_missing(&self) -> Option<Draft> {
+    /// Returns a finding if a run with no other finding ended before the final recovery was judged.
+    fn missing_recovery_evidence(&self) -> Option<DraftFinding> {
         let unjudged = self.phases.contains_key("running") && self.settle_mark.is_none();
-        (unjudged && self.worst() == Class::Passed).then(|| Draft {
+        (unjudged && self.worst_class() == Class::Passed).then(|| DraftFinding {
             expected: "recovery after the last step".to_owned(),
-            seen: "the run ended before it was judged".to_owned(),
-            ..Draft::new("evidence/not-evaluated", Class::Inconclusive, self.now)
+            observed: "the run ended before it was judged".to_owned(),
+            ..DraftFinding::new("evidence/not-evaluated", Class::Inconclusive, self.now)
         })
     }
 
-    fn title(&self, step: &Step) -> String {
+    fn step_title(&self, step: &Step) -> String {
         if let Some(title) = step.id.as_ref().or(step.name.as_ref()) {
             return title.clone();
         }
         match &step.action {
-            Action::Fault(fault) => fault.kind.word().to_owned(),
-            Action::Start { nodes } => format!("start {}", list(nodes.iter().cloned())),
-            Action::Heal { faults } => format!("heal {}", list(faults.iter().cloned())),
+            Action::Fault(fault) => fault.kind.keyword().to_owned(),
+            Action::Start { nodes } => format!("start {}", join_list(nodes.iter().cloned())),
+            Action::Heal { faults } => format!("heal {}", join_list(faults.iter().cloned())),
             Action::Wait(time) => format!("wait {time}"),
-            Action::Load(load) => format!("load of {} a second", load.rate),
+            Action::Load(load) => format!("load of {} tx/s", load.rate),
             Action::Tx(tx) => format!("transaction to {}", tx.node),
             Action::Evict { nodes, drain } => {
                 let what = if *drain { "drain" } else { "eviction" };
-                format!("{what} of {} refused", nodes.join(", "))
+                format!("{what} of {} is blocked", nodes.join(", "))
             }
             Action::Corrupt(corrupt) => {
-                format!("damage to {} of {}", corrupt.file, list(corrupt.nodes.iter().cloned()))
+                format!(
+                    "corrupt {} of {}",
+                    corrupt.file,
+                    join_list(corrupt.nodes.iter().cloned())
+                )
             }
             Action::Snapshot(Snapshot { id, nodes, restore }) => {
-                let what = if *restore { "return to" } else { "snapshot" };
-                format!("{what} {id} of {}", list(nodes.iter().cloned()))
+                let what = if *restore { "restore snapshot" } else { "snapshot" };
+                format!("{what} {id} of {}", join_list(nodes.iter().cloned()))
             }
-            Action::ApiOutage(time) => format!("API server out for {time}"),
+            Action::ApiOutage(time) => format!("API server outage for {time}"),
             Action::Upgrade(Upgrade {
                 keys: Some(KeyMove { from, to, .. }),
                 ..
@@ -617,75 +665,75 @@ impl Judge {
                 let changes = membership.changes.iter();
                 format!(
                     "validators {}",
-                    list(changes.map(|change| format!("{}={}", change.validator, change.power)))
+                    join_list(changes.map(|change| format!("{}={}", change.validator, change.power)))
                 )
             }
             Action::Join { id, .. } => format!("join {id}"),
-            Action::Expect(expect) => format!("expect {}", what_words(&expect.what)),
+            Action::Expect(expect) => format!("expect {}", describe_condition(&expect.what)),
         }
     }
 
     fn step_report(&self, step: &Step) -> StepReport {
         let track = &self.steps[step.index];
-        let fault = self.faults.iter().find(|life| life.step == Some(step.index));
-        let (state, seen) = match self.answer(step.index) {
-            Answer::Pending(seen) => (
+        let fault = self.faults.iter().find(|tracked| tracked.step == Some(step.index));
+        let (state, observed) = match self.step_outcome(step.index) {
+            StepOutcome::Pending(observed) => (
                 StepEnd::NotReached,
-                if track.began.is_some() { seen } else { String::new() },
+                if track.began.is_some() { observed } else { String::new() },
             ),
-            Answer::Met(seen) => (StepEnd::Ok, seen),
-            Answer::Failed(seen) => (StepEnd::Failed, seen),
-            Answer::Inconclusive(seen) => (StepEnd::Inconclusive, seen),
+            StepOutcome::Met(observed) => (StepEnd::Ok, observed),
+            StepOutcome::Failed(observed) => (StepEnd::Failed, observed),
+            StepOutcome::Inconclusive(observed) => (StepEnd::Inconclusive, observed),
         };
-        let words = match &step.action {
-            Action::Upgrade(upgrade) => self.upgrade_words(step.index, upgrade),
-            Action::Membership(_) => self.membership_words(step.index),
+        let text = match &step.action {
+            Action::Upgrade(upgrade) => self.describe_upgrade(step.index, upgrade),
+            Action::Membership(_) => self.describe_membership(step.index),
             _ => String::new(),
         };
-        let (state, seen) = match fault {
-            _ if !words.is_empty() && seen.is_empty() => (state, words),
-            _ if !words.is_empty() => (state, format!("{words}; {seen}")),
-            Some(life) if let Some(flaw) = life.flaw() => (StepEnd::Failed, flaw),
-            Some(life) if seen.is_empty() => (state, fault_words(life)),
-            _ => (state, seen),
+        let (state, observed) = match fault {
+            _ if !text.is_empty() && observed.is_empty() => (state, text),
+            _ if !text.is_empty() => (state, format!("{text}; {observed}")),
+            Some(tracked) if let Some(flaw) = tracked.invalid_reason() => (StepEnd::Failed, flaw),
+            Some(tracked) if observed.is_empty() => (state, describe_verification(tracked)),
+            _ => (state, observed),
         };
         let decided = track.decided.as_ref().map(|(at, _)| *at);
         StepReport {
             index: step.index,
-            title: self.title(step),
+            title: self.step_title(step),
             state,
             began_ms: track.began.map(|at| self.since_ready(at)),
             ended_ms: track.ended.or(decided).map(|at| self.since_ready(at)),
-            seen,
+            seen: observed,
         }
     }
 
-    fn fault_report(&self, life: &Life) -> FaultReport {
+    fn fault_report(&self, tracked: &FaultTrack) -> FaultReport {
         let ms = |at: Option<Ms>| at.map(|at| self.since_ready(at));
         FaultReport {
-            id: life.fault.id.clone(),
-            kind: life.fault.kind.word().to_owned(),
-            targets: life.targets.iter().map(|i| self.nodes[*i].name.clone()).collect(),
-            planned_ms: ms(life.planned),
-            injected_ms: ms(life.injected),
-            verified_ms: ms(life.verified),
-            blocks: life.commits.map(|commits| commits.blocks()),
-            by_hand_ms: ms(life.by_hand),
-            reverted_ms: ms(life.reverted),
-            revert_verified_ms: ms(life.revert_verified),
-            recovery_ms: life
+            id: tracked.fault.id.clone(),
+            kind: tracked.fault.kind.keyword().to_owned(),
+            targets: tracked.targets.iter().map(|i| self.nodes[*i].name.clone()).collect(),
+            planned_ms: ms(tracked.planned),
+            injected_ms: ms(tracked.injected),
+            verified_ms: ms(tracked.verified),
+            blocks: tracked.commits.map(|commits| commits.blocks()),
+            by_hand_ms: ms(tracked.manual_heal),
+            reverted_ms: ms(tracked.reverted),
+            revert_verified_ms: ms(tracked.revert_verified),
+            recovery_ms: tracked
                 .recovered
-                .zip(life.revert_verified)
+                .zip(tracked.revert_verified)
                 .map(|(end, start)| end.since(start).0),
-            dropped: (life.left.iter())
+            dropped: (tracked.dropped_targets.iter())
                 .map(|(i, at)| (self.nodes[*i].name.clone(), self.since_ready(*at)))
                 .collect(),
-            skipped: life.skipped.clone(),
+            skipped: tracked.skipped.clone(),
         }
     }
 
     fn timings(&self) -> BTreeMap<String, u64> {
-        let phase = |word: &str| self.phases.get(word).copied();
+        let phase = |name: &str| self.phases.get(name).copied();
         let closing = self.closed;
         let last_step = phase("settling").or(closing).or(Some(self.now));
         let spans = [
@@ -700,47 +748,53 @@ impl Judge {
     }
 }
 
-/// A note of what a node did first, at its height, with the faults that were on; what it did again is counted there. `by_node` tells where each has its note.
-fn once(
-    notes: &mut Vec<Note>,
+/// Adds a finding for a node's first violation, and counts later ones as its repetitions. `by_node` maps each node to
+/// the index of its finding.
+fn add_once_per_node(
+    entries: &mut Vec<FindingEntry>,
     by_node: &mut BTreeMap<usize, usize>,
     (node, height): (usize, u64),
-    first: impl FnOnce() -> (Draft, Vec<String>),
+    first: impl FnOnce() -> (DraftFinding, Vec<String>),
 ) {
     if let Some(&at) = by_node.get(&node) {
-        notes[at].more += 1;
-        notes[at].last = Some(height);
+        entries[at].repeats += 1;
+        entries[at].last_height = Some(height);
         return;
     }
-    by_node.insert(node, notes.len());
+    by_node.insert(node, entries.len());
     let (draft, faults) = first();
-    notes.push(Note {
-        draft: Draft {
+    entries.push(FindingEntry {
+        draft: DraftFinding {
             node: Some(node),
             height: Some(height),
             ..draft
         },
         faults,
-        more: 0,
-        last: None,
+        repeats: 0,
+        last_height: None,
     });
 }
 
-/// Until when a conflict is held back for those who have not spoken of it.
-fn held_until(conflict: &Conflict) -> Ms {
-    conflict.since + if conflict.tied() { TIE } else { WITNESSES }
+/// Returns until when reporting a conflict waits for the remaining nodes.
+fn conflict_deadline(conflict: &Conflict) -> Ms {
+    conflict.since
+        + if conflict.is_tied() {
+            TIED_CONFLICT_WAIT
+        } else {
+            CONFLICT_WAIT
+        }
 }
 
-fn header_words(header: &Header) -> String {
+fn describe_header(header: &Header) -> String {
     format!(
         " (height {}, parent {}, time {})",
         header.height, header.parent, header.time
     )
 }
 
-fn fault_words(life: &Life) -> String {
-    match (life.planned, life.verified) {
-        (Some(planned), Some(verified)) => format!("verified after {}", short(verified.since(planned))),
+fn describe_verification(tracked: &FaultTrack) -> String {
+    match (tracked.planned, tracked.verified) {
+        (Some(planned), Some(verified)) => format!("verified after {}", format_duration(verified.since(planned))),
         _ => String::new(),
     }
 }

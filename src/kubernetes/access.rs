@@ -1,7 +1,7 @@
-//! What trialnet needs to be allowed to do in a cluster, and whether it is.
+//! The RBAC permissions that trialnet needs, and the check for them.
 //!
-//! [`NEEDS`] is the one list: it is checked before a run, `trialnet doctor` shows what is missing, and `trialnet rbac` prints it as a role. Whoever calls the API
-//! server in a new way adds a line.
+//! [`RUN_PERMISSIONS`] is the single list: it is checked before a run, `trialnet doctor` shows what is missing, and
+//! `trialnet rbac` prints it as a role. Add an entry for each new kind of API call.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,47 +11,47 @@ use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessR
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject};
 use kube::api::{Api, ObjectMeta, PostParams};
 use kube::{Client, Error};
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Plan, PullSecret};
 
-use super::desk;
-use super::packets::{self, SYSTEM};
-use super::provider::{Unanswered, causes, patiently};
+use super::node_agents::{self, SYSTEM};
+use super::provider::{RequestError, error_chain, with_retries};
+use super::session;
 
-/// Rights on one resource.
+/// RBAC permissions on one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Need {
-    /// The API group; empty for the core.
+pub struct Permission {
+    /// The API group; empty for the core group.
     pub group: &'static str,
     /// The resource, with a subresource after a slash.
     pub resource: &'static str,
-    /// What is done to it.
+    /// The required verbs.
     pub verbs: &'static [&'static str],
-    /// To the objects of these names only; empty: to all.
+    /// The object names that the permission is limited to; empty: all objects.
     pub names: &'static [&'static str],
-    /// Where it is.
+    /// The scope of the resource.
     pub scope: Scope,
-    /// What for.
-    pub why: &'static str,
+    /// What the permission is used for.
+    pub purpose: &'static str,
 }
 
-/// Where a resource is that something is done to.
+/// The scope of a permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// In no namespace.
+    /// Cluster-scoped.
     Cluster,
-    /// In the namespace of the run, whose name is known only then.
+    /// In the run's namespace, whose name is not known in advance.
     Run,
-    /// In no namespace, and a run can do without: something is less exact then.
-    Extra,
+    /// Cluster-scoped and optional: without it, some checks are less precise.
+    Optional,
 }
 
-impl Need {
+impl Permission {
     const fn run(
         group: &'static str,
         resource: &'static str,
         verbs: &'static [&'static str],
-        why: &'static str,
+        cause: &'static str,
     ) -> Self {
         Self {
             group,
@@ -59,190 +59,200 @@ impl Need {
             verbs,
             names: &[],
             scope: Scope::Run,
-            why,
+            purpose: cause,
         }
     }
 }
 
-/// Every run has a namespace of its own.
-const fn namespaces(why: &'static str) -> Need {
-    Need {
+/// Returns the permissions for managing a namespace per run.
+const fn namespaces(cause: &'static str) -> Permission {
+    Permission {
         scope: Scope::Cluster,
-        ..Need::run("", "namespaces", &["get", "list", "create", "patch", "delete"], why)
+        ..Permission::run("", "namespaces", &["get", "list", "create", "patch", "delete"], cause)
     }
 }
 
-/// Server-side apply creates what is not there, and needs both rights.
+/// Server-side apply creates missing objects, so it needs both verbs.
 const APPLY: &[&str] = &["create", "patch"];
 
-/// Everything that a run needs.
-pub const NEEDS: &[Need] = &[
-    namespaces("one for each run, made, kept and removed"),
-    Need::run(
+/// The permissions that every run needs.
+pub const RUN_PERMISSIONS: &[Permission] = &[
+    namespaces("one per run: created, renewed and deleted"),
+    Permission::run(
         "",
         "resourcequotas",
         &["create", "patch", "list"],
-        "the limits of the namespace; evidence",
+        "namespace limits; diagnostics",
     ),
-    Need::run("", "limitranges", APPLY, "limits for containers that name none"),
-    Need::run(
+    Permission::run("", "limitranges", APPLY, "default limits for containers"),
+    Permission::run(
         "policy",
         "poddisruptionbudgets",
         APPLY,
-        "as many validators as a quorum needs",
+        "keeping a quorum of validators available",
     ),
-    Need::run(
+    Permission::run(
         "",
         "services",
         &["create", "patch", "list"],
-        "the name of each node; evidence",
+        "a DNS name per node; diagnostics",
     ),
-    Need::run(
+    Permission::run(
         "",
         "configmaps",
         &["create", "patch", "list"],
-        "files of the nodes; evidence",
+        "node files; diagnostics",
     ),
-    Need::run("", "secrets", APPLY, "keys of the nodes"),
-    Need {
-        names: &[desk::STATE],
-        ..Need::run("", "secrets", &["get"], "what is known of a network that stays")
+    Permission::run("", "secrets", APPLY, "node keys"),
+    Permission {
+        names: &[session::STATE_SECRET],
+        ..Permission::run("", "secrets", &["get"], "session state")
     },
-    Need::run(
-        "apps",
-        "statefulsets",
-        &["list", "create", "patch"],
-        "one for each node",
-    ),
-    Need::run(
+    Permission::run("apps", "statefulsets", &["list", "create", "patch"], "one per node"),
+    Permission::run(
         "",
         "persistentvolumeclaims",
         &["list", "create", "patch", "deletecollection"],
-        "volumes of the nodes, made here where a job fills them beforehand",
+        "node volumes, created directly when a job populates them",
     ),
-    Need::run(
+    Permission::run(
         "",
         "pods",
         &["get", "list", "watch", "create", "patch", "delete", "deletecollection"],
-        "watching them, faults that remove them, jobs",
+        "watching pods, pod deletion faults, jobs",
     ),
-    Need::run("", "pods/log", &["get"], "logs in the run folder"),
-    Need::run(
+    Permission::run("", "pods/log", &["get"], "collecting logs"),
+    Permission::run(
         "",
         "pods/portforward",
         &["get", "create"],
-        "the nodes' RPC, and the supervisors that carry out faults",
+        "node RPC, and the supervisors that inject faults",
     ),
-    Need::run("", "pods/eviction", &["create"], "the fault that evicts"),
-    Need::run("", "events", &["list", "watch"], "why a pod does not start"),
-    Need {
-        scope: Scope::Extra,
-        ..Need::run("", "nodes", &["list"], "whether a plan fits")
+    Permission::run("", "pods/eviction", &["create"], "eviction faults"),
+    Permission::run("", "events", &["list", "watch"], "diagnosing pods that do not start"),
+    Permission {
+        scope: Scope::Optional,
+        ..Permission::run("", "nodes", &["list"], "checking cluster capacity")
     },
-    Need {
-        scope: Scope::Extra,
-        ..Need::run(
+    Permission {
+        scope: Scope::Optional,
+        ..Permission::run(
             "",
             "persistentvolumes",
             &["list", "patch"],
-            "volumes that are gone after a run, also where their storage class keeps them",
+            "deleting volumes after a run, even if their storage class retains them",
         )
     },
-    Need {
-        scope: Scope::Extra,
-        ..Need::run(
+    Permission {
+        scope: Scope::Optional,
+        ..Permission::run(
             "storage.k8s.io",
             "storageclasses",
             &["list"],
-            "whether there is one for volumes",
+            "checking that a storage class exists",
         )
     },
 ];
 
-/// What is needed of a network that somebody else made: to look at its pods, and to remove one.
-pub const FOUND: &[Need] = &[
-    Need::run(
+/// The permissions for attaching to an existing network: reading and deleting its pods.
+pub const ATTACH: &[Permission] = &[
+    Permission::run(
         "",
         "pods",
         &["get", "list", "watch", "delete"],
-        "finding and watching them, faults that remove them",
+        "discovering and watching pods, pod deletion faults",
     ),
-    Need::run("", "pods/log", &["get"], "logs in the run folder"),
-    Need::run("", "pods/portforward", &["get", "create"], "the nodes' RPC"),
-    Need::run("", "pods/eviction", &["create"], "the fault that evicts"),
-    Need::run("", "events", &["list", "watch"], "why a pod does not start"),
+    Permission::run("", "pods/log", &["get"], "collecting logs"),
+    Permission::run("", "pods/portforward", &["get", "create"], "node RPC"),
+    Permission::run("", "pods/eviction", &["create"], "eviction faults"),
+    Permission::run("", "events", &["list", "watch"], "diagnosing pods that do not start"),
 ];
 
-/// What is needed besides of the agents' namespace, by plans in which packets are lost. Who may make a privileged DaemonSet has the machines.
-pub const PACKETS: &[Need] = &[
-    Need {
-        names: &[packets::NAME],
-        ..Need::run("", "secrets", &["get"], "the key of the agents that lose packets")
+/// Additional permissions in the node agents' namespace, for plans with packet faults. Creating a privileged DaemonSet
+/// amounts to root access on the cluster nodes.
+pub const NODE_AGENTS: &[Permission] = &[
+    Permission {
+        names: &[node_agents::NAME],
+        ..Permission::run("", "secrets", &["get"], "the node agents' key")
     },
-    Need {
-        names: &[packets::NAME],
-        ..Need::run("apps", "daemonsets", &["get", "patch"], "the agents that lose packets")
+    Permission {
+        names: &[node_agents::NAME],
+        ..Permission::run("apps", "daemonsets", &["get", "patch"], "the node agents")
     },
-    Need::run("apps", "daemonsets", &["create"], "the agents that lose packets"),
+    Permission::run("apps", "daemonsets", &["create"], "the node agents"),
 ];
 
-/// What is needed besides where the agents strike pods that somebody else made.
-pub const BESIDE: &[Need] = &[
-    namespaces("one for each run, by which the agents know that it goes on"),
-    Need::run("", "secrets", APPLY, "the key of the agents"),
-    Need::run("", "pods", &["list", "watch"], "watching the agents"),
-    Need::run("", "pods/portforward", &["get", "create"], "the way to the agents"),
-    Need::run("", "events", &["list", "watch"], "why an agent does not start"),
-    Need::run(
+/// Additional permissions for node agents that target attached pods.
+pub const ATTACH_AGENTS: &[Permission] = &[
+    namespaces("one per run, which tells the node agents that the run is alive"),
+    Permission::run("", "secrets", APPLY, "the node agents' key"),
+    Permission::run("", "pods", &["list", "watch"], "watching the node agents"),
+    Permission::run(
+        "",
+        "pods/portforward",
+        &["get", "create"],
+        "connecting to the node agents",
+    ),
+    Permission::run(
+        "",
+        "events",
+        &["list", "watch"],
+        "diagnosing node agents that do not start",
+    ),
+    Permission::run(
         "",
         "services",
         &["list"],
-        "under which addresses the nodes see each other",
+        "the addresses at which the nodes reach each other",
     ),
 ];
 
-/// What is needed besides by plans in which machines of the cluster are drained or fail: to look at the machines, and to cordon them.
-pub const MACHINES: &[Need] = &[Need {
+/// Additional permissions for plans that drain or fail cluster nodes: reading and cordoning them.
+pub const KUBE_NODES: &[Permission] = &[Permission {
     scope: Scope::Cluster,
-    ..Need::run(
+    ..Permission::run(
         "",
         "nodes",
         &["get", "list", "patch"],
-        "machines that are drained or fail",
+        "draining or failing cluster nodes",
     )
 }];
 
-/// What is needed where the Secrets are that `pull_secrets` names. Whether it is there shows when they are read, before anything starts.
-pub const PULL_SECRETS: Need = Need::run("", "secrets", &["get"], "registry credentials that are copied");
+/// The permission to read the Secrets named in `pull_secrets`. It is checked by reading them, before anything starts.
+pub const PULL_SECRETS: Permission = Permission::run("", "secrets", &["get"], "copying registry credentials");
 
-/// How long each question may take, and how many are asked at once.
-const LIMIT: Duration = Duration::from_secs(8);
-const AT_ONCE: usize = 16;
+/// Timeout for each access review, and the number of concurrent reviews.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
+const CONCURRENCY: usize = 16;
 
-/// A right that is not there.
+/// A permission that the credentials lack.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missing {
-    /// Of which resource.
-    pub need: Need,
-    /// What must not be done to it.
+pub struct MissingPermission {
+    /// The required permission.
+    pub permission: Permission,
+    /// The denied verb.
     pub verb: &'static str,
     /// The API server's reason; often empty.
     pub reason: String,
 }
 
-impl std::fmt::Display for Missing {
+impl std::fmt::Display for MissingPermission {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { need, verb, reason } = self;
-        let group = if need.group.is_empty() {
+        let Self {
+            permission,
+            verb,
+            reason,
+        } = self;
+        let group = if permission.group.is_empty() {
             String::new()
         } else {
-            format!(".{}", need.group)
+            format!(".{}", permission.group)
         };
-        write!(f, "{verb} {}{group}", need.resource)?;
-        for name in need.names {
+        write!(f, "{verb} {}{group}", permission.resource)?;
+        for name in permission.names {
             write!(f, " {name}")?;
         }
-        write!(f, " ({})", need.why)?;
+        write!(f, " ({})", permission.purpose)?;
         if reason.is_empty() {
             Ok(())
         } else {
@@ -251,72 +261,77 @@ impl std::fmt::Display for Missing {
     }
 }
 
-/// The rights of [`NEEDS`] that these credentials do not have, in the table's order. `namespace` is that of the run, which need not exist
-/// yet; `None`: in any.
+/// Returns the permissions of [`RUN_PERMISSIONS`] that these credentials lack, in table order. `namespace` is the run's
+/// namespace, which need not exist yet; `None`: all namespaces.
 ///
 /// # Errors
-/// `infra/cluster-unreachable` when the API server does not answer, `infra/cluster-forbidden` when it does not accept the credentials.
-pub async fn check(client: &Client, namespace: Option<&str>) -> Result<Vec<Missing>, Trouble> {
-    check_for(client, namespace, NEEDS).await
+/// `infra/cluster-unreachable` if the API server does not respond, `infra/cluster-forbidden` if it rejects the
+/// credentials.
+pub async fn check(client: &Client, namespace: Option<&str>) -> Result<Vec<MissingPermission>, InfraError> {
+    check_for(client, namespace, RUN_PERMISSIONS).await
 }
 
-/// The rights that a plan needs, each table with the namespace in which (`None`: in any).
+/// Returns the permission tables that a plan needs, each with its namespace (`None`: all namespaces).
 #[must_use]
-pub fn needs_of(plan: &Plan) -> Vec<(Option<&str>, &'static [Need])> {
-    let mut needs = vec![match &plan.network.attach {
-        Some(attach) => (Some(attach.namespace.as_str()), FOUND),
-        None => (None, NEEDS),
+pub fn required_permissions(plan: &Plan) -> Vec<(Option<&str>, &'static [Permission])> {
+    let mut permissions = vec![match &plan.network.attach {
+        Some(attach) => (Some(attach.namespace.as_str()), ATTACH),
+        None => (None, RUN_PERMISSIONS),
     }];
-    if plan.duties().any() {
-        needs.push((Some(SYSTEM), PACKETS));
+    if plan.agent_requirements().any() {
+        permissions.push((Some(SYSTEM), NODE_AGENTS));
         if plan.network.attach.is_some() {
-            needs.push((None, BESIDE));
+            permissions.push((None, ATTACH_AGENTS));
         }
     }
-    if !plan.alone().is_empty() || plan.fails_machines() {
-        needs.push((None, MACHINES));
+    if !plan.dedicated_nodes().is_empty() || plan.has_cluster_outage() {
+        permissions.push((None, KUBE_NODES));
     }
-    needs
+    permissions
 }
 
-/// As [`check`], of one table.
+/// Returns the permissions of `needs` that these credentials lack.
 ///
 /// # Errors
-/// As [`check`].
-pub async fn check_for(client: &Client, namespace: Option<&str>, needs: &[Need]) -> Result<Vec<Missing>, Trouble> {
+/// See [`check`].
+pub async fn check_for(
+    client: &Client,
+    namespace: Option<&str>,
+    permissions: &[Permission],
+) -> Result<Vec<MissingPermission>, InfraError> {
     let reviews = Api::<SelfSubjectAccessReview>::all(client.clone());
-    let mut asked = Vec::new();
-    for need in needs {
-        for verb in need.verbs {
-            asked.push(ask(&reviews, *need, verb, namespace));
+    let mut requests = Vec::new();
+    for permission in permissions {
+        for verb in permission.verbs {
+            requests.push(review_verb(&reviews, *permission, verb, namespace));
         }
     }
-    // Each has its own limit, so that one slow answer of many does not decide.
-    let answers = futures::stream::iter(asked).buffered(AT_ONCE);
-    let missing = answers.try_collect::<Vec<_>>().await.map_err(|why| {
-        let expected = "the API server says what trialnet may do";
-        match why {
-            Unanswered::Error(error) if matches!(*error, Error::Api(ref status) if matches!(status.code, 401 | 403)) => {
-                let seen = format!("{}: the credentials of the context are not accepted", causes(error.as_ref()));
-                trouble(FORBIDDEN, expected, seen)
+    // Each review has its own timeout, so that the reviews do not share one deadline.
+    let responses = futures::stream::iter(requests).buffered(CONCURRENCY);
+    let missing = responses.try_collect::<Vec<_>>().await.map_err(|cause| {
+        let expected = "the API server reports trialnet's permissions";
+        match cause {
+            RequestError::Error(error) if matches!(*error, Error::Api(ref status) if matches!(status.code, 401 | 403)) => {
+                let observed = format!("{}: the context's credentials were rejected", error_chain(error.as_ref()));
+                infra_error(FORBIDDEN, expected, observed)
             }
-            why => trouble(UNREACHABLE, expected, why.to_string()),
+            cause => infra_error(UNREACHABLE, expected, cause.to_string()),
         }
     })?;
     Ok(missing.into_iter().flatten().collect())
 }
 
-async fn ask(
+async fn review_verb(
     reviews: &Api<SelfSubjectAccessReview>,
-    need: Need,
+    permission: Permission,
     verb: &'static str,
     namespace: Option<&str>,
-) -> Result<Option<Missing>, Unanswered> {
-    let (review, how) = (review(need, verb, namespace), PostParams::default());
-    let answer = patiently(LIMIT, || reviews.create(&how, &review)).await?;
-    let status = answer.status.unwrap_or_default();
-    Ok((!status.allowed).then(|| Missing {
-        need,
+) -> Result<Option<MissingPermission>, RequestError> {
+    let (review, params) = (review(permission, verb, namespace), PostParams::default());
+    let response = with_retries(REVIEW_TIMEOUT, || reviews.create(&params, &review)).await?;
+    let status = response.status.unwrap_or_default();
+    Ok((!status.allowed).then(|| MissingPermission {
+        permission,
         verb,
         reason: status.reason.unwrap_or_default(),
     }))
@@ -325,92 +340,96 @@ async fn ask(
 const FORBIDDEN: &str = "infra/cluster-forbidden";
 const UNREACHABLE: &str = "infra/cluster-unreachable";
 
-/// Checks before a run that it may do all that it has to.
+/// Checks that the credentials have all permissions that a run requires.
 ///
 /// # Errors
-/// `infra/cluster-forbidden`, naming every verb and resource; else as [`check`].
-pub async fn require(client: &Client, namespace: &str) -> Result<(), Trouble> {
+/// `infra/cluster-forbidden`, naming each missing verb and resource; otherwise see [`check`].
+pub async fn require(client: &Client, namespace: &str) -> Result<(), InfraError> {
     let missing = check(client, Some(namespace)).await?;
     let missing: Vec<_> = missing
         .into_iter()
-        .filter(|missing| missing.need.scope != Scope::Extra)
+        .filter(|missing| missing.permission.scope != Scope::Optional)
         .collect();
-    let expected = "these credentials may do in the cluster what a run needs";
-    none_missing(&missing, expected, "; `trialnet rbac` prints a role that suffices")
+    let expected = "the credentials have the RBAC permissions that a run needs";
+    ensure_none_missing(&missing, expected, "; `trialnet rbac` prints a sufficient role")
 }
 
-/// The same for a plan in which packets are lost.
+/// Checks the permissions for deploying the node agents.
 ///
 /// # Errors
-/// As [`require`].
-pub async fn require_packets(client: &Client) -> Result<(), Trouble> {
-    let missing = check_for(client, Some(SYSTEM), PACKETS).await?;
-    let expected = format!("these credentials may make the agents in {SYSTEM} that lose packets");
-    none_missing(
+/// See [`require`].
+pub async fn require_node_agents(client: &Client) -> Result<(), InfraError> {
+    let missing = check_for(client, Some(SYSTEM), NODE_AGENTS).await?;
+    let expected = format!("the credentials can deploy the node agents in {SYSTEM}");
+    ensure_none_missing(
         &missing,
         expected,
-        "; `trialnet rbac --packets` prints a role that suffices",
+        "; `trialnet rbac --packets` prints a sufficient role",
     )
 }
 
-/// The same for a run that strikes pods which somebody else made, by the agents of their machines.
+/// Checks the permissions for targeting attached pods through the node agents.
 ///
 /// # Errors
-/// As [`require`].
-pub async fn require_beside(client: &Client) -> Result<(), Trouble> {
-    let missing = check_for(client, None, BESIDE).await?;
-    let expected = "these credentials may make a namespace for the run, and reach the agents";
-    let way_out = "; `trialnet rbac --attach NAMESPACE --packets` prints a role that suffices";
-    none_missing(&missing, expected, way_out)
+/// See [`require`].
+pub async fn require_attach_agents(client: &Client) -> Result<(), InfraError> {
+    let missing = check_for(client, None, ATTACH_AGENTS).await?;
+    let expected = "the credentials can create a namespace for the run and connect to the node agents";
+    let hint = "; `trialnet rbac --attach NAMESPACE --packets` prints a sufficient role";
+    ensure_none_missing(&missing, expected, hint)
 }
 
-/// The same for a plan in which machines of the cluster are drained.
+/// Checks the permissions for draining or failing cluster nodes.
 ///
 /// # Errors
-/// As [`require`].
-pub async fn require_machines(client: &Client) -> Result<(), Trouble> {
-    let missing = check_for(client, None, MACHINES).await?;
-    let expected = "these credentials may strike machines of the cluster";
-    none_missing(
+/// See [`require`].
+pub async fn require_kube_nodes(client: &Client) -> Result<(), InfraError> {
+    let missing = check_for(client, None, KUBE_NODES).await?;
+    let expected = "the credentials can inject faults into cluster nodes";
+    ensure_none_missing(
         &missing,
         expected,
-        "; `trialnet rbac --machines` prints a role that suffices",
+        "; `trialnet rbac --machines` prints a sufficient role",
     )
 }
 
-/// The same for a run on pods that somebody else made in this namespace.
+/// Checks the permissions for attaching to the pods in `namespace`.
 ///
 /// # Errors
-/// As [`require`].
-pub async fn require_found(client: &Client, namespace: &str) -> Result<(), Trouble> {
-    let missing = check_for(client, Some(namespace), FOUND).await?;
-    let expected = format!("these credentials may look at the pods of {namespace}, reach and remove them");
-    let way_out = format!("; `trialnet rbac --attach {namespace}` prints a role that suffices");
-    none_missing(&missing, expected, &way_out)
+/// See [`require`].
+pub async fn require_attach(client: &Client, namespace: &str) -> Result<(), InfraError> {
+    let missing = check_for(client, Some(namespace), ATTACH).await?;
+    let expected = format!("the credentials can read, port-forward to and delete the pods in {namespace}");
+    let hint = format!("; `trialnet rbac --attach {namespace}` prints a sufficient role");
+    ensure_none_missing(&missing, expected, &hint)
 }
 
-/// That nothing is missing, or what is; `way_out` follows it.
-fn none_missing(missing: &[Missing], expected: impl Into<String>, way_out: &str) -> Result<(), Trouble> {
+/// Fails if `missing` is not empty, appending `way_out` to the message.
+fn ensure_none_missing(
+    missing: &[MissingPermission],
+    expected: impl Into<String>,
+    hint: &str,
+) -> Result<(), InfraError> {
     if missing.is_empty() {
         return Ok(());
     }
-    let words: Vec<_> = missing.iter().map(ToString::to_string).collect();
-    let seen = format!("they may not {}{way_out}", words.join(", nor "));
-    Err(trouble(FORBIDDEN, expected, seen))
+    let descriptions: Vec<_> = missing.iter().map(ToString::to_string).collect();
+    let observed = format!("missing permissions: {}{hint}", descriptions.join(", "));
+    Err(infra_error(FORBIDDEN, expected, observed))
 }
 
-fn review(need: Need, verb: &str, namespace: Option<&str>) -> SelfSubjectAccessReview {
-    let (resource, subresource) = match need.resource.split_once('/') {
+fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> SelfSubjectAccessReview {
+    let (resource, subresource) = match permission.resource.split_once('/') {
         Some((resource, subresource)) => (resource, Some(subresource)),
-        None => (need.resource, None),
+        None => (permission.resource, None),
     };
     let attributes = ResourceAttributes {
-        group: Some(need.group.to_owned()),
+        group: Some(permission.group.to_owned()),
         resource: Some(resource.to_owned()),
         subresource: subresource.map(str::to_owned),
         verb: Some(verb.to_owned()),
-        name: need.names.first().map(|name| (*name).to_owned()),
-        namespace: namespace.filter(|_| need.scope == Scope::Run).map(str::to_owned),
+        name: permission.names.first().map(|name| (*name).to_owned()),
+        namespace: namespace.filter(|_| permission.scope == Scope::Run).map(str::to_owned),
         ..ResourceAttributes::default()
     };
     SelfSubjectAccessReview {
@@ -422,18 +441,18 @@ fn review(need: Need, verb: &str, namespace: Option<&str>) -> SelfSubjectAccessR
     }
 }
 
-/// Who is given a role.
+/// The subject that a role is bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
-    /// By the name in the credentials.
+pub enum RoleSubject {
+    /// A user, by the name in the credentials.
     User(String),
-    /// Everybody in it.
+    /// A group.
     Group(String),
     /// A service account: namespace and name.
     ServiceAccount(String, String),
 }
 
-impl Who {
+impl RoleSubject {
     fn subject(&self) -> Subject {
         let (kind, name, namespace) = match self {
             Self::User(name) => ("User", name, None),
@@ -451,27 +470,27 @@ impl Who {
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// What a role is to be for.
+/// The kinds of run that a role must allow.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Runs<'a> {
-    /// Runs on pods of this namespace that somebody else made; `None`: runs that make a namespace of their own, whose name nobody knows
-    /// beforehand.
+pub struct RoleOptions<'a> {
+    /// The namespace of the pods to attach to; `None`: runs create their own namespace, whose name is not known in
+    /// advance.
     pub attach: Option<&'a str>,
-    /// What only some plans need ([`PACKETS`], [`MACHINES`]).
-    pub more: &'a [&'a [Need]],
-    /// The Secrets that they read elsewhere.
+    /// Permission tables that only some plans need ([`NODE_AGENTS`], [`KUBE_NODES`]).
+    pub extra: &'a [&'a [Permission]],
+    /// The pull secrets that the runs read from other namespaces.
     pub pull_secrets: &'a [PullSecret],
 }
 
-/// The smallest roles that these runs need, and their bindings, as JSON values: a ClusterRole for what is not in one namespace, a Role in
-/// each namespace that is known.
+/// Returns the minimal roles and their bindings as JSON: a Role for each known namespace, and a ClusterRole for
+/// everything else.
 #[must_use]
-pub fn role(name: &str, who: &Who, runs: Runs<'_>) -> Vec<serde_json::Value> {
-    let Runs {
+pub fn role(name: &str, subject: &RoleSubject, options: RoleOptions<'_>) -> Vec<serde_json::Value> {
+    let RoleOptions {
         attach,
-        more,
+        extra: more,
         pull_secrets,
-    } = runs;
+    } = options;
     let metadata = |namespace: Option<&str>| ObjectMeta {
         name: Some(name.to_owned()),
         namespace: namespace.map(str::to_owned),
@@ -486,38 +505,43 @@ pub fn role(name: &str, who: &Who, runs: Runs<'_>) -> Vec<serde_json::Value> {
         kind: kind.to_owned(),
         name: name.to_owned(),
     };
-    let rule = |need: &Need, names: Vec<String>| PolicyRule {
-        api_groups: Some(vec![need.group.to_owned()]),
-        resources: Some(vec![need.resource.to_owned()]),
+    let rule = |permission: &Permission, names: Vec<String>| PolicyRule {
+        api_groups: Some(vec![permission.group.to_owned()]),
+        resources: Some(vec![permission.resource.to_owned()]),
         resource_names: Some(names).filter(|names| !names.is_empty()),
-        verbs: need.verbs.iter().map(|verb| (*verb).to_owned()).collect(),
+        verbs: permission.verbs.iter().map(|verb| (*verb).to_owned()).collect(),
         ..PolicyRule::default()
     };
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let value = |object: Result<serde_json::Value, serde_json::Error>| object.expect("its keys are text");
-    let anywhere = attach
-        .map_or(NEEDS, |_| &[])
+    let value = |object: Result<serde_json::Value, serde_json::Error>| object.expect("all keys are strings");
+    let cluster_rules = attach
+        .map_or(RUN_PERMISSIONS, |_| &[])
         .iter()
         .chain(more.iter().copied().flatten());
-    let anywhere: Vec<_> = anywhere.map(|need| rule(need, owned(need.names))).collect();
+    let cluster_rules: Vec<_> = cluster_rules
+        .map(|permission| rule(permission, owned(permission.names)))
+        .collect();
     let mut objects = Vec::new();
-    if !anywhere.is_empty() {
+    if !cluster_rules.is_empty() {
         objects.push(value(serde_json::to_value(ClusterRole {
             metadata: metadata(None),
-            rules: Some(anywhere),
+            rules: Some(cluster_rules),
             ..ClusterRole::default()
         })));
         objects.push(value(serde_json::to_value(ClusterRoleBinding {
             metadata: metadata(None),
             role_ref: reference("ClusterRole"),
-            subjects: Some(vec![who.subject()]),
+            subjects: Some(vec![subject.subject()]),
         })));
     }
-    let mut there: BTreeMap<&str, Vec<PolicyRule>> = BTreeMap::new();
+    let mut namespaced_rules: BTreeMap<&str, Vec<PolicyRule>> = BTreeMap::new();
     if let Some(namespace) = attach {
-        there.insert(
+        namespaced_rules.insert(
             namespace,
-            FOUND.iter().map(|need| rule(need, owned(need.names))).collect(),
+            ATTACH
+                .iter()
+                .map(|permission| rule(permission, owned(permission.names)))
+                .collect(),
         );
     }
     let mut secrets: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -525,9 +549,12 @@ pub fn role(name: &str, who: &Who, runs: Runs<'_>) -> Vec<serde_json::Value> {
         secrets.entry(namespace).or_default().push(name.clone());
     }
     for (namespace, names) in secrets {
-        there.entry(namespace).or_default().push(rule(&PULL_SECRETS, names));
+        namespaced_rules
+            .entry(namespace)
+            .or_default()
+            .push(rule(&PULL_SECRETS, names));
     }
-    for (namespace, rules) in there {
+    for (namespace, rules) in namespaced_rules {
         objects.push(value(serde_json::to_value(Role {
             metadata: metadata(Some(namespace)),
             rules: Some(rules),
@@ -535,7 +562,7 @@ pub fn role(name: &str, who: &Who, runs: Runs<'_>) -> Vec<serde_json::Value> {
         objects.push(value(serde_json::to_value(RoleBinding {
             metadata: metadata(Some(namespace)),
             role_ref: reference("Role"),
-            subjects: Some(vec![who.subject()]),
+            subjects: Some(vec![subject.subject()]),
         })));
     }
     objects
@@ -548,7 +575,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_resource_stands_once_and_every_verb_is_one() {
+    fn resources_are_unique_and_verbs_are_valid() {
         let known = [
             "get",
             "list",
@@ -560,24 +587,30 @@ mod tests {
             "deletecollection",
         ];
         let mut seen = BTreeSet::new();
-        for need in NEEDS {
+        for permission in RUN_PERMISSIONS {
             assert!(
-                seen.insert((need.group, need.resource, need.names)),
-                "{} stands twice",
-                need.resource
+                seen.insert((permission.group, permission.resource, permission.names)),
+                "{} is listed twice",
+                permission.resource
             );
-            let verbs: BTreeSet<_> = need.verbs.iter().collect();
-            // A review asks of one name.
-            assert!(need.names.len() <= 1, "{need:?}");
-            assert!(!verbs.is_empty() && verbs.len() == need.verbs.len(), "{need:?}");
-            assert!(need.verbs.iter().all(|verb| known.contains(verb)), "{need:?}");
+            let verbs: BTreeSet<_> = permission.verbs.iter().collect();
+            // An access review takes only one name.
+            assert!(permission.names.len() <= 1, "{permission:?}");
+            assert!(
+                !verbs.is_empty() && verbs.len() == permission.verbs.len(),
+                "{permission:?}"
+            );
+            assert!(
+                permission.verbs.iter().all(|verb| known.contains(verb)),
+                "{permission:?}"
+            );
         }
     }
 
     #[test]
     fn the_role_grants_the_table_and_nothing_else() {
-        let who = Who::ServiceAccount("ci".into(), "trialnet".into());
-        let objects = role("trialnet", &who, Runs::default());
+        let subject = RoleSubject::ServiceAccount("ci".into(), "trialnet".into());
+        let objects = role("trialnet", &subject, RoleOptions::default());
         let [role, binding] = objects.as_slice() else {
             panic!("{objects:#?}")
         };
@@ -599,16 +632,21 @@ mod tests {
                     .map(move |verb| format!("{of} {}", verb.as_str().unwrap()))
             })
             .collect();
-        let needed = NEEDS.iter().flat_map(|need| {
-            need.verbs
-                .iter()
-                .map(move |verb| format!("{}/{}/{} {verb}", need.group, need.resource, need.names.concat()))
+        let needed = RUN_PERMISSIONS.iter().flat_map(|permission| {
+            permission.verbs.iter().map(move |verb| {
+                format!(
+                    "{}/{}/{} {verb}",
+                    permission.group,
+                    permission.resource,
+                    permission.names.concat()
+                )
+            })
         });
         assert_eq!(granted, needed.collect());
         assert!(!granted.iter().any(|right| right.contains('*')), "{granted:?}");
         assert!(
             granted.contains("/secrets/trialnet-desk get") && !granted.contains("/secrets/ get"),
-            "nobody reads the keys of other namespaces: {granted:?}"
+            "the role must not read other namespaces' Secrets: {granted:?}"
         );
         assert_eq!(binding["subjects"][0]["kind"], "ServiceAccount");
         assert_eq!(binding["subjects"][0]["namespace"], "ci");
@@ -616,14 +654,14 @@ mod tests {
     }
 
     #[test]
-    fn credentials_of_registries_need_their_names_only() {
+    fn pull_secrets_are_granted_by_name() {
         let secrets = ["registry", "ci/one", "ci/two"].map(PullSecret::of);
         let objects = role(
             "trialnet",
-            &Who::User("me".into()),
-            Runs {
+            &RoleSubject::User("me".into()),
+            RoleOptions {
                 pull_secrets: &secrets,
-                ..Runs::default()
+                ..RoleOptions::default()
             },
         );
         assert_eq!(objects.len(), 6);
@@ -637,23 +675,23 @@ mod tests {
     }
 
     #[test]
-    fn agents_are_changed_by_their_name_only() {
-        let who = Who::User("me".into());
-        let rules = |more: &[&[Need]]| {
+    fn node_agent_access_is_granted_by_name() {
+        let subject = RoleSubject::User("me".into());
+        let rules = |more: &[&[Permission]]| {
             role(
                 "trialnet",
-                &who,
-                Runs {
-                    more,
-                    ..Runs::default()
+                &subject,
+                RoleOptions {
+                    extra: more,
+                    ..RoleOptions::default()
                 },
             )[0]["rules"]
                 .as_array()
                 .unwrap()
                 .clone()
         };
-        let more = &rules(&[PACKETS])[rules(&[]).len()..];
-        let said: Vec<_> = (more.iter())
+        let more = &rules(&[NODE_AGENTS])[rules(&[]).len()..];
+        let actual: Vec<_> = (more.iter())
             .map(|rule| {
                 (
                     rule["resources"][0].as_str().unwrap(),
@@ -663,44 +701,53 @@ mod tests {
             })
             .collect();
         let named = serde_json::json!(["trialnet-agent"]);
-        let wanted = [
+        let expected = [
             ("secrets", &serde_json::json!(["get"]), &named),
             ("daemonsets", &serde_json::json!(["get", "patch"]), &named),
             ("daemonsets", &serde_json::json!(["create"]), &serde_json::Value::Null),
         ];
-        assert_eq!(said, wanted);
-        let machines = rules(&[PACKETS, MACHINES]);
-        let last = &machines[machines.len() - 1];
+        assert_eq!(actual, expected);
+        let with_kube_nodes = rules(&[NODE_AGENTS, KUBE_NODES]);
+        let last = &with_kube_nodes[with_kube_nodes.len() - 1];
         assert_eq!(last["resources"], serde_json::json!(["nodes"]));
         assert_eq!(last["verbs"], serde_json::json!(["get", "list", "patch"]));
     }
 
     #[test]
-    fn a_missing_right_names_verb_and_resource() {
-        let need = *NEEDS.iter().find(|need| need.resource == "statefulsets").unwrap();
-        let missing = Missing {
-            need,
+    fn missing_permission_names_verb_and_resource() {
+        let permission = *RUN_PERMISSIONS
+            .iter()
+            .find(|permission| permission.resource == "statefulsets")
+            .unwrap();
+        let missing = MissingPermission {
+            permission,
             verb: "patch",
             reason: String::new(),
         };
-        assert_eq!(missing.to_string(), "patch statefulsets.apps (one for each node)");
-        let need = *NEEDS.iter().find(|need| !need.names.is_empty()).unwrap();
-        let of = review(need, "get", None).spec.resource_attributes.unwrap();
+        assert_eq!(missing.to_string(), "patch statefulsets.apps (one per node)");
+        let permission = *RUN_PERMISSIONS
+            .iter()
+            .find(|permission| !permission.names.is_empty())
+            .unwrap();
+        let of = review(permission, "get", None).spec.resource_attributes.unwrap();
         assert_eq!(of.name.as_deref(), Some("trialnet-desk"));
-        let missing = Missing {
-            need,
+        let missing = MissingPermission {
+            permission,
             verb: "get",
             reason: String::new(),
         };
-        let words = missing.to_string();
-        assert!(words.starts_with("get secrets trialnet-desk ("), "{words}");
+        let message = missing.to_string();
+        assert!(message.starts_with("get secrets trialnet-desk ("), "{message}");
     }
 
     #[test]
-    fn questions_name_subresources_and_the_namespace_where_there_is_one() {
+    fn reviews_include_subresource_and_namespace() {
         let of = |resource: &str| {
-            let need = *NEEDS.iter().find(|need| need.resource == resource).unwrap();
-            review(need, "get", Some("trialnet-a-1"))
+            let permission = *RUN_PERMISSIONS
+                .iter()
+                .find(|permission| permission.resource == resource)
+                .unwrap();
+            review(permission, "get", Some("trialnet-a-1"))
                 .spec
                 .resource_attributes
                 .unwrap()

@@ -1,7 +1,8 @@
-//! Calls to the API server: each with a limit, tried again by cause.
+//! API server calls, with timeouts and retries that depend on the cause of the failure.
 //!
-//! kube's own retries must be off in the client (`Config::default_retry = false`): they would repeat a final refusal for minutes, and
-//! say nothing. Here a call is repeated only where its cause may pass by itself, with growing pauses, inside a limit of the whole.
+//! The client must have kube's own retries disabled (`Config::default_retry = false`): they would silently repeat a
+//! permanent failure for minutes. This module retries only transient failures, with exponential backoff and an overall
+//! timeout.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,27 +17,27 @@ use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::{Ms, NodeName, Removal};
 
 use super::objects::{self, MANAGER, Object};
-use super::provider::causes;
+use super::provider::error_chain;
 
-/// How many objects are applied at the same time; each is one connection (HTTP/1.1).
-const AT_ONCE: usize = 20;
-/// How long one call may take.
-const CALL_LIMIT: Duration = Duration::from_secs(10);
-/// How long a call with all its repetitions may take, so that an unreachable API server is a finding within 15 s.
-const WHOLE_LIMIT: Duration = Duration::from_secs(12);
-/// The pause before the first repetition; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause, unless the server asks for more.
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// How many objects are applied concurrently; each uses one connection (HTTP/1.1).
+const CONCURRENCY: usize = 20;
+/// Timeout for one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a call including its retries, so that an unreachable API server is reported within 15 s.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
+/// The delay before the first retry; it doubles with each retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+/// The longest delay, unless the server requests a longer one.
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// An object of any kind as it is sent.
+/// A serialized object of any kind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Manifest {
-    /// Its kind, and where the server keeps such objects.
+    /// The object's kind and API path.
     pub resource: ApiResource,
     /// The object itself, with `apiVersion`, `kind` and `metadata`.
     pub value: Value,
@@ -52,33 +53,33 @@ impl From<&Object> for Manifest {
 }
 
 impl Manifest {
-    /// As a document of a YAML stream, its `---` included.
+    /// Returns the object as a YAML document, including the `---`.
     ///
     /// # Errors
-    /// When the object cannot be written as YAML, which would be a bug.
-    pub fn yaml(&self) -> Result<String, Trouble> {
+    /// If serialization fails, which is a bug.
+    pub fn yaml(&self) -> Result<String, InfraError> {
         objects::yaml(&self.value)
     }
 
-    /// Its name; empty if it has none, which the server refuses.
+    /// Returns the object's name, or an empty string, which the server rejects.
     #[must_use]
     pub fn name(&self) -> &str {
         self.value["metadata"]["name"].as_str().unwrap_or_default()
     }
 
-    /// Its namespace; `None` for what belongs to the cluster.
+    /// Returns the object's namespace; `None` if it is cluster-scoped.
     #[must_use]
     pub fn namespace(&self) -> Option<&str> {
         self.value["metadata"]["namespace"].as_str()
     }
 
-    /// The node of the network that it belongs to.
+    /// Returns the node that the object belongs to.
     fn node(&self) -> Option<&str> {
         self.value["metadata"]["labels"][objects::NODE].as_str()
     }
 
-    /// Namespaces first; then what pods refer to, and what bounds them; then what makes pods. A pod that is made before its ConfigMap
-    /// waits for the kubelet's next try, and one that is made before the quota is not counted by it.
+    /// Returns the apply phase: namespaces, then the dependencies and limits of pods, then workloads. A pod created
+    /// before its ConfigMap waits for the kubelet's next retry, and one created before the quota is not counted by it.
     fn phase(&self) -> u8 {
         match self.resource.kind.as_str() {
             "Namespace" => 0,
@@ -88,26 +89,26 @@ impl Manifest {
     }
 }
 
-/// The API server of one cluster. A copy is the same connection.
+/// A client for one cluster's API server. Clones share the connection.
 #[derive(Clone)]
 pub struct Api {
     client: Client,
     context: Option<String>,
-    whole: Duration,
+    total_timeout: Duration,
 }
 
 impl Api {
-    /// Calls through this client, whose own retries are off.
+    /// Wraps `client`, which must have its own retries disabled.
     #[must_use]
     pub fn new(client: Client) -> Self {
         Self {
             client,
             context: None,
-            whole: WHOLE_LIMIT,
+            total_timeout: TOTAL_TIMEOUT,
         }
     }
 
-    /// Names the kubeconfig's context, for the commands in messages.
+    /// Sets the kubeconfig context that is shown in suggested kubectl commands.
     #[must_use]
     pub fn in_context(self, context: impl Into<String>) -> Self {
         Self {
@@ -116,187 +117,196 @@ impl Api {
         }
     }
 
-    /// The same, with another limit for a call with all its repetitions.
+    /// Returns a copy with a different timeout for a call including its retries.
     #[must_use]
-    pub fn within(&self, whole: Duration) -> Self {
-        Self { whole, ..self.clone() }
+    pub fn with_timeout(&self, total_timeout: Duration) -> Self {
+        Self {
+            total_timeout,
+            ..self.clone()
+        }
     }
 
-    /// The client below, for streams. Whoever uses it sets the limits.
+    /// Returns the underlying client, for streams. The caller must set timeouts.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The kubeconfig's context, if it was named.
+    /// Returns the kubeconfig context, if one was set.
     #[must_use]
     pub fn context(&self) -> Option<&str> {
         self.context.as_deref()
     }
 
-    /// A kubectl command line for this cluster, for messages.
+    /// Returns a kubectl command line for this cluster, for use in messages.
     #[must_use]
     pub fn kubectl(&self, namespace: Option<&str>, rest: &str) -> String {
         kubectl(self.context(), namespace, rest)
     }
 
-    /// Makes these objects, or makes them as they are given (server-side apply, as [`MANAGER`], with force): namespaces, then what
-    /// pods refer to, then what makes pods; of each, up to 20 at once. Ends at the first failure.
+    /// Creates or updates objects with forced server-side apply, as [`MANAGER`]. Applies namespaces, then the
+    /// dependencies of pods, then workloads, up to 20 at a time.
     ///
     /// # Errors
-    /// The first object that could not be applied, by cause.
-    pub async fn apply(&self, objects: &[Object]) -> Result<(), Trouble> {
+    /// The first failure, which stops the operation.
+    pub async fn apply(&self, objects: &[Object]) -> Result<(), InfraError> {
         let manifests: Vec<_> = objects.iter().map(Manifest::from).collect();
         self.apply_manifests(&manifests).await
     }
 
-    /// As [`Api::apply`], for objects of any kind.
+    /// Applies objects of any kind; see [`Api::apply`].
     ///
     /// # Errors
-    /// The first object that could not be applied, by cause.
-    pub async fn apply_manifests(&self, objects: &[Manifest]) -> Result<(), Trouble> {
+    /// The first failure, which stops the operation.
+    pub async fn apply_manifests(&self, objects: &[Manifest]) -> Result<(), InfraError> {
         for phase in 0..=2 {
-            let mut wanted = Vec::new();
+            let mut pending = Vec::new();
             for object in objects.iter().filter(|object| object.phase() == phase) {
-                wanted.push(Ok(Box::pin(async move {
+                pending.push(Ok(Box::pin(async move {
                     if phase == 0 {
-                        self.claim(object).await
+                        self.claim_namespace(object).await
                     } else {
                         self.apply_one(object).await
                     }
                 })));
             }
-            stream::iter(wanted)
-                .try_buffer_unordered(AT_ONCE)
+            stream::iter(pending)
+                .try_buffer_unordered(CONCURRENCY)
                 .try_collect::<()>()
                 .await
-                .map_err(Failure::trouble)?;
+                .map_err(Failure::into_infra_error)?;
         }
         Ok(())
     }
 
-    /// As [`Api::apply`], for one object.
+    /// Applies one object; see [`Api::apply`].
     ///
     /// # Errors
-    /// Any failure.
+    /// If the call fails.
     pub async fn apply_one(&self, object: &Manifest) -> Result<(), Failure> {
-        let what = What::about(Verb::Apply, object);
+        let operation = Operation::for_manifest(Verb::Apply, object);
         let path = Path::new(DynamicObject::url_path(&object.resource, object.namespace()));
         let params = PatchParams::apply(MANAGER).force();
         let request = path.patch(object.name(), &params, &Patch::Apply(&object.value));
-        self.call(&what, request).await.map(drop)
+        self.call(&operation, request).await.map(drop)
     }
 
-    /// Makes a namespace; where it is there it has to be of the same run, and is made as it is given. One that somebody else made is never taken over.
-    async fn claim(&self, object: &Manifest) -> Result<(), Failure> {
-        let taken = match self.create(object).await {
-            // A try whose answer was lost may have made it.
+    /// Creates a namespace, or updates it if it belongs to the same run. Never takes over any other namespace.
+    async fn claim_namespace(&self, object: &Manifest) -> Result<(), Failure> {
+        let conflict = match self.create(object).await {
+            // An attempt whose response was lost may have created it.
             Err(failure) if failure.cause == Cause::Conflict => failure,
             done => return done,
         };
-        let Some(there) = self.get::<Namespace>(None, object.name()).await? else {
-            return Err(taken);
+        let Some(existing) = self.get::<Namespace>(None, object.name()).await? else {
+            return Err(conflict);
         };
         let wanted = &object.value["metadata"]["labels"];
-        let same = |label: &str| there.labels().get(label).map(String::as_str) == wanted[label].as_str();
+        let same = |label: &str| existing.labels().get(label).map(String::as_str) == wanted[label].as_str();
         if [objects::MANAGED_BY, objects::RUN].into_iter().all(same) {
             return self.apply_one(object).await;
         }
-        let what = What::about(Verb::Create, object);
-        let words = "there is one of this name that was not made for this run; it is left alone";
-        Err(self.failure(&what, Cause::Conflict, words, 1))
+        let operation = Operation::for_manifest(Verb::Create, object);
+        let message = "a namespace with this name exists and does not belong to this run; it was not modified";
+        Err(self.failure(&operation, Cause::Conflict, message, 1))
     }
 
-    /// Makes an object; that there is one of this name already is [`Cause::Conflict`].
+    /// Creates an object.
     ///
     /// # Errors
-    /// Any failure.
+    /// If the call fails; [`Cause::Conflict`] if the object already exists.
     pub async fn create(&self, object: &Manifest) -> Result<(), Failure> {
-        let what = What::about(Verb::Create, object);
+        let operation = Operation::for_manifest(Verb::Create, object);
         let path = Path::new(DynamicObject::url_path(&object.resource, object.namespace()));
         let request = path.create(&PostParams::default(), object.value.to_string().into_bytes());
-        self.call(&what, request).await.map(drop)
+        self.call(&operation, request).await.map(drop)
     }
 
-    /// An object; `None` if there is none of this name. `namespace` is `None` for what belongs to the cluster.
+    /// Gets an object; `None` if it does not exist. `namespace` is `None` for cluster-scoped objects.
     ///
     /// # Errors
-    /// Any other failure.
+    /// If the call fails for any other reason.
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> Result<Option<K>, Failure> {
-        let what = What::of::<K>(Verb::Get, namespace, Some(name));
+        let operation = Operation::for_kind::<K>(Verb::Get, namespace, Some(name));
         let request = path_of::<K>(namespace).get(name, &GetParams::default());
-        match self.call(&what, request).await {
-            Ok(value) => self.read(&what, value).map(Some),
+        match self.call(&operation, request).await {
+            Ok(value) => self.decode(&operation, value).map(Some),
             Err(failure) if failure.cause == Cause::Missing => Ok(None),
             Err(failure) => Err(failure),
         }
     }
 
-    /// The objects of a namespace (`None`: of the cluster) with these labels; an empty selector takes all.
+    /// Lists the objects in a namespace (`None`: the whole cluster) that match a label selector. An empty selector
+    /// matches all.
     ///
     /// # Errors
-    /// Any failure.
+    /// If the call fails.
     pub async fn list<K: Kind>(&self, namespace: Option<&str>, labels: &str) -> Result<Vec<K>, Failure> {
-        let what = What::of::<K>(Verb::List, namespace, None);
-        let mut value = self.call(&what, path_of::<K>(namespace).list(&select(labels))).await?;
-        self.read(&what, value["items"].take())
+        let operation = Operation::for_kind::<K>(Verb::List, namespace, None);
+        let mut value = self
+            .call(&operation, path_of::<K>(namespace).list(&select(labels)))
+            .await?;
+        self.decode(&operation, value["items"].take())
     }
 
-    /// Deletes an object; returns whether there was one. A precondition that does not hold is [`Cause::Conflict`].
+    /// Deletes an object and returns whether it existed.
     ///
     /// # Errors
-    /// Any failure but that there is none.
+    /// If the call fails; [`Cause::Conflict`] if a precondition does not hold.
     pub async fn delete<K: Kind>(
         &self,
         namespace: Option<&str>,
         name: &str,
         params: &DeleteParams,
     ) -> Result<bool, Failure> {
-        let what = What::of::<K>(Verb::Delete, namespace, Some(name));
+        let operation = Operation::for_kind::<K>(Verb::Delete, namespace, Some(name));
         let request = path_of::<K>(namespace).delete(name, params);
-        there(self.call(&what, request).await)
+        existed(self.call(&operation, request).await)
     }
 
-    /// Deletes all objects of a kind in a namespace that have these labels; an empty selector takes all.
+    /// Deletes all objects of a kind in a namespace that match a label selector. An empty selector matches all.
     ///
     /// # Errors
-    /// Any failure.
+    /// If the call fails.
     pub async fn delete_all<K: Kind>(
         &self,
         namespace: &str,
         labels: &str,
         params: &DeleteParams,
     ) -> Result<(), Failure> {
-        let what = What::of::<K>(Verb::DeleteAll, Some(namespace), None);
+        let operation = Operation::for_kind::<K>(Verb::DeleteAll, Some(namespace), None);
         let request = path_of::<K>(Some(namespace)).delete_collection(params, &select(labels));
-        self.call(&what, request).await.map(drop)
+        self.call(&operation, request).await.map(drop)
     }
 
-    /// Changes an object by a JSON merge patch; returns whether there was one. Never makes one. A patch that names the version or the uid of the object as it
-    /// was read fails with [`Cause::Conflict`] where that is another by now.
+    /// Applies a JSON merge patch and returns whether the object exists. Never creates it.
     ///
     /// # Errors
-    /// Any failure but that there is none.
+    /// If the call fails; [`Cause::Conflict`] if the patch has a `resourceVersion` or `uid` that no longer matches.
     pub async fn merge<K: Kind>(&self, namespace: Option<&str>, name: &str, patch: &Value) -> Result<bool, Failure> {
-        // What was read before is not so for longer.
-        let as_read = ["resourceVersion", "uid"]
+        // Retrying cannot fix a stale precondition.
+        let conditional = ["resourceVersion", "uid"]
             .iter()
             .any(|key| !patch["metadata"][key].is_null());
-        let verb = if as_read { Verb::MergeAsRead } else { Verb::Merge };
-        let what = What::of::<K>(verb, namespace, Some(name));
+        let verb = if conditional {
+            Verb::ConditionalMerge
+        } else {
+            Verb::Merge
+        };
+        let operation = Operation::for_kind::<K>(verb, namespace, Some(name));
         let params = PatchParams {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
         };
         let request = path_of::<K>(namespace).patch(name, &params, &Patch::Merge(patch));
-        there(self.call(&what, request).await)
+        existed(self.call(&operation, request).await)
     }
 
-    /// Has a pod removed, this very one only: a new one of the same name must not be struck by an order that came late. Where nothing is said of
-    /// the grace, it is the pod's own.
+    /// Deletes or evicts the pod with this UID, so that a delayed request cannot hit a new pod of the same name. The
+    /// grace period defaults to the pod's own.
     ///
     /// # Errors
-    /// As [`Api::evict`] and [`Api::delete`].
+    /// See [`Api::evict`] and [`Api::delete`].
     pub async fn remove_pod(&self, namespace: &str, (pod, uid): (&str, &str), how: Removal) -> Result<(), Failure> {
         let grace = match how {
             Removal::Evict => return self.evict(namespace, pod, Some(uid), None).await,
@@ -318,14 +328,14 @@ impl Api {
             .map(drop)
     }
 
-    /// Asks for the eviction of a pod, which a disruption budget may refuse ([`Cause::EvictionRefused`], not repeated). With `uid`, of
-    /// this very pod only.
+    /// Evicts a pod. With `uid`, only the pod with that UID is evicted.
     ///
     /// # Errors
-    /// Any failure; that there is no such pod is [`Cause::Missing`].
+    /// If the call fails: [`Cause::EvictionRefused`] (not retried) if a disruption budget forbids it,
+    /// [`Cause::Missing`] if the pod does not exist.
     pub async fn evict(&self, namespace: &str, pod: &str, uid: Option<&str>, grace: Option<Ms>) -> Result<(), Failure> {
         use k8s_openapi::api::core::v1::Pod;
-        let what = What::of::<Pod>(Verb::Evict, Some(namespace), Some(pod));
+        let operation = Operation::for_kind::<Pod>(Verb::Evict, Some(namespace), Some(pod));
         let mut options = json!({});
         if let Some(uid) = uid {
             options["preconditions"] = json!({ "uid": uid });
@@ -333,7 +343,7 @@ impl Api {
         if let Some(grace) = grace {
             options["gracePeriodSeconds"] = json!(grace.0.div_ceil(1000));
         }
-        // Written here since kube 5.0 sends `delete_options`, a name that the server does not know.
+        // Built manually because kube 5.0 sends `delete_options`, a field that the server does not know.
         let body = json!({
             "apiVersion": "policy/v1",
             "kind": "Eviction",
@@ -346,47 +356,57 @@ impl Api {
             &PostParams::default(),
             body.to_string().into_bytes(),
         );
-        self.call(&what, request).await.map(drop)
+        self.call(&operation, request).await.map(drop)
     }
 
-    fn read<T: DeserializeOwned>(&self, what: &What<'_>, value: Value) -> Result<T, Failure> {
-        serde_json::from_value(value)
-            .map_err(|error| self.failure(what, Cause::Busy, &format!("the answer cannot be read: {error}"), 1))
+    fn decode<T: DeserializeOwned>(&self, operation: &Operation<'_>, value: Value) -> Result<T, Failure> {
+        serde_json::from_value(value).map_err(|error| {
+            self.failure(
+                operation,
+                Cause::Busy,
+                &format!("could not decode the response: {error}"),
+                1,
+            )
+        })
     }
 
-    /// Calls until it succeeds, fails for good, or the limit of the whole is over.
+    /// Retries a request until it succeeds, fails permanently, or the overall timeout expires.
     async fn call(
         &self,
-        what: &What<'_>,
+        operation: &Operation<'_>,
         request: Result<Request<Vec<u8>>, kube::core::request::Error>,
     ) -> Result<Value, Failure> {
-        let request = request.map_err(|error| self.failure(what, Cause::Invalid, &error.to_string(), 1))?;
-        let deadline = Instant::now() + self.whole;
-        let mut pause = FIRST_PAUSE;
-        let mut tries = 1;
+        let request = request.map_err(|error| self.failure(operation, Cause::Invalid, &error.to_string(), 1))?;
+        let deadline = Instant::now() + self.total_timeout;
+        let mut backoff = INITIAL_BACKOFF;
+        let mut attempts = 1;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let Refusal { cause, words, again } =
-                match Box::pin(self.once(what.verb, request.clone(), left.min(CALL_LIMIT))).await {
-                    Ok(value) => return Ok(value),
-                    Err(refusal) => refusal,
-                };
-            let Some(at_least) = again else {
-                return Err(self.failure(what, cause, &words, tries));
+            let AttemptError {
+                cause,
+                message,
+                retry_after,
+            } = match Box::pin(self.attempt(operation.verb, request.clone(), left.min(ATTEMPT_TIMEOUT))).await {
+                Ok(value) => return Ok(value),
+                Err(failed) => failed,
             };
-            let wait = pause.max(at_least);
+            let Some(at_least) = retry_after else {
+                return Err(self.failure(operation, cause, &message, attempts));
+            };
+            let wait = backoff.max(at_least);
             if Instant::now() + wait >= deadline {
-                return Err(self.failure(what, cause, &words, tries));
+                return Err(self.failure(operation, cause, &message, attempts));
             }
-            tracing::debug!("{what}: {words}; again in {wait:?}");
+            tracing::debug!("{operation}: {message}; retrying in {wait:?}");
             tokio::time::sleep(wait).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
-            tries += 1;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+            attempts += 1;
         }
     }
 
-    /// Calls once. Reads status, headers and body itself: what an overloaded server says is not always a `Status`.
-    async fn once(&self, verb: Verb, request: Request<Vec<u8>>, limit: Duration) -> Result<Value, Refusal> {
+    /// Sends one attempt. Reads the status, headers and body directly, because an overloaded server does not always
+    /// return a `Status`.
+    async fn attempt(&self, verb: Verb, request: Request<Vec<u8>>, timeout: Duration) -> Result<Value, AttemptError> {
         let exchange = async {
             let response = self.client.send(request.map(Body::from)).await?;
             let status = response.status();
@@ -394,51 +414,54 @@ impl Api {
             let bytes = response.into_body().collect_bytes().await?;
             Ok((status, wait, bytes))
         };
-        let (status, wait, body) = match tokio::time::timeout(limit, exchange).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => return Err(Refusal::of_connection(&error)),
+        let (status, wait, body) = match tokio::time::timeout(timeout, exchange).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return Err(AttemptError::from_connection(&error)),
             Err(_) => {
-                return Err(Refusal {
+                return Err(AttemptError {
                     cause: Cause::Unreachable,
-                    words: format!("no answer within {}", Ms::from(limit)),
-                    again: Some(Duration::ZERO),
+                    message: format!("no response within {}", Ms::from(timeout)),
+                    retry_after: Some(Duration::ZERO),
                 });
             }
         };
         if !status.is_success() {
-            return Err(Refusal::of_server(verb, status, wait, &body));
+            return Err(AttemptError::from_response(verb, status, wait, &body));
         }
-        serde_json::from_slice(&body).map_err(|error| Refusal {
+        serde_json::from_slice(&body).map_err(|error| AttemptError {
             cause: Cause::Busy,
-            words: format!("the answer is no JSON: {error}"),
-            again: Some(Duration::ZERO),
+            message: format!("the response is not JSON: {error}"),
+            retry_after: Some(Duration::ZERO),
         })
     }
 
-    fn failure(&self, what: &What<'_>, cause: Cause, words: &str, tries: u32) -> Failure {
-        let words = match tries {
-            1 => words.to_owned(),
-            _ => format!("{words} (tried {tries} times)"),
+    fn failure(&self, operation: &Operation<'_>, cause: Cause, message: &str, attempts: u32) -> Failure {
+        let message = match attempts {
+            1 => message.to_owned(),
+            _ => format!("{message} (tried {attempts} times)"),
         };
         Failure {
             cause,
-            node: what.node.map(str::to_owned),
-            expected: what.to_string(),
-            words,
-            look: self.look(what, cause),
+            node: operation.node.map(str::to_owned),
+            expected: operation.to_string(),
+            message,
+            diagnostic_command: self.diagnostic_command(operation, cause),
         }
     }
 
-    /// The command that shows more.
-    fn look(&self, what: &What<'_>, cause: Cause) -> String {
-        let What {
+    /// Returns a kubectl command that shows more about the failure.
+    fn diagnostic_command(&self, operation: &Operation<'_>, cause: Cause) -> String {
+        let Operation {
             plural,
             namespace,
             name,
             ..
-        } = *what;
+        } = *operation;
         match cause {
-            Cause::Forbidden => self.kubectl(namespace, &format!("auth can-i {} {plural}", what.verb.permission())),
+            Cause::Forbidden => self.kubectl(
+                namespace,
+                &format!("auth can-i {} {plural}", operation.verb.permission()),
+            ),
             Cause::Quota => self.kubectl(namespace, "describe resourcequota"),
             Cause::Unreachable => self.kubectl(None, "cluster-info"),
             Cause::Busy => self.kubectl(None, "get --raw '/readyz?verbose'"),
@@ -454,7 +477,7 @@ impl Api {
     }
 }
 
-/// An object type of k8s-openapi that can be read.
+/// A deserializable k8s-openapi object type.
 pub trait Kind: Resource<DynamicType = ()> + DeserializeOwned {}
 
 impl<K: Resource<DynamicType = ()> + DeserializeOwned> Kind for K {}
@@ -470,8 +493,8 @@ fn select(labels: &str) -> ListParams {
     }
 }
 
-/// Whether there was an object.
-fn there(result: Result<Value, Failure>) -> Result<bool, Failure> {
+/// Converts a result into whether the object existed.
+fn existed(result: Result<Value, Failure>) -> Result<bool, Failure> {
     match result {
         Ok(_) => Ok(true),
         Err(failure) if failure.cause == Cause::Missing => Ok(false),
@@ -479,7 +502,7 @@ fn there(result: Result<Value, Failure>) -> Result<bool, Failure> {
     }
 }
 
-/// What a call does.
+/// The operation that a call performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verb {
     Apply,
@@ -489,16 +512,16 @@ enum Verb {
     Delete,
     DeleteAll,
     Merge,
-    /// Only of an object that is as it was read.
-    MergeAsRead,
+    /// A merge patch with a `resourceVersion` or `uid` precondition.
+    ConditionalMerge,
     Evict,
 }
 
 impl Verb {
-    /// As Role-based access control names it.
+    /// Returns the RBAC verb.
     const fn permission(self) -> &'static str {
         match self {
-            Self::Apply | Self::Merge | Self::MergeAsRead => "patch",
+            Self::Apply | Self::Merge | Self::ConditionalMerge => "patch",
             Self::Create => "create",
             Self::Get => "get",
             Self::List => "list",
@@ -509,8 +532,8 @@ impl Verb {
     }
 }
 
-/// What a call is about. As text: what was expected of it.
-struct What<'a> {
+/// The verb and target of a call. Displays as the expected outcome.
+struct Operation<'a> {
     verb: Verb,
     kind: &'a str,
     plural: &'a str,
@@ -519,8 +542,8 @@ struct What<'a> {
     node: Option<&'a str>,
 }
 
-impl<'a> What<'a> {
-    fn about(verb: Verb, object: &'a Manifest) -> Self {
+impl<'a> Operation<'a> {
+    fn for_manifest(verb: Verb, object: &'a Manifest) -> Self {
         Self {
             verb,
             kind: &object.resource.kind,
@@ -531,10 +554,10 @@ impl<'a> What<'a> {
         }
     }
 
-    fn of<K: Kind>(verb: Verb, namespace: Option<&'a str>, name: Option<&'a str>) -> Self {
+    fn for_kind<K: Kind>(verb: Verb, namespace: Option<&'a str>, name: Option<&'a str>) -> Self {
         let fixed = |text| match text {
             std::borrow::Cow::Borrowed(text) => text,
-            // Types that are known when this is compiled have names that are, too.
+            // Statically typed resources always have static names.
             std::borrow::Cow::Owned(_) => "objects",
         };
         Self {
@@ -548,7 +571,7 @@ impl<'a> What<'a> {
     }
 }
 
-impl fmt::Display for What<'_> {
+impl fmt::Display for Operation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.name {
             Some(name) => write!(f, "{} {name}", self.kind)?,
@@ -559,11 +582,11 @@ impl fmt::Display for What<'_> {
         }
         f.write_str(match self.verb {
             Verb::Apply => " applied",
-            Verb::Create => " made",
+            Verb::Create => " created",
             Verb::Get => " read",
             Verb::List => " listed",
             Verb::Delete | Verb::DeleteAll => " deleted",
-            Verb::Merge | Verb::MergeAsRead => " changed",
+            Verb::Merge | Verb::ConditionalMerge => " patched",
             Verb::Evict => " evicted",
         })
     }
@@ -572,30 +595,30 @@ impl fmt::Display for What<'_> {
 /// Why a call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Role-based access control, or credentials that are not accepted.
+    /// RBAC denied the call, or the credentials were rejected.
     Forbidden,
-    /// A ResourceQuota.
+    /// A ResourceQuota rejected the object.
     Quota,
-    /// Another admission rule of the cluster.
+    /// Another admission rule rejected the object.
     Refused,
-    /// The namespace is being removed.
+    /// The namespace is being deleted.
     NamespaceGone,
-    /// The object, as it was sent, is none.
+    /// The object is invalid.
     Invalid,
-    /// There is no such object, or no such kind.
+    /// The object or its kind does not exist.
     Missing,
-    /// Somebody else changed it meanwhile, or a precondition does not hold.
+    /// The object was modified concurrently, or a precondition does not hold.
     Conflict,
-    /// A disruption budget does not let the pod go.
+    /// A disruption budget forbids the eviction.
     EvictionRefused,
-    /// The server is there and cannot.
+    /// The server is reachable but cannot serve the request.
     Busy,
-    /// The server does not answer.
+    /// The server does not respond.
     Unreachable,
 }
 
 impl Cause {
-    /// The stable code of the finding.
+    /// Returns the stable finding code.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -612,125 +635,125 @@ impl Cause {
         }
     }
 
-    /// Whether the same call may succeed later.
+    /// Returns whether the same call may succeed later.
     #[must_use]
-    pub const fn may_pass(self) -> bool {
+    pub const fn is_transient(self) -> bool {
         matches!(self, Self::Busy | Self::Unreachable | Self::Conflict)
     }
 }
 
-/// A call that failed.
+/// A failed API call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{expected}: {words}")]
+#[error("{expected}: {message}")]
 pub struct Failure {
-    /// Why.
+    /// The cause of the failure.
     pub cause: Cause,
     /// The node that the object belongs to.
     pub node: Option<NodeName>,
-    /// What was expected.
+    /// The expected outcome.
     pub expected: String,
-    /// What the server, or the connection, said.
-    pub words: String,
-    /// The command that shows more.
-    pub look: String,
+    /// The error message from the server or the connection.
+    pub message: String,
+    /// A kubectl command that shows more.
+    pub diagnostic_command: String,
 }
 
 impl Failure {
-    /// As a finding of the run.
+    /// Converts the failure into an infrastructure error.
     #[must_use]
-    pub fn trouble(self) -> Trouble {
+    pub fn into_infra_error(self) -> InfraError {
         let Self {
             cause,
             node,
             expected,
-            words,
-            look,
+            message,
+            diagnostic_command: command,
         } = self;
-        Trouble {
+        InfraError {
             code: cause.code().to_owned(),
             node,
             expected,
-            seen: format!("{words}; `{look}` shows more"),
+            seen: format!("{message}; for details, run `{command}`"),
         }
     }
 }
 
-/// One try that failed.
-struct Refusal {
+/// One failed attempt.
+struct AttemptError {
     cause: Cause,
-    words: String,
-    /// When it may be tried again, at the earliest; `None`: never.
-    again: Option<Duration>,
+    message: String,
+    /// The minimum delay before a retry; `None`: do not retry.
+    retry_after: Option<Duration>,
 }
 
-impl Refusal {
-    fn of_connection(error: &kube::Error) -> Self {
-        let words = causes(error);
+impl AttemptError {
+    fn from_connection(error: &kube::Error) -> Self {
+        let message = error_chain(error);
         match error {
-            // A program that gets credentials failed, or has none.
+            // A credential plugin failed or returned no credentials.
             kube::Error::Auth(_) => Self {
                 cause: Cause::Forbidden,
-                words,
-                again: None,
+                message,
+                retry_after: None,
             },
             _ => Self {
                 cause: Cause::Unreachable,
-                words,
-                again: Some(Duration::ZERO),
+                message,
+                retry_after: Some(Duration::ZERO),
             },
         }
     }
 
-    /// The cause by status and words, as the API server of Kubernetes 1.33 to 1.37 gives them.
-    fn of_server(verb: Verb, status: StatusCode, wait: Option<Duration>, body: &[u8]) -> Self {
-        let said: Status = serde_json::from_slice(body).unwrap_or_default();
-        let message = match said.message.as_str() {
+    /// Classifies a response by status and message, as returned by Kubernetes 1.33 to 1.37.
+    fn from_response(verb: Verb, status: StatusCode, wait: Option<Duration>, body: &[u8]) -> Self {
+        let parsed: Status = serde_json::from_slice(body).unwrap_or_default();
+        let message = match parsed.message.as_str() {
             "" => String::from_utf8_lossy(body).trim().to_owned(),
             message => message.to_owned(),
         };
         let has = |needle: &str| message.contains(needle);
-        let details = said.details.as_ref();
-        let because = |reason: &str| details.is_some_and(|details| details.causes.iter().any(|c| c.reason == reason));
-        let asked = wait.or_else(|| {
+        let details = parsed.details.as_ref();
+        let has_cause = |reason: &str| details.is_some_and(|details| details.causes.iter().any(|c| c.reason == reason));
+        let requested_delay = wait.or_else(|| {
             let seconds = details.map_or(0, |details| details.retry_after_seconds);
             (seconds > 0).then(|| Duration::from_secs(seconds.into()))
         });
-        let passing = Some(asked.unwrap_or_default());
+        let transient = Some(requested_delay.unwrap_or_default());
         let writes = matches!(verb, Verb::Apply | Verb::Merge);
-        let (cause, again) = match status.as_u16() {
+        let (cause, retry_after) = match status.as_u16() {
             401 => (Cause::Forbidden, None),
-            // The quota's controller has not counted yet, the service account's has not made it yet: right after the namespace.
-            403 if has("status unknown for quota") => (Cause::Quota, passing),
-            403 if has("error looking up service account") => (Cause::Refused, passing),
+            // Right after a namespace is created, its quota status and service account may not exist yet.
+            403 if has("status unknown for quota") => (Cause::Quota, transient),
+            403 if has("error looking up service account") => (Cause::Refused, transient),
             403 if has("exceeded quota") || has("failed quota") => (Cause::Quota, None),
-            403 if because("NamespaceTerminating") || has("because it is being terminated") => {
+            403 if has_cause("NamespaceTerminating") || has("because it is being terminated") => {
                 (Cause::NamespaceGone, None)
             }
             403 if message.is_empty() || (has(" cannot ") && has(" resource ")) => (Cause::Forbidden, None),
             403 => (Cause::Refused, None),
             404 => (Cause::Missing, None),
             409 => (Cause::Conflict, writes.then_some(Duration::ZERO)),
-            429 if verb == Verb::Evict && because("DisruptionBudget") => (Cause::EvictionRefused, None),
-            429 => (Cause::Busy, passing),
+            429 if verb == Verb::Evict && has_cause("DisruptionBudget") => (Cause::EvictionRefused, None),
+            429 => (Cause::Busy, transient),
             500 if has("not declared in schema") => (Cause::Invalid, None),
-            500..=599 => (Cause::Busy, passing),
+            500..=599 => (Cause::Busy, transient),
             _ => (Cause::Invalid, None),
         };
         Self {
             cause,
-            words: format!("{} {message}", status.as_u16()).trim_end().to_owned(),
-            again,
+            message: format!("{} {message}", status.as_u16()).trim_end().to_owned(),
+            retry_after,
         }
     }
 }
 
-/// `Retry-After` in seconds (RFC 9110, 10.2.3); its other form, a date, is not used by API servers.
+/// Parses `Retry-After` in seconds (RFC 9110, 10.2.3). API servers do not use the date form.
 fn retry_after(headers: &http::HeaderMap) -> Option<Duration> {
     let seconds = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds))
 }
 
-/// A kubectl command line, for messages.
+/// Returns a kubectl command line, for use in messages.
 pub(super) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str) -> String {
     let context = context.iter().map(|context| format!(" --context {context}"));
     let namespace = namespace.iter().map(|namespace| format!(" -n {namespace}"));
@@ -742,7 +765,7 @@ pub(super) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str
 mod tests {
     use k8s_openapi::api::core::v1::Pod;
 
-    use super::super::mock::{Answer, server, status};
+    use super::super::mock::{MockResponse, server, status};
     use super::*;
 
     fn manifest(kind: &str, name: &str) -> Manifest {
@@ -771,13 +794,13 @@ mod tests {
         }
     }
 
-    fn ok() -> Answer {
-        Answer::Json(200, json!({}))
+    fn ok() -> MockResponse {
+        MockResponse::Json(200, json!({}))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_set_of_objects_is_applied_in_three_waves() {
-        let (client, seen) = server(|_| ok());
+    async fn objects_are_applied_in_three_phases() {
+        let (client, requests) = server(|_| ok());
         let objects = [
             manifest("StatefulSet", "a"),
             manifest("Secret", "a"),
@@ -785,11 +808,11 @@ mod tests {
             manifest("Service", "a"),
         ];
         Api::new(client).apply_manifests(&objects).await.unwrap();
-        let seen = seen.lock().unwrap().clone();
-        let mut paths: Vec<_> = seen.iter().map(|asked| asked.path.as_str()).collect();
+        let requests = requests.lock().unwrap().clone();
+        let mut paths: Vec<_> = requests.iter().map(|request| request.path.as_str()).collect();
         paths[1..3].sort_unstable();
         let query = "?&force=true&fieldManager=trialnet";
-        assert_eq!(seen[0].line(), "POST /api/v1/namespaces");
+        assert_eq!(requests[0].route(), "POST /api/v1/namespaces");
         assert_eq!(
             paths[1..],
             [
@@ -799,44 +822,45 @@ mod tests {
             ]
             .map(|path| format!("{path}{query}"))
         );
-        assert!(seen[1..].iter().all(|asked| asked.method == "PATCH"));
-        assert_eq!(seen[3].body["kind"], "StatefulSet");
+        assert!(requests[1..].iter().all(|request| request.method == "PATCH"));
+        assert_eq!(requests[3].body["kind"], "StatefulSet");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_namespace_of_somebody_else_is_never_taken_over() {
+    async fn foreign_namespace_is_never_taken_over() {
         for (labels, ours) in [
             (json!({ objects::MANAGED_BY: "trialnet", objects::RUN: "r" }), true),
             (json!({}), false),
         ] {
-            let there = json!({ "metadata": { "name": "trialnet-s-1", "labels": labels } });
-            let (client, seen) = server(move |asked| match asked.method.as_str() {
+            let existing = json!({ "metadata": { "name": "trialnet-s-1", "labels": labels } });
+            let (client, requests) = server(move |request| match request.method.as_str() {
                 "POST" => status(409, "AlreadyExists", "namespaces \"trialnet-s-1\" already exists"),
-                "GET" => Answer::Json(200, there.clone()),
+                "GET" => MockResponse::Json(200, existing.clone()),
                 _ => ok(),
             });
             let mut wanted = manifest("Namespace", "trialnet-s-1");
             wanted.value["metadata"]["labels"] = json!({ objects::MANAGED_BY: "trialnet", objects::RUN: "r" });
             let done = Api::new(client).apply_manifests(&[wanted]).await;
             assert_eq!(done.is_ok(), ours, "{done:?}");
-            let changed = seen.lock().unwrap().iter().any(|asked| asked.method == "PATCH");
+            let changed = requests.lock().unwrap().iter().any(|request| request.method == "PATCH");
             assert_eq!(changed, ours);
         }
     }
 
-    /// Applies one StatefulSet to a server that fails like this until the last time; the outcome, how often it was called, and the time.
-    async fn against(mut failures: Vec<Answer>) -> (Result<(), Trouble>, usize, Duration) {
+    /// Applies one StatefulSet to a server that returns `failures` and then succeeds. Returns the result, the number of
+    /// attempts and the elapsed time.
+    async fn apply_with_failures(mut failures: Vec<MockResponse>) -> (Result<(), InfraError>, usize, Duration) {
         failures.reverse();
-        let (client, seen) = server(move |_| failures.pop().unwrap_or_else(ok));
-        let begun = Instant::now();
+        let (client, requests) = server(move |_| failures.pop().unwrap_or_else(ok));
+        let started = Instant::now();
         let api = Api::new(client).in_context("kind-x");
         let result = api.apply_manifests(&[manifest("StatefulSet", "a")]).await;
-        let tries = seen.lock().unwrap().len();
-        (result, tries, begun.elapsed())
+        let attempts = requests.lock().unwrap().len();
+        (result, attempts, started.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_may_pass_is_tried_again() {
+    async fn transient_failures_are_retried() {
         for failure in [
             status(409, "Conflict", "the object has been modified"),
             status(500, "InternalError", "etcdserver: leader changed"),
@@ -847,37 +871,40 @@ mod tests {
                 "Forbidden",
                 "statefulsets \"a\" is forbidden: status unknown for quota: q, resources: pods",
             ),
-            Answer::Broken("connection refused"),
+            MockResponse::ConnectionError("connection refused"),
         ] {
-            let (result, tries, took) = against(vec![failure]).await;
-            assert_eq!((result, tries), (Ok(()), 2));
-            assert_eq!(took, FIRST_PAUSE);
+            let (result, attempts, took) = apply_with_failures(vec![failure]).await;
+            assert_eq!((result, attempts), (Ok(()), 2));
+            assert_eq!(took, INITIAL_BACKOFF);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_server_says_when_to_come_again() {
-        let (result, tries, took) = against(vec![Answer::Later(
+    async fn retry_after_is_respected() {
+        let (result, attempts, took) = apply_with_failures(vec![MockResponse::RetryAfter(
             429,
             "Too many requests, please try again later.",
             3,
         )])
         .await;
-        assert_eq!((result, tries, took), (Ok(()), 2, Duration::from_secs(3)));
-        // An hour is longer than the whole may take.
-        let (result, tries, took) = against(vec![Answer::Later(429, "Too many requests.", 3600)]).await;
-        let trouble = result.unwrap_err();
+        assert_eq!((result, attempts, took), (Ok(()), 2, Duration::from_secs(3)));
+        // An hour exceeds the overall timeout.
+        let (result, attempts, took) =
+            apply_with_failures(vec![MockResponse::RetryAfter(429, "Too many requests.", 3600)]).await;
+        let error = result.unwrap_err();
         assert_eq!(
-            (trouble.code.as_str(), tries, took),
+            (error.code.as_str(), attempts, took),
             ("infra/cluster-busy", 1, Duration::ZERO)
         );
-        assert!(trouble.seen.starts_with("429 Too many requests.;"), "{trouble}");
+        assert!(error.seen.starts_with("429 Too many requests.;"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_cannot_pass_is_not_tried_again() {
-        let rbac = "statefulsets.apps \"a\" is forbidden: User \"ci\" cannot patch resource \"statefulsets\" in API group \"apps\" in the namespace \"n\"";
-        let quota = "statefulsets.apps \"a\" is forbidden: exceeded quota: run, requested: count/statefulsets.apps=1, used: 1, limited: 1";
+    async fn permanent_failures_are_not_retried() {
+        let rbac = "statefulsets.apps \"a\" is forbidden: User \"ci\" cannot patch resource \"statefulsets\" in API \
+                    group \"apps\" in the namespace \"n\"";
+        let quota = "statefulsets.apps \"a\" is forbidden: exceeded quota: run, requested: count/statefulsets.apps=1, \
+                     used: 1, limited: 1";
         for (failure, code) in [
             (status(403, "Forbidden", rbac), "infra/cluster-forbidden"),
             (status(401, "Unauthorized", "Unauthorized"), "infra/cluster-forbidden"),
@@ -912,39 +939,39 @@ mod tests {
                 "infra/object-invalid",
             ),
         ] {
-            let (result, tries, _) = against(vec![failure]).await;
-            let trouble = result.unwrap_err();
-            assert_eq!((trouble.code.as_str(), tries), (code, 1));
-            assert_eq!(trouble.expected, "StatefulSet a in trialnet-s-1 applied");
-            assert_eq!(trouble.node.as_deref(), Some("a"));
-            assert!(trouble.seen.contains("`kubectl --context kind-x"), "{trouble}");
+            let (result, attempts, _) = apply_with_failures(vec![failure]).await;
+            let error = result.unwrap_err();
+            assert_eq!((error.code.as_str(), attempts), (code, 1));
+            assert_eq!(error.expected, "StatefulSet a in trialnet-s-1 applied");
+            assert_eq!(error.node.as_deref(), Some("a"));
+            assert!(error.seen.contains("`kubectl --context kind-x"), "{error}");
             assert!(trialnet_model::codes::find(code).is_some(), "{code}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_hangs_or_refuses_for_ever_is_left_in_time() {
-        let (client, seen) = server(|_| Answer::Hangs);
-        let begun = Instant::now();
+    async fn unresponsive_server_times_out() {
+        let (client, requests) = server(|_| MockResponse::Hangs);
+        let started = Instant::now();
         let failure = Api::new(client).get::<Namespace>(None, "n").await.unwrap_err();
         assert_eq!(failure.cause, Cause::Unreachable);
-        assert!(failure.words.starts_with("no answer within "), "{failure}");
-        assert_eq!(seen.lock().unwrap().len(), 2);
-        assert!(begun.elapsed() <= WHOLE_LIMIT, "{:?}", begun.elapsed());
+        assert!(failure.message.starts_with("no response within "), "{failure}");
+        assert_eq!(requests.lock().unwrap().len(), 2);
+        assert!(started.elapsed() <= TOTAL_TIMEOUT, "{:?}", started.elapsed());
 
-        let (client, seen) = server(|_| Answer::Broken("connection refused"));
-        let begun = Instant::now();
+        let (client, requests) = server(|_| MockResponse::ConnectionError("connection refused"));
+        let started = Instant::now();
         let failure = Api::new(client).list::<Pod>(Some("n"), "").await.unwrap_err();
         assert_eq!(failure.cause, Cause::Unreachable);
-        assert!(failure.words.contains("connection refused"), "{failure}");
-        assert!(begun.elapsed() <= WHOLE_LIMIT, "{:?}", begun.elapsed());
-        let tries = seen.lock().unwrap().len();
-        assert!((5..12).contains(&tries), "{tries}");
+        assert!(failure.message.contains("connection refused"), "{failure}");
+        assert!(started.elapsed() <= TOTAL_TIMEOUT, "{:?}", started.elapsed());
+        let attempts = requests.lock().unwrap().len();
+        assert!((5..12).contains(&attempts), "{attempts}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_there_is_an_answer() {
-        let (client, seen) = server(|_| status(404, "NotFound", "not found"));
+    async fn not_found_is_not_an_error() {
+        let (client, requests) = server(|_| status(404, "NotFound", "not found"));
         let api = Api::new(client);
         assert_eq!(api.get::<Namespace>(None, "n").await, Ok(None));
         assert_eq!(
@@ -952,11 +979,11 @@ mod tests {
             Ok(false)
         );
         assert_eq!(api.merge::<Namespace>(None, "n", &json!({})).await, Ok(false));
-        let lines: Vec<_> = seen
+        let lines: Vec<_> = requests
             .lock()
             .unwrap()
             .iter()
-            .map(super::super::mock::Asked::line)
+            .map(super::super::mock::MockRequest::route)
             .collect();
         assert_eq!(
             lines,
@@ -969,21 +996,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refused_eviction_is_told_from_a_busy_server() {
+    async fn refused_eviction_is_distinguished_from_busy_server() {
         let budget = json!({
             "kind": "Status", "code": 429, "reason": "TooManyRequests",
             "message": "Cannot evict pod as it would violate the pod's disruption budget.",
             "details": { "causes": [{ "reason": "DisruptionBudget", "message": "needs 3 healthy pods and has 3 currently" }] },
         });
-        let mut answers = vec![Answer::Json(201, json!({})), Answer::Json(429, budget)];
-        let (client, seen) = server(move |_| answers.pop().unwrap());
+        let mut responses = vec![MockResponse::Json(201, json!({})), MockResponse::Json(429, budget)];
+        let (client, requests) = server(move |_| responses.pop().unwrap());
         let api = Api::new(client);
         let refused = api.evict("n", "p-0", Some("u"), Some(Ms(1500))).await.unwrap_err();
         assert_eq!(refused.cause, Cause::EvictionRefused);
         assert_eq!(api.evict("n", "p-0", Some("u"), Some(Ms(1500))).await, Ok(()));
-        let seen = seen.lock().unwrap();
-        assert_eq!(seen[0].line(), "POST /api/v1/namespaces/n/pods/p-0/eviction");
-        let options = &seen[0].body["deleteOptions"];
+        let requests = requests.lock().unwrap();
+        assert_eq!(requests[0].route(), "POST /api/v1/namespaces/n/pods/p-0/eviction");
+        let options = &requests[0].body["deleteOptions"];
         assert_eq!(
             options,
             &json!({ "preconditions": { "uid": "u" }, "gracePeriodSeconds": 2 })

@@ -1,25 +1,26 @@
-//! Which pods of somebody else a run strikes, as it tells other runs: an agent does to a pod what one run says, and the next one's word would replace that.
+//! Declares which attached pods a run targets. Two runs must not target the same pod, because a node agent would
+//! overwrite one run's faults with the other's.
 //!
-//! It stands in an annotation of the run's own namespace, which is there before the run enters itself with the agents. So of two runs at least the one that
-//! enters later sees the other; both may, where they begin at the same moment.
+//! The claim is an annotation on the run's own namespace, which exists before the run registers with the agents. So the
+//! later of two runs always sees the earlier one; if they start at the same time, each may see the other.
 
 use std::time::{Duration, SystemTime};
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Attach, labels};
 
 use super::api::{Api, Failure};
-use super::gc::{self, over};
-use super::packets;
+use super::gc::{self, has_expired};
+use super::node_agents;
 use super::watch::Pod;
 
-/// The annotation of a run's namespace with its [`Claim`], as JSON.
-pub const STRIKES: &str = "trialnet.dev/strikes";
+/// The namespace annotation that holds a run's [`Claim`] as JSON.
+pub const CLAIM_ANNOTATION: &str = "trialnet.dev/strikes";
 
-/// The pods of a namespace that one of these selectors selects.
+/// The pods in a namespace that match any of the selectors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     namespace: String,
@@ -27,7 +28,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// All pods that are nodes.
+    /// Returns the claim on all pods that `attach` selects.
     #[must_use]
     pub fn of(attach: &Attach) -> Self {
         let whole = attach.selector.as_str();
@@ -46,17 +47,17 @@ impl Claim {
         }
     }
 
-    /// As the annotation has it.
+    /// Returns the annotation value.
     ///
     /// # Panics
-    /// Never: it is made of texts.
+    /// Never: the claim contains only strings.
     #[must_use]
-    pub fn text(&self) -> String {
-        serde_json::to_string(self).expect("texts are JSON")
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("strings serialize to JSON")
     }
 
-    /// One of these pods, which are its own, that another one selects too: its name.
-    fn shared<'a>(&self, other: &Self, own: &'a [Pod]) -> Option<&'a str> {
+    /// Returns the name of one of this claim's pods (`own`) that `other` also selects.
+    fn overlapping_pod<'a>(&self, other: &Self, own: &'a [Pod]) -> Option<&'a str> {
         let selectors: Vec<_> = (other.selectors.iter())
             .filter_map(|selector| labels::parse(selector).ok())
             .collect();
@@ -66,30 +67,38 @@ impl Claim {
     }
 }
 
-/// Sees that no other run that is entered with the agents strikes any of these pods, which the claim is of.
+/// Checks that no other run registered with the node agents targets any of the claimed pods (`own`).
 ///
 /// # Errors
-/// `infra/found-pods` with the pod and the other run; what the API server refuses.
-pub async fn alone(api: &Api, run: &str, claim: &Claim, own: &[Pod]) -> Result<(), Trouble> {
-    for (other, namespace) in packets::runs(api).await.map_err(Failure::trouble)? {
+/// `infra/found-pods`, naming the pod and the other run; or an API error.
+pub async fn ensure_exclusive(api: &Api, run: &str, claim: &Claim, own: &[Pod]) -> Result<(), InfraError> {
+    for (other, namespace) in node_agents::registered_runs(api)
+        .await
+        .map_err(Failure::into_infra_error)?
+    {
         if other == run {
             continue;
         }
-        let there = api.get::<Namespace>(None, &namespace).await.map_err(Failure::trouble)?;
-        let Some(there) = there.filter(|there| there.metadata.deletion_timestamp.is_none()) else {
+        let existing = api
+            .get::<Namespace>(None, &namespace)
+            .await
+            .map_err(Failure::into_infra_error)?;
+        let Some(existing) = existing.filter(|existing| existing.metadata.deletion_timestamp.is_none()) else {
             continue;
         };
-        // One that nobody renews any more strikes nobody.
-        let lost = gc::expiry(&there).is_some_and(|expires| over(expires, SystemTime::now(), Duration::ZERO));
-        let theirs = there.annotations().get(STRIKES).filter(|_| !lost);
+        // An expired run has no active faults.
+        let expired =
+            gc::expiry(&existing).is_some_and(|expires| has_expired(expires, SystemTime::now(), Duration::ZERO));
+        let theirs = existing.annotations().get(CLAIM_ANNOTATION).filter(|_| !expired);
         let theirs = theirs.and_then(|text| serde_json::from_str::<Claim>(text).ok());
-        if let Some(pod) = theirs.and_then(|theirs| claim.shared(&theirs, own)) {
-            return Err(trouble(
+        if let Some(pod) = theirs.and_then(|theirs| claim.overlapping_pod(&theirs, own)) {
+            return Err(infra_error(
                 "infra/found-pods",
-                format!("pods in {} that no other run strikes", claim.namespace),
+                format!("pods in {} that no other run targets", claim.namespace),
                 format!(
-                    "{pod} is struck by run {other} (its own namespace is {namespace}), and neither could tell its faults from the other's; start again when \
-                     that is over, or leave the faults out; if nothing of it runs any more, `trialnet gc` removes it once it has expired"
+                    "{pod} is targeted by run {other} (namespace {namespace}), and the two runs' faults would be \
+                     indistinguishable; retry when that run has finished, or remove the faults; if that run is dead, \
+                     `trialnet gc` removes it after it expires"
                 ),
             ));
         }
@@ -100,13 +109,13 @@ pub async fn alone(api: &Api, run: &str, claim: &Claim, own: &[Pod]) -> Result<(
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use trialnet_model::Part;
+    use trialnet_model::AttachGroup;
 
-    use super::super::mock::{Answer, server, status};
+    use super::super::mock::{MockResponse, server, status};
     use super::*;
 
     fn attach(namespace: &str, selector: &str, parts: &[&str]) -> Attach {
-        let part = |selector: &&str| Part {
+        let part = |selector: &&str| AttachGroup {
             selector: (*selector).to_owned(),
             nodes: Vec::new(),
         };
@@ -118,24 +127,24 @@ mod tests {
         }
     }
 
-    /// What a run is told while another one, with this claim and this expiry, is entered as well.
-    async fn told(other: &Claim, expires: &str, ending: bool) -> Result<(), Trouble> {
-        let mut theirs: Value = json!({ "metadata": { "name": "trialnet-b", "annotations": { STRIKES: other.text(),
+    /// Checks a run's claim while another run with the given claim and expiry is registered.
+    async fn check_against(other: &Claim, expires: &str, terminating: bool) -> Result<(), InfraError> {
+        let mut theirs: Value = json!({ "metadata": { "name": "trialnet-b", "annotations": { CLAIM_ANNOTATION: other.to_json(),
             "trialnet.dev/expires": expires } } });
-        if ending {
+        if terminating {
             theirs["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         }
-        let (client, _) = server(move |asked| match asked.line().as_str() {
-            "GET /api/v1/namespaces/trialnet-system" => Answer::Json(
+        let (client, _) = server(move |request| match request.route().as_str() {
+            "GET /api/v1/namespaces/trialnet-system" => MockResponse::Json(
                 200,
                 json!({ "metadata": { "name": "trialnet-system",
                     "labels": { "app.kubernetes.io/managed-by": "trialnet", "trialnet.dev/agents": "true" },
                     "annotations": { "run.trialnet.dev/a": "trialnet-a", "run.trialnet.dev/b": "trialnet-b",
                         "run.trialnet.dev/c": "trialnet-c" } } }),
             ),
-            "GET /api/v1/namespaces/trialnet-b" => Answer::Json(200, theirs.clone()),
+            "GET /api/v1/namespaces/trialnet-b" => MockResponse::Json(200, theirs.clone()),
             "GET /api/v1/namespaces/trialnet-c" => status(404, "NotFound", ""),
-            other => panic!("asked for {other}"),
+            other => panic!("unexpected request {other}"),
         });
         let pod = |name: &str, role: &str| {
             let labels = [("app", "tm"), ("role", role)];
@@ -147,26 +156,26 @@ mod tests {
         };
         let pods = [pod("tm-0", "validator"), pod("watcher-x", "full")];
         let own = Claim::of(&attach("chain", "app=tm", &[]));
-        alone(&Api::new(client), "a", &own, &pods).await
+        ensure_exclusive(&Api::new(client), "a", &own, &pods).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn two_runs_never_strike_the_same_pod() {
+    async fn two_runs_never_target_the_same_pod() {
         let later = "2999-01-01T00:00:00Z";
         let full = Claim::of(&attach("chain", "app=tm", &["role=full", "role=seed"]));
-        let refused = told(&full, later, false).await.unwrap_err();
+        let refused = check_against(&full, later, false).await.unwrap_err();
         assert_eq!(refused.code, "infra/found-pods");
         assert!(
-            refused.seen.contains("watcher-x is struck by run b") && refused.seen.contains("trialnet-b"),
+            refused.seen.contains("watcher-x is targeted by run b") && refused.seen.contains("trialnet-b"),
             "{refused}"
         );
-        // A run that is lost or over is in nobody's way, nor is one of other pods.
-        told(&full, "2026-01-01T00:00:00Z", false).await.unwrap();
-        told(&full, later, true).await.unwrap();
-        told(&Claim::of(&attach("chain", "app=tm", &["role=seed"])), later, false)
+        // Runs that are expired, terminating, or target other pods do not conflict.
+        check_against(&full, "2026-01-01T00:00:00Z", false).await.unwrap();
+        check_against(&full, later, true).await.unwrap();
+        check_against(&Claim::of(&attach("chain", "app=tm", &["role=seed"])), later, false)
             .await
             .unwrap();
-        told(&Claim::of(&attach("other", "", &["app=tm"])), later, false)
+        check_against(&Claim::of(&attach("other", "", &["app=tm"])), later, false)
             .await
             .unwrap();
     }

@@ -1,4 +1,5 @@
-//! Programs of this machine that trialnet calls: kind, docker, minikube. Each call has a limit, ends when it is given up, and its words stand in the trouble.
+//! Runs external commands on the host (kind, docker, minikube). Each command has a timeout and is killed when its
+//! future is dropped. Errors include its stderr.
 
 use std::fs::File;
 use std::io;
@@ -8,52 +9,52 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use trialnet_agent::RUN_VARIABLE;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 
-/// So much of what a program says of its failure is shown.
-const SHOWN: usize = 2000;
+/// How many trailing characters of stderr an error includes.
+const STDERR_TAIL: usize = 2000;
 
-/// A call of a program.
+/// An invocation of an external command.
 #[derive(Clone, Debug)]
-pub(super) struct Call<'a> {
-    /// The code of the trouble that its failure is.
+pub(super) struct Invocation<'a> {
+    /// The error code to report if the command fails.
     pub code: &'static str,
-    /// A name on PATH.
+    /// The binary's name on PATH.
     pub program: &'a str,
-    /// Its arguments.
+    /// The arguments.
     pub args: Vec<String>,
-    /// How long it may take.
-    pub limit: Duration,
-    /// The run that it belongs to, by which it is found when trialnet is gone.
+    /// The timeout.
+    pub timeout: Duration,
+    /// The ID of the run that owns the process, used to find it if trialnet dies.
     pub run: Option<&'a str>,
 }
 
-impl<'a> Call<'a> {
-    pub(super) fn new(code: &'static str, program: &'a str, args: &[&str], limit: Duration) -> Self {
+impl<'a> Invocation<'a> {
+    pub(super) fn new(code: &'static str, program: &'a str, args: &[&str], timeout: Duration) -> Self {
         Self {
             code,
             program,
             args: args.iter().map(|arg| (*arg).to_owned()).collect(),
-            limit,
+            timeout,
             run: None,
         }
     }
 
-    /// The same, as a process of a run: whoever ends that ends it and what it has started.
-    pub(super) fn of_run(self, run: &'a str) -> Self {
+    /// Marks the process as part of a run, so that the run's cleanup kills it and its children.
+    pub(super) fn for_run(self, run: &'a str) -> Self {
         Self { run: Some(run), ..self }
     }
 
-    /// Its standard output.
-    pub(super) async fn output(self) -> Result<String, Trouble> {
+    /// Runs the command and returns its stdout.
+    pub(super) async fn output(self) -> Result<String, InfraError> {
         self.run(Stdio::null(), |_| None).await
     }
 
-    /// Its standard output; `write` is what it reads.
-    pub(super) async fn feed(
+    /// Runs the command with `write` supplying its stdin, and returns its stdout.
+    pub(super) async fn output_with_stdin(
         self,
         write: impl FnOnce(File) -> io::Result<()> + Send + 'static,
-    ) -> Result<String, Trouble> {
+    ) -> Result<String, InfraError> {
         self.run(Stdio::piped(), |child| {
             let stdin = child.stdin.take()?.into_owned_fd();
             Some(tokio::task::spawn_blocking(move || write(File::from(stdin?))))
@@ -65,23 +66,23 @@ impl<'a> Call<'a> {
         self,
         stdin: Stdio,
         feeder: impl FnOnce(&mut Child) -> Option<tokio::task::JoinHandle<io::Result<()>>>,
-    ) -> Result<String, Trouble> {
+    ) -> Result<String, InfraError> {
         let Self {
             code,
             program,
             args,
-            limit,
+            timeout,
             run,
         } = self;
-        let expected = format!("`{program} {}` ends well", args.join(" "));
-        let failed = |seen: String| trouble(code, expected.clone(), seen);
+        let expected = format!("`{program} {}` succeeds", args.join(" "));
+        let failed = |observed: String| infra_error(code, expected.clone(), observed);
         let mut child = Command::new(program)
             .args(&args)
             .envs(run.map(|run| (RUN_VARIABLE, run)))
             .stdin(stdin)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // A Ctrl-C is for trialnet to act upon.
+            // A separate process group, so that only trialnet receives Ctrl-C.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -92,7 +93,7 @@ impl<'a> Call<'a> {
         let feeder = feeder(&mut child);
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let (mut stdout, mut stderr) = (child.stdout.take(), child.stderr.take());
-        let ended = tokio::time::timeout(limit, async {
+        let ended = tokio::time::timeout(timeout, async {
             let read_out = async {
                 if let Some(stdout) = &mut stdout {
                     stdout.read_to_end(&mut out).await.ok();
@@ -111,21 +112,21 @@ impl<'a> Call<'a> {
             (status, fed)
         })
         .await;
-        let words = |prefix: String| {
-            let said = String::from_utf8_lossy(&err);
-            let said = said.trim();
-            let cut = said.char_indices().rev().nth(SHOWN).map_or(0, |(at, _)| at);
-            if said.is_empty() {
+        let with_stderr = |prefix: String| {
+            let text = String::from_utf8_lossy(&err);
+            let text = text.trim();
+            let cut = text.char_indices().rev().nth(STDERR_TAIL).map_or(0, |(at, _)| at);
+            if text.is_empty() {
                 prefix
             } else {
-                format!("{prefix}: {}", &said[cut..])
+                format!("{prefix}: {}", &text[cut..])
             }
         };
         match ended {
-            Err(_) => Err(failed(words(format!("it did not end within {}s", limit.as_secs())))),
+            Err(_) => Err(failed(with_stderr(format!("timed out after {}s", timeout.as_secs())))),
             Ok((Err(error), _)) => Err(failed(error.to_string())),
-            Ok((Ok(status), _)) if !status.success() => Err(failed(words(status.to_string()))),
-            Ok((_, Err(error))) => Err(failed(words(format!("its input failed: {error}")))),
+            Ok((Ok(status), _)) if !status.success() => Err(failed(with_stderr(status.to_string()))),
+            Ok((_, Err(error))) => Err(failed(with_stderr(format!("could not write its stdin: {error}")))),
             Ok(_) => Ok(String::from_utf8_lossy(&out).into_owned()),
         }
     }
@@ -137,32 +138,32 @@ mod tests {
 
     use super::*;
 
-    fn sh(script: &str, limit: Duration) -> Call<'static> {
-        Call::new("infra/image-load", "sh", &["-c", script], limit)
+    fn sh(script: &str, timeout: Duration) -> Invocation<'static> {
+        Invocation::new("infra/image-load", "sh", &["-c", script], timeout)
     }
 
     const LONG: Duration = HANG_GUARD.duration();
 
     #[tokio::test]
-    async fn what_a_program_says_is_kept() {
+    async fn output_and_stderr_are_captured() {
         assert_eq!(sh("echo here; echo aside >&2", LONG).output().await.unwrap(), "here\n");
-        let trouble = sh("echo why >&2; exit 3", LONG).output().await.unwrap_err();
-        assert_eq!(trouble.code, "infra/image-load");
-        assert_eq!(trouble.seen, "exit status: 3: why");
-        assert!(trouble.expected.starts_with("`sh -c echo why"), "{trouble}");
+        let error = sh("echo why >&2; exit 3", LONG).output().await.unwrap_err();
+        assert_eq!(error.code, "infra/image-load");
+        assert_eq!(error.seen, "exit status: 3: why");
+        assert!(error.expected.starts_with("`sh -c echo why"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_program_that_is_missing_is_named() {
-        let call = Call::new("infra/image-load", "no-such-program-anywhere", &[], LONG);
-        let trouble = call.output().await.unwrap_err();
-        assert_eq!(trouble.seen, "no-such-program-anywhere is not on PATH; install it");
+    async fn missing_binary_is_named() {
+        let call = Invocation::new("infra/image-load", "no-such-program-anywhere", &[], LONG);
+        let error = call.output().await.unwrap_err();
+        assert_eq!(error.seen, "no-such-program-anywhere is not on PATH; install it");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_program_that_does_not_end_is_ended() {
-        let folder = tempfile::tempdir().unwrap();
-        let pid = folder.path().join("pid");
+    async fn command_is_killed_on_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let pid = dir.path().join("pid");
         let script = format!("echo waiting >&2; echo $$ > {}; exec sleep 600", pid.display());
         // The paused clock stands still while a blocking task runs, so the timeout waits for the script to start.
         let started = tokio::task::spawn_blocking({
@@ -174,40 +175,40 @@ mod tests {
                 }
             }
         });
-        let trouble = sh(&script, Duration::from_secs(1)).output().await.unwrap_err();
-        assert_eq!(trouble.seen, "it did not end within 1s: waiting");
+        let error = sh(&script, Duration::from_secs(1)).output().await.unwrap_err();
+        assert_eq!(error.seen, "timed out after 1s: waiting");
         started.await.unwrap();
         tokio::time::resume();
         let process = std::path::Path::new("/proc").join(std::fs::read_to_string(pid).unwrap().trim());
         let gone = async {
-            let mut looks = tokio::time::interval(Duration::from_millis(20));
-            // As a zombie at most, until the runtime has asked for its end.
+            let mut polls = tokio::time::interval(Duration::from_millis(20));
+            // The process may remain as a zombie until the runtime reaps it.
             while std::fs::read_to_string(process.join("cmdline")).is_ok_and(|line| !line.is_empty()) {
-                looks.tick().await;
+                polls.tick().await;
             }
         };
         tokio::time::timeout(LONG, gone).await.expect("the process is gone");
     }
 
     #[tokio::test]
-    async fn a_program_is_fed() {
+    async fn stdin_is_written() {
         use std::io::Write as _;
         let counted = sh("wc -c", LONG)
-            .feed(|mut out| out.write_all(&[7; 1 << 20]))
+            .output_with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
             .await
             .unwrap();
         assert_eq!(counted.trim(), "1048576");
-        let trouble = sh("exec <&-; echo full >&2; exit 1", LONG)
-            .feed(|mut out| out.write_all(&[7; 1 << 20]))
+        let error = sh("exec <&-; echo full >&2; exit 1", LONG)
+            .output_with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
             .await;
         assert!(
-            trouble.unwrap_err().seen.ends_with("full"),
-            "the program's words go before those of the pipe"
+            error.unwrap_err().seen.ends_with("full"),
+            "the command's stderr takes precedence over the pipe error"
         );
-        let trouble = sh("cat > /dev/null", LONG)
-            .feed(|_| Err(io::Error::other("changed")))
+        let error = sh("cat > /dev/null", LONG)
+            .output_with_stdin(|_| Err(io::Error::other("changed")))
             .await
             .unwrap_err();
-        assert_eq!(trouble.seen, "its input failed: changed");
+        assert_eq!(error.seen, "could not write its stdin: changed");
     }
 }

@@ -1,7 +1,8 @@
-//! The line to a supervisor: one connection that is made again whenever it breaks, over containers and pods.
+//! The control connection to a supervisor. It reconnects automatically, across container restarts and pod replacements.
 //!
-//! What is asked while the line is down waits for it, as long as the asker does. Every question but [`Ask::Crash`] may be asked twice, so
-//! those that were under way when the line broke are asked again. Events are numbered by the supervisor; none is lost or told twice.
+//! Requests made while disconnected wait until the connection is back or the caller gives up. All requests except
+//! [`SupervisorRequest::Crash`] are idempotent, so those in flight are resent after a reconnect. The supervisor numbers
+//! its events, so each is delivered exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,35 +14,36 @@ use tokio::io::{AsyncBufReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-use trialnet_agent::supervise::protocol::{Ask, Call, PROTOCOL, Reply, Said};
-use trialnet_chain::endpoint::Bytes;
-use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_agent::supervise::protocol::{Call, PROTOCOL, Reply, SupervisorMessage, SupervisorRequest};
+use trialnet_chain::endpoint::ByteStream;
+use trialnet_model::error::{InfraError, node_infra_error};
 use trialnet_model::link::LinkShape;
-use trialnet_model::record::{NodeEvent, Record, Silence, json_line};
+use trialnet_model::record::{NodeEvent, Record, RpcFailure, json_line};
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Stress};
 
-/// Between two tries to connect.
-const AGAIN: Duration = Duration::from_millis(100);
-/// How long a busy cluster may take to make the line again while somebody waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long a supervisor may take to say who it is.
-const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// The id of what is asked without anybody waiting for the answer.
-const STANDING: u64 = 1;
-/// The signal of a process whose pod went away: nobody heard how it ended, and SIGKILL is what the kubelet ends with.
+/// Delay between connection attempts.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// How long a request waits for a busy cluster to re-establish the connection.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the supervisor's handshake response.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The ID of requests whose response is ignored.
+const NO_REPLY_ID: u64 = 1;
+/// The signal reported for a process whose pod disappeared. The real exit status is unknown, and the kubelet's last
+/// resort is SIGKILL.
 const SIGKILL: i32 = 9;
 
-/// Connects to the supervisor of the pod that there is now; gives the pod's UID with the connection, or why there is none, as
-/// [`super::tunnel::connect`] does.
+/// Connects to the supervisor in the current pod. Returns the pod's UID and the connection, or the same errors as
+/// [`super::port_forward::connect`].
 pub type Connect =
-    Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn Bytes>), (Silence, String)>> + Send + Sync>;
+    Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn ByteStream>), (RpcFailure, String)>> + Send + Sync>;
 
 /// Awaited before an exit that trialnet did not request is recorded, so that its cause can be recorded first. The
 /// argument is the UID of the pod if the supervisor terminated the process, as it does when its container is stopped.
 pub type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Whom a line leads to.
+/// The supervisor at the other end of a control connection.
 #[derive(Clone)]
 pub struct Peer {
     /// The node.
@@ -60,64 +62,64 @@ impl std::fmt::Debug for Peer {
     }
 }
 
-/// What is known of the process at the other end.
+/// The state of the connection and the supervised process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
-    /// Whether the line is up.
+pub struct ControlStatus {
+    /// Whether the connection is up.
     pub connected: bool,
-    /// Whether it ever was.
-    pub met: bool,
-    /// The UID of the pod that it led to last.
+    /// Whether the connection has ever been up.
+    pub ever_connected: bool,
+    /// The UID of the most recently connected pod.
     pub pod: String,
-    /// Why it is down, if it is.
-    pub why: String,
-    /// It is down, and nothing is known against its being made again: somebody is there, and the cluster is busy.
-    pub opens: bool,
-    /// The last process that was started.
+    /// The reason why the connection is down, if it is.
+    pub reason: String,
+    /// Whether the connection is down but expected to come up: the pod exists, and the cluster is busy.
+    pub connecting: bool,
+    /// The PID of the most recently started process.
     pub pid: Option<u32>,
-    /// Over all pods of the node.
+    /// The process generation, counted across all of the node's pods.
     pub generation: u32,
-    /// As the supervisor last said.
-    pub runs: bool,
+    /// Whether the process is running, according to the supervisor's last event.
+    pub running: bool,
 }
 
-/// A line to a supervisor. Dropping it ends it.
+/// A control connection to a supervisor. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Control {
     peer: Peer,
     calls: mpsc::UnboundedSender<Pending>,
-    view: watch::Receiver<View>,
+    view: watch::Receiver<ControlStatus>,
     shared: Arc<Shared>,
     task: AbortHandle,
 }
 
-/// What the line knows of what was asked.
+/// State that is derived from past requests and shared with the connection task.
 #[derive(Debug, Default)]
 struct Shared {
-    /// The pod is about to be removed by order.
-    doomed: AtomicBool,
+    /// Whether a step is about to delete the pod.
+    deletion_expected: AtomicBool,
     /// A request that ends the process was sent since its last start.
     exit_requested: AtomicBool,
-    /// What the links have to be, once that is known: a new pod begins with clear ones, a new container with what the one before it was
-    /// told.
+    /// The desired link state, once set. A new pod starts without link faults; a new container inherits those of its
+    /// predecessor.
     shapes: Mutex<Option<Vec<LinkShape>>>,
-    /// What has to be used beside the program, once that is known: a new container begins without any of it.
+    /// The desired stressors, once set. A new container starts without any.
     stress: Mutex<Option<BTreeMap<String, Stress>>>,
 }
 
 impl Shared {
-    /// What is asked holds until something else is asked, also for containers that are yet to come.
-    fn stands(&self, ask: &Ask) {
-        if let Ask::Shape(shapes) = ask {
+    /// Stores desired state from a request, so that it can be replayed to future containers.
+    fn remember(&self, request: &SupervisorRequest) {
+        if let SupervisorRequest::Shape(shapes) = request {
             *lock(&self.shapes) = Some(shapes.clone());
         }
-        if let Ask::Stress(wanted) = ask {
+        if let SupervisorRequest::Stress(wanted) = request {
             *lock(&self.stress) = Some(wanted.clone());
         }
     }
 
-    /// Another container is there: what the one before it was to suffer alone is over.
-    fn drop_what_ended(&self) {
+    /// Drops the faults that were limited to the previous container.
+    fn drop_container_faults(&self) {
         if let Some(shapes) = lock(&self.shapes).as_mut() {
             shapes.retain(|shape| !shape.drops);
         }
@@ -129,32 +131,32 @@ impl Shared {
 
 #[derive(Debug)]
 struct Pending {
-    ask: Ask,
-    reply: oneshot::Sender<Result<Reply, Trouble>>,
+    request: SupervisorRequest,
+    reply: oneshot::Sender<Result<Reply, InfraError>>,
 }
 
 impl Control {
-    /// Opens the line; what happens to the process goes to `records`.
+    /// Opens the connection. Process events are sent to `records`.
     #[must_use]
     pub fn open(peer: Peer, connect: Connect, records: mpsc::UnboundedSender<Record>) -> Self {
         let (calls, inbox) = mpsc::unbounded_channel();
-        let (say, view) = watch::channel(View::default());
+        let (status_sender, view) = watch::channel(ControlStatus::default());
         let shared = Arc::new(Shared::default());
-        let line = Line {
+        let connection = Connection {
             peer: peer.clone(),
-            view: say,
+            view: status_sender,
             shared: Arc::clone(&shared),
             records,
             inbox,
             pending: BTreeMap::new(),
-            next: STANDING + 1,
+            next: NO_REPLY_ID + 1,
             pod: String::new(),
             container: 0,
-            after: 0,
+            last_event: 0,
             offset: 0,
-            heard: BTreeSet::new(),
+            reported_errors: BTreeSet::new(),
         };
-        let task = tokio::spawn(Box::pin(line.run(connect))).abort_handle();
+        let task = tokio::spawn(Box::pin(connection.run(connect))).abort_handle();
         Self {
             peer,
             calls,
@@ -164,111 +166,119 @@ impl Control {
         }
     }
 
-    /// Asks, and waits for the answer at most for `limit`, the time until the line is up included; longer where it is a busy cluster that has not made
-    /// the line yet.
+    /// Sends a request and waits up to `limit` for the response, including the time to connect. Waits longer while a
+    /// busy cluster is still establishing the connection.
     ///
     /// # Errors
-    /// The supervisor's own, or `infra/supervisor-silent`.
-    pub async fn ask(&self, ask: Ask, limit: Duration) -> Result<Reply, Trouble> {
-        self.ask_until(ask, limit, limit.max(PATIENCE)).await
+    /// The supervisor's error, or `infra/supervisor-silent`.
+    pub async fn request(&self, request: SupervisorRequest, timeout: Duration) -> Result<Reply, InfraError> {
+        self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT))
+            .await
     }
 
-    /// The same, but not a moment longer than `limit`.
+    /// Sends a request and waits at most `limit`, even if the cluster is busy.
     ///
     /// # Errors
-    /// As [`Control::ask`].
-    pub async fn ask_now(&self, ask: Ask, limit: Duration) -> Result<Reply, Trouble> {
-        self.ask_until(ask, limit, limit).await
+    /// See [`Control::request`].
+    pub async fn request_within(&self, request: SupervisorRequest, timeout: Duration) -> Result<Reply, InfraError> {
+        self.send_and_wait(request, timeout, timeout).await
     }
 
-    async fn ask_until(&self, ask: Ask, limit: Duration, patience: Duration) -> Result<Reply, Trouble> {
-        let what = format!("{ask:?}");
-        self.shared.stands(&ask);
-        if ends_process(&ask) {
+    async fn send_and_wait(
+        &self,
+        request: SupervisorRequest,
+        timeout: Duration,
+        max_timeout: Duration,
+    ) -> Result<Reply, InfraError> {
+        let description = format!("{request:?}");
+        self.shared.remember(&request);
+        if ends_process(&request) {
             self.shared.exit_requested.store(true, Ordering::Relaxed);
         }
-        let (reply, mut answer) = oneshot::channel();
-        if self.calls.send(Pending { ask, reply }).is_err() {
-            return Err(self.silent(&what, "the run is over"));
+        let (reply, mut response) = oneshot::channel();
+        if self.calls.send(Pending { request, reply }).is_err() {
+            return Err(self.no_response_error(&description, "the run is over"));
         }
-        let begun = Instant::now();
-        let mut waits = limit;
-        let answered = loop {
-            match tokio::time::timeout_at(begun + waits, &mut answer).await {
-                Err(_) if waits < patience && self.view.borrow().opens => waits = (waits + AGAIN).min(patience),
-                answered => break answered,
+        let started = Instant::now();
+        let mut waits = timeout;
+        let outcome = loop {
+            match tokio::time::timeout_at(started + waits, &mut response).await {
+                Err(_) if waits < max_timeout && self.view.borrow().connecting => {
+                    waits = (waits + RECONNECT_DELAY).min(max_timeout)
+                }
+                outcome => break outcome,
             }
         };
-        match answered {
+        match outcome {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(self.silent(&what, "the run is over")),
+            Ok(Err(_)) => Err(self.no_response_error(&description, "the run is over")),
             Err(_) => {
                 let view = self.view.borrow().clone();
-                let why = if view.connected {
-                    "it is connected"
+                let reason = if view.connected {
+                    "the connection is up"
                 } else {
-                    view.why.as_str()
+                    view.reason.as_str()
                 };
-                Err(self.silent(
-                    &what,
-                    &format!("no answer within {}; {why}", trialnet_model::Ms::from(waits)),
+                Err(self.no_response_error(
+                    &description,
+                    &format!("no response within {}; {reason}", trialnet_model::Ms::from(waits)),
                 ))
             }
         }
     }
 
-    /// What is known of the process now.
+    /// Returns the current status.
     #[must_use]
-    pub fn view(&self) -> View {
+    pub fn status(&self) -> ControlStatus {
         self.view.borrow().clone()
     }
 
-    /// Waits until the supervisor was met, and has started its process if that starts by itself.
-    pub async fn up(&self, started: bool) {
-        self.until(move |view| view.met && (view.generation > 0 || !started))
+    /// Waits for the first connection and, if `started`, for the first start of the process.
+    pub async fn wait_until_up(&self, started: bool) {
+        self.wait_until(move |view| view.ever_connected && (view.generation > 0 || !started))
             .await;
     }
 
-    /// Waits until something holds of the process.
-    pub async fn until(&self, mut holds: impl FnMut(&View) -> bool) {
+    /// Waits until the status satisfies `holds`.
+    pub async fn wait_until(&self, mut holds: impl FnMut(&ControlStatus) -> bool) {
         let mut view = self.view.clone();
         if view.wait_for(|view| holds(view)).await.is_err() {
-            // The run is over: whoever still waits is about to be dropped.
+            // The run is over, so this future is about to be dropped.
             futures::future::pending::<()>().await;
         }
     }
 
-    /// What the links that it dials were told to suffer.
+    /// Returns the faults requested for the component's outgoing links.
     #[must_use]
     pub fn shapes(&self) -> Vec<LinkShape> {
         lock(&self.shared.shapes).clone().unwrap_or_default()
     }
 
-    /// Whether the links that it dials are not all clear, or it may be paused: something that a lease holds.
+    /// Returns whether any of the component's outgoing links has a fault.
     #[must_use]
-    pub fn shaped(&self) -> bool {
+    pub fn has_link_faults(&self) -> bool {
         lock(&self.shared.shapes)
             .as_ref()
             .is_some_and(|shapes| !shapes.is_empty())
     }
 
-    /// The pod that there is now is removed by order, so that the end of its process counts as asked for.
-    pub fn doom(&self) {
-        self.shared.doomed.store(true, Ordering::Relaxed);
+    /// Notes that a step deletes the current pod, so that the exit of its process counts as requested.
+    pub fn expect_deletion(&self) {
+        self.shared.deletion_expected.store(true, Ordering::Relaxed);
     }
 
-    /// The order was refused: the pod stays.
-    pub fn pardon(&self) {
-        self.shared.doomed.store(false, Ordering::Relaxed);
+    /// Cancels the expected deletion, after the request to delete the pod failed.
+    pub fn clear_expected_deletion(&self) {
+        self.shared.deletion_expected.store(false, Ordering::Relaxed);
     }
 
-    fn silent(&self, what: &str, seen: &str) -> Trouble {
+    fn no_response_error(&self, description: &str, observed: &str) -> InfraError {
         let Peer { node, component, .. } = &self.peer;
-        node_trouble(
+        node_infra_error(
             "infra/supervisor-silent",
             node,
-            format!("the supervisor of {component} does what it is asked: {what}"),
-            seen,
+            format!("the supervisor of {component} handles the request {description}"),
+            observed,
         )
     }
 }
@@ -279,125 +289,130 @@ impl Drop for Control {
     }
 }
 
-struct Line {
+struct Connection {
     peer: Peer,
-    view: watch::Sender<View>,
+    view: watch::Sender<ControlStatus>,
     shared: Arc<Shared>,
     records: mpsc::UnboundedSender<Record>,
     inbox: mpsc::UnboundedReceiver<Pending>,
-    /// Asked and not answered, by id.
+    /// Requests that are in flight, by ID.
     pending: BTreeMap<u64, Pending>,
     next: u64,
-    /// The UID of the pod that was met last.
+    /// The UID of the most recently connected pod.
     pod: String,
-    /// Which of its containers was.
+    /// The number of the most recently connected container in that pod.
     container: u32,
-    /// The number of the last event of that pod.
-    after: u64,
-    /// Generations of the pods before it.
+    /// The number of the last event received from that pod.
+    last_event: u64,
+    /// The number of process generations in earlier pods.
     offset: u32,
-    /// Troubles that were told already.
-    heard: BTreeSet<u64>,
+    /// The IDs of errors that were already recorded.
+    reported_errors: BTreeSet<u64>,
 }
 
-impl Line {
+impl Connection {
     async fn run(mut self, connect: Connect) {
         loop {
-            let (cause, why) = match connect().await {
+            let (cause, reason) = match connect().await {
                 Ok((pod, bytes)) => {
                     if self.pod != pod {
                         self.before_exit(false).await;
                     }
-                    self.meet(pod);
-                    (Silence::Opening, self.talk(bytes).await)
+                    self.switch_pod(pod);
+                    (RpcFailure::Opening, self.serve(bytes).await)
                 }
                 Err(failed) => failed,
             };
             self.view.send_modify(|view| {
                 view.connected = false;
-                view.why = why;
-                view.opens = cause == Silence::Opening;
+                view.reason = reason;
+                view.connecting = cause == RpcFailure::Opening;
             });
-            // The effect of a crash order is that its line breaks.
+            // A crash request succeeds by breaking the connection.
             let crashed: Vec<u64> = (self.pending.iter())
-                .filter(|(_, pending)| pending.ask == Ask::Crash)
+                .filter(|(_, pending)| pending.request == SupervisorRequest::Crash)
                 .map(|(id, _)| *id)
                 .collect();
             for id in crashed {
-                self.answer(id, Ok(Reply::Done));
+                self.complete(id, Ok(Reply::Done));
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
     async fn before_exit(&self, by_supervisor: bool) {
         if let Some(before_exit) = &self.peer.before_exit {
             let is_requested = self.shared.exit_requested.load(Ordering::Relaxed)
-                || self.pending.values().any(|pending| ends_process(&pending.ask));
+                || self.pending.values().any(|pending| ends_process(&pending.request));
             let is_unexplained = by_supervisor && !is_requested;
             before_exit(is_unexplained.then(|| self.pod.clone())).await;
         }
     }
 
-    /// Another pod: what ran in the one before has ended with it.
-    fn meet(&mut self, pod: String) {
+    /// Switches to `pod`. If it is a new pod, records the exit of the process in the old one.
+    fn switch_pod(&mut self, pod: String) {
         if self.pod == pod {
             return;
         }
-        let View {
-            runs, pid, generation, ..
+        let ControlStatus {
+            running: runs,
+            pid,
+            generation,
+            ..
         } = self.view.borrow().clone();
-        let asked = self.shared.doomed.swap(false, Ordering::Relaxed);
+        let requested = self.shared.deletion_expected.swap(false, Ordering::Relaxed);
         if runs {
-            let tail = if asked {
+            let tail = if requested {
                 Vec::new()
             } else {
-                vec!["its pod went away, and another took its place".to_owned()]
+                vec!["its pod was deleted and replaced".to_owned()]
             };
-            self.tell(NodeEvent::Exited {
+            self.record_event(NodeEvent::Exited {
                 component: self.peer.component.clone(),
                 pid: pid.unwrap_or(0),
                 generation,
                 code: None,
                 signal: Some(SIGKILL),
-                asked,
+                asked: requested,
                 tail,
                 cause: None,
             });
         }
         self.view.send_modify(|view| {
-            view.runs = false;
+            view.running = false;
             view.pod.clone_from(&pod);
         });
         self.pod = pod;
         self.container = 0;
-        self.after = 0;
+        self.last_event = 0;
         self.offset = generation;
     }
 
-    /// Talks until the connection ends, and says why it did.
-    async fn talk(&mut self, bytes: Box<dyn Bytes>) -> String {
+    /// Serves one connection until it closes, and returns the reason.
+    async fn serve(&mut self, bytes: Box<dyn ByteStream>) -> String {
         let (read, mut write) = tokio::io::split(bytes);
         let mut lines = BufReader::new(read).lines();
-        // Nothing else is asked before it is known who is there.
-        let (after, token) = (self.after, self.peer.token.clone());
-        if let Err(error) = write_line(&mut write, 0, &Ask::Hello { after, token }).await {
+        // Complete the handshake before sending any other request.
+        let (after, token) = (self.last_event, self.peer.token.clone());
+        if let Err(error) = write_line(&mut write, 0, &SupervisorRequest::Hello { after, token }).await {
             return error;
         }
         let hello = async {
             loop {
                 match lines.next_line().await {
-                    Ok(Some(line)) => match serde_json::from_str::<Said>(&line) {
-                        Ok(Said::Answer { id: 0, result }) => return result.map_err(|trouble| trouble.to_string()),
+                    Ok(Some(line)) => match serde_json::from_str::<SupervisorMessage>(&line) {
+                        Ok(SupervisorMessage::Answer { id: 0, result }) => {
+                            return result.map_err(|error| error.to_string());
+                        }
                         Ok(_) => {}
-                        Err(error) => return Err(format!("it said what cannot be read: {error}")),
+                        Err(error) => return Err(format!("the supervisor sent an invalid message: {error}")),
                     },
-                    Ok(None) => return Err("the connection ended".to_owned()),
+                    Ok(None) => return Err("the connection was closed".to_owned()),
                     Err(error) => return Err(error.to_string()),
                 }
             }
         };
-        match tokio::time::timeout(HELLO_LIMIT, hello).await {
+        match tokio::time::timeout(HELLO_TIMEOUT, hello).await {
             Ok(Ok(Reply::Hello {
                 protocol,
                 last,
@@ -406,67 +421,67 @@ impl Line {
             })) => {
                 if protocol != PROTOCOL {
                     return format!(
-                        "the supervisor speaks version {protocol} of the protocol, this trialnet {PROTOCOL}"
+                        "the supervisor uses protocol version {protocol}, but this trialnet uses {PROTOCOL}"
                     );
                 }
-                if last < self.after {
-                    // Another pod than the one that was looked up: ask it from its first event on.
+                if last < self.last_event {
+                    // This is not the pod that was looked up: reconnect and start from its first event.
                     self.pod.clear();
-                    return "the pod was replaced meanwhile".to_owned();
+                    return "the pod was replaced while connecting".to_owned();
                 }
                 if std::mem::replace(&mut self.container, container) != container {
-                    self.shared.drop_what_ended();
+                    self.shared.drop_container_faults();
                 }
             }
-            Ok(Ok(other)) => return format!("it answered {other:?}"),
-            Ok(Err(why)) => return why,
-            Err(_) => return format!("it did not say who it is within {HELLO_LIMIT:?}"),
+            Ok(Ok(other)) => return format!("unexpected handshake response: {other:?}"),
+            Ok(Err(reason)) => return reason,
+            Err(_) => return format!("no handshake response within {HELLO_TIMEOUT:?}"),
         }
         self.view.send_modify(|view| {
             view.connected = true;
-            view.met = true;
-            view.why.clear();
-            view.opens = false;
+            view.ever_connected = true;
+            view.reason.clear();
+            view.connecting = false;
         });
-        let shapes = lock(&self.shared.shapes).clone().map(Ask::Shape);
-        let stress = lock(&self.shared.stress).clone().map(Ask::Stress);
+        let shapes = lock(&self.shared.shapes).clone().map(SupervisorRequest::Shape);
+        let stress = lock(&self.shared.stress).clone().map(SupervisorRequest::Stress);
         for standing in [shapes, stress].into_iter().flatten() {
-            if let Err(error) = write_line(&mut write, STANDING, &standing).await {
+            if let Err(error) = write_line(&mut write, NO_REPLY_ID, &standing).await {
                 return error;
             }
         }
-        // What nobody waits for any more must not come after what was said since.
+        // Abandoned requests must not overwrite newer state.
         self.pending.retain(|_, pending| !pending.reply.is_closed());
         for (id, pending) in &self.pending {
-            self.shared.stands(&pending.ask);
-            if let Err(error) = write_line(&mut write, *id, &pending.ask).await {
+            self.shared.remember(&pending.request);
+            if let Err(error) = write_line(&mut write, *id, &pending.request).await {
                 return error;
             }
         }
         loop {
             tokio::select! {
                 line = lines.next_line() => match line {
-                    Ok(Some(line)) => match serde_json::from_str::<Said>(&line) {
-                        Ok(said) => {
-                            if let Some(heard) = self.hear(said).await
-                                && let Err(error) = write_line(&mut write, STANDING, &Ask::Heed(heard)).await
+                    Ok(Some(line)) => match serde_json::from_str::<SupervisorMessage>(&line) {
+                        Ok(message) => {
+                            if let Some(error_id) = self.handle_message(message).await
+                                && let Err(error) = write_line(&mut write, NO_REPLY_ID, &SupervisorRequest::Heed(error_id)).await
                             {
                                 return error;
                             }
                         }
-                        Err(error) => return format!("it said what cannot be read: {error}"),
+                        Err(error) => return format!("the supervisor sent an invalid message: {error}"),
                     },
-                    Ok(None) => return "the connection ended".to_owned(),
+                    Ok(None) => return "the connection was closed".to_owned(),
                     Err(error) => return error.to_string(),
                 },
                 pending = self.inbox.recv() => match pending {
-                    // Whoever asked has given up meanwhile: what nobody waits for any more is not done.
+                    // Skip requests whose caller has given up.
                     Some(pending) if pending.reply.is_closed() => {}
                     Some(pending) => {
                         let id = self.next;
                         self.next += 1;
-                        self.shared.stands(&pending.ask);
-                        let written = write_line(&mut write, id, &pending.ask).await;
+                        self.shared.remember(&pending.request);
+                        let written = write_line(&mut write, id, &pending.request).await;
                         self.pending.insert(id, pending);
                         if let Err(error) = written {
                             return error;
@@ -478,25 +493,25 @@ impl Line {
         }
     }
 
-    /// Takes in what is said; the id of a trouble that is to be heeded.
-    async fn hear(&mut self, said: Said) -> Option<u64> {
-        match said {
-            Said::Answer { id, result } => self.answer(id, result),
-            Said::Event { number, .. } if number <= self.after => {}
-            Said::Event { number, event } => {
-                if let NodeEvent::Exited { asked, .. } = event {
-                    self.before_exit(asked).await;
+    /// Handles a message from the supervisor. Returns the ID of an error that must be acknowledged.
+    async fn handle_message(&mut self, message: SupervisorMessage) -> Option<u64> {
+        match message {
+            SupervisorMessage::Answer { id, result } => self.complete(id, result),
+            SupervisorMessage::Event { number, .. } if number <= self.last_event => {}
+            SupervisorMessage::Event { number, event } => {
+                if let NodeEvent::Exited { asked: requested, .. } = event {
+                    self.before_exit(requested).await;
                 }
-                self.after = number;
-                let event = self.counted(event);
-                // Told before anybody can see it and tell what follows from it.
-                self.tell(event.clone());
-                self.see(&event);
+                self.last_event = number;
+                let event = self.with_total_generation(event);
+                // Record the event before updating the status, so that its consequences are recorded after it.
+                self.record_event(event.clone());
+                self.update_status(&event);
             }
-            Said::Trouble { id, trouble } => {
-                // One that was said again, since the word that it was heard was lost.
-                if id == 0 || self.heard.insert(id) {
-                    self.record(trouble.into());
+            SupervisorMessage::Trouble { id, trouble: error } => {
+                // The supervisor resends an error if the acknowledgment was lost.
+                if id == 0 || self.reported_errors.insert(id) {
+                    self.record(error.into());
                 }
                 return (id != 0).then_some(id);
             }
@@ -504,15 +519,15 @@ impl Line {
         None
     }
 
-    fn answer(&mut self, id: u64, result: Result<Reply, Trouble>) {
+    fn complete(&mut self, id: u64, result: Result<Reply, InfraError>) {
         if let Some(pending) = self.pending.remove(&id) {
-            // Whoever asked may have given up.
+            // The caller may have given up.
             drop(pending.reply.send(result));
         }
     }
 
-    /// The event with its generation counted over all pods.
-    fn counted(&self, mut event: NodeEvent) -> NodeEvent {
+    /// Returns the event with its generation counted across all pods.
+    fn with_total_generation(&self, mut event: NodeEvent) -> NodeEvent {
         match &mut event {
             NodeEvent::Started { generation, .. } | NodeEvent::Exited { generation, .. } => *generation += self.offset,
             NodeEvent::Wiped | NodeEvent::Damaged { .. } => {}
@@ -520,20 +535,20 @@ impl Line {
         event
     }
 
-    fn see(&self, event: &NodeEvent) {
+    fn update_status(&self, event: &NodeEvent) {
         self.view.send_modify(|view| match event {
             NodeEvent::Started { pid, generation, .. } => {
                 self.shared.exit_requested.store(false, Ordering::Relaxed);
                 view.pid = Some(*pid);
                 view.generation = *generation;
-                view.runs = true;
+                view.running = true;
             }
-            NodeEvent::Exited { .. } => view.runs = false,
+            NodeEvent::Exited { .. } => view.running = false,
             NodeEvent::Wiped | NodeEvent::Damaged { .. } => {}
         });
     }
 
-    fn tell(&self, event: NodeEvent) {
+    fn record_event(&self, event: NodeEvent) {
         self.record(Record::Node {
             node: self.peer.node.clone(),
             event,
@@ -541,17 +556,23 @@ impl Line {
     }
 
     fn record(&self, record: Record) {
-        // Nobody listens any more: the run is over.
+        // The receiver is closed once the run is over.
         drop(self.records.send(record));
     }
 }
 
-const fn ends_process(ask: &Ask) -> bool {
-    matches!(ask, Ask::Kill | Ask::Crash | Ask::Stop(_))
+const fn ends_process(request: &SupervisorRequest) -> bool {
+    matches!(
+        request,
+        SupervisorRequest::Kill | SupervisorRequest::Crash | SupervisorRequest::Stop(_)
+    )
 }
 
-async fn write_line(write: &mut (impl AsyncWrite + Unpin), id: u64, ask: &Ask) -> Result<(), String> {
-    let call = Call { id, ask: ask.clone() };
+async fn write_line(write: &mut (impl AsyncWrite + Unpin), id: u64, request: &SupervisorRequest) -> Result<(), String> {
+    let call = Call {
+        id,
+        ask: request.clone(),
+    };
     let line = json_line(&call).map_err(|error| error.to_string())?;
     write.write_all(&line).await.map_err(|error| error.to_string())?;
     write.flush().await.map_err(|error| error.to_string())
@@ -563,39 +584,39 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// Connections that the test hands out one after the other.
-    struct Doors {
+    /// A connector that returns the connections that the test supplies, in order.
+    struct FakeConnector {
         connect: Connect,
-        hand: mpsc::UnboundedSender<(String, DuplexStream)>,
+        sender: mpsc::UnboundedSender<(String, DuplexStream)>,
     }
 
-    fn doors() -> Doors {
-        let (hand, given) = mpsc::unbounded_channel::<(String, DuplexStream)>();
+    fn fake_connector() -> FakeConnector {
+        let (sender, given) = mpsc::unbounded_channel::<(String, DuplexStream)>();
         let given = Arc::new(tokio::sync::Mutex::new(given));
         let connect: Connect = Arc::new(move || {
             let given = Arc::clone(&given);
             Box::pin(async move {
-                let none = || (Silence::Refused, "no more doors".to_owned());
+                let none = || (RpcFailure::Refused, "no more connections".to_owned());
                 let (pod, stream) = given.lock().await.recv().await.ok_or_else(none)?;
-                Ok((pod, Box::new(stream) as Box<dyn Bytes>))
+                Ok((pod, Box::new(stream) as Box<dyn ByteStream>))
             })
         });
-        Doors { connect, hand }
+        FakeConnector { connect, sender }
     }
 
     /// The supervisor's side of a connection.
-    struct Far {
+    struct FakeSupervisor {
         lines: tokio::io::Lines<BufReader<tokio::io::ReadHalf<DuplexStream>>>,
         write: tokio::io::WriteHalf<DuplexStream>,
     }
 
-    impl Far {
-        fn open(doors: &Doors, pod: &str) -> Self {
-            let (near, far) = tokio::io::duplex(1 << 16);
-            doors.hand.send((pod.to_owned(), near)).unwrap();
-            let (read, write) = tokio::io::split(far);
+    impl FakeSupervisor {
+        fn open(connector: &FakeConnector, pod: &str) -> Self {
+            let (near, supervisor) = tokio::io::duplex(1 << 16);
+            connector.sender.send((pod.to_owned(), near)).unwrap();
+            let (read, write) = tokio::io::split(supervisor);
             Self {
                 lines: BufReader::new(read).lines(),
                 write,
@@ -606,8 +627,8 @@ mod tests {
             serde_json::from_str(&self.lines.next_line().await.unwrap().unwrap()).unwrap()
         }
 
-        async fn say(&mut self, said: Said) {
-            let mut line = serde_json::to_vec(&said).unwrap();
+        async fn send(&mut self, message: SupervisorMessage) {
+            let mut line = serde_json::to_vec(&message).unwrap();
             line.push(b'\n');
             self.write.write_all(&line).await.unwrap();
         }
@@ -615,10 +636,10 @@ mod tests {
         async fn hello(&mut self, last: u64) -> u64 {
             let Call {
                 id,
-                ask: Ask::Hello { after, .. },
+                ask: SupervisorRequest::Hello { after, .. },
             } = self.call().await
             else {
-                panic!("the first question must be who is there");
+                panic!("the first request must be the handshake");
             };
             let reply = Reply::Hello {
                 protocol: PROTOCOL,
@@ -627,7 +648,7 @@ mod tests {
                 last,
                 container: 1,
             };
-            self.say(Said::Answer { id, result: Ok(reply) }).await;
+            self.send(SupervisorMessage::Answer { id, result: Ok(reply) }).await;
             after
         }
 
@@ -638,7 +659,7 @@ mod tests {
                 generation,
                 version: "1".into(),
             };
-            self.say(Said::Event { number, event }).await;
+            self.send(SupervisorMessage::Event { number, event }).await;
         }
     }
 
@@ -653,8 +674,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_cause_of_an_unrequested_termination_is_recorded_before_the_exit() {
-        let doors = doors();
-        let (records, mut heard) = mpsc::unbounded_channel();
+        let connector = fake_connector();
+        let (records, mut received) = mpsc::unbounded_channel();
         let causes = records.clone();
         let before_exit: BeforeExit = Arc::new(move |terminated| {
             let causes = causes.clone();
@@ -669,9 +690,9 @@ mod tests {
             before_exit: Some(before_exit),
             ..peer()
         };
-        let _control = Control::open(peer, Arc::clone(&doors.connect), records);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
+        let _control = Control::open(peer, Arc::clone(&connector.connect), records);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
         let exited = NodeEvent::Exited {
             component: "core".into(),
             pid: 7,
@@ -682,182 +703,190 @@ mod tests {
             tail: Vec::new(),
             cause: None,
         };
-        far.say(Said::Event {
-            number: 1,
-            event: exited.clone(),
-        })
-        .await;
-        assert_eq!(heard.recv().await, Some(Record::Tick));
-        assert_eq!(event(&mut heard).await, exited);
+        supervisor
+            .send(SupervisorMessage::Event {
+                number: 1,
+                event: exited.clone(),
+            })
+            .await;
+        assert_eq!(received.recv().await, Some(Record::Tick));
+        assert_eq!(event(&mut received).await, exited);
     }
 
-    fn line(doors: &Doors) -> (Control, mpsc::UnboundedReceiver<Record>) {
-        let (records, heard) = mpsc::unbounded_channel();
+    fn open_control(connector: &FakeConnector) -> (Control, mpsc::UnboundedReceiver<Record>) {
+        let (records, received) = mpsc::unbounded_channel();
         let peer = peer();
-        (Control::open(peer, Arc::clone(&doors.connect), records), heard)
+        (Control::open(peer, Arc::clone(&connector.connect), records), received)
     }
 
-    async fn event(heard: &mut mpsc::UnboundedReceiver<Record>) -> NodeEvent {
-        match heard.recv().await {
+    async fn event(received: &mut mpsc::UnboundedReceiver<Record>) -> NodeEvent {
+        match received.recv().await {
             Some(Record::Node { event, .. }) => event,
             other => panic!("{other:?}"),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_under_way_is_asked_again_and_no_event_is_told_twice() {
-        let doors = doors();
-        let (control, mut heard) = line(&doors);
-        let mut far = Far::open(&doors, "pod-a");
-        assert_eq!(far.hello(0).await, 0);
-        far.started(1, 1).await;
+    async fn reconnect_resends_requests_and_deduplicates_events() {
+        let connector = fake_connector();
+        let (control, mut received) = open_control(&connector);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        assert_eq!(supervisor.hello(0).await, 0);
+        supervisor.started(1, 1).await;
         assert!(matches!(
-            event(&mut heard).await,
+            event(&mut received).await,
             NodeEvent::Started { generation: 1, .. }
         ));
         let control = Arc::new(control);
-        let asking = tokio::spawn({
+        let pending = tokio::spawn({
             let control = Arc::clone(&control);
-            async move { control.ask(Ask::Pause, LIMIT).await }
+            async move { control.request(SupervisorRequest::Pause, TIMEOUT).await }
         });
-        assert_eq!(far.call().await.ask, Ask::Pause);
-        drop(far);
-        let mut far = Far::open(&doors, "pod-a");
-        assert_eq!(far.hello(1).await, 1);
-        let again = far.call().await;
-        assert_eq!(again.ask, Ask::Pause);
-        far.started(1, 1).await;
-        far.started(2, 2).await;
-        far.say(Said::Answer {
-            id: again.id,
-            result: Ok(Reply::Done),
-        })
-        .await;
-        assert_eq!(asking.await.unwrap().unwrap(), Reply::Done);
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Pause);
+        drop(supervisor);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        assert_eq!(supervisor.hello(1).await, 1);
+        let again = supervisor.call().await;
+        assert_eq!(again.ask, SupervisorRequest::Pause);
+        supervisor.started(1, 1).await;
+        supervisor.started(2, 2).await;
+        supervisor
+            .send(SupervisorMessage::Answer {
+                id: again.id,
+                result: Ok(Reply::Done),
+            })
+            .await;
+        assert_eq!(pending.await.unwrap().unwrap(), Reply::Done);
         assert!(matches!(
-            event(&mut heard).await,
+            event(&mut received).await,
             NodeEvent::Started { generation: 2, .. }
         ));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_trouble_is_told_once_and_heeded_as_often_as_it_is_said() {
-        let doors = doors();
-        let (_control, mut heard) = line(&doors);
-        let say = |id| Said::Trouble {
+    async fn error_is_recorded_once_and_acknowledged_each_time() {
+        let connector = fake_connector();
+        let (_control, mut received) = open_control(&connector);
+        let error_message = |id| SupervisorMessage::Trouble {
             id,
-            trouble: node_trouble("infra/lease-lost", "n-0", "a renewal", "none came"),
+            trouble: node_infra_error("infra/lease-lost", "n-0", "a renewal", "none came"),
         };
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        far.say(say(7)).await;
-        assert_eq!(far.call().await.ask, Ask::Heed(7));
-        // That word is lost with the line.
-        drop(far);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        far.say(say(7)).await;
-        far.say(say(9)).await;
-        assert_eq!(far.call().await.ask, Ask::Heed(7));
-        assert_eq!(far.call().await.ask, Ask::Heed(9));
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        supervisor.send(error_message(7)).await;
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Heed(7));
+        // The acknowledgment is lost with the connection.
+        drop(supervisor);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        supervisor.send(error_message(7)).await;
+        supervisor.send(error_message(9)).await;
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Heed(7));
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Heed(9));
         for _ in 0..2 {
-            assert!(matches!(heard.recv().await, Some(Record::Trouble { .. })));
+            assert!(matches!(received.recv().await, Some(Record::Trouble { .. })));
         }
-        assert!(heard.try_recv().is_err(), "told twice");
+        assert!(received.try_recv().is_err(), "an error was recorded twice");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_pod_ends_what_ran_in_the_old_one_and_generations_count_on() {
-        let doors = doors();
-        let (control, mut heard) = line(&doors);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(1).await;
-        far.started(1, 3).await;
+    async fn new_pod_records_exit_and_continues_generations() {
+        let connector = fake_connector();
+        let (control, mut received) = open_control(&connector);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(1).await;
+        supervisor.started(1, 3).await;
         assert!(matches!(
-            event(&mut heard).await,
+            event(&mut received).await,
             NodeEvent::Started { generation: 3, .. }
         ));
-        drop(far);
-        let mut far = Far::open(&doors, "pod-b");
-        assert_eq!(far.hello(1).await, 0);
+        drop(supervisor);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-b");
+        assert_eq!(supervisor.hello(1).await, 0);
         let NodeEvent::Exited {
             generation: 3,
             asked: false,
             tail,
             ..
-        } = event(&mut heard).await
+        } = event(&mut received).await
         else {
-            panic!("an exit that nobody asked for");
+            panic!("expected an unrequested exit");
         };
         assert!(tail[0].contains("pod"), "{tail:?}");
-        far.started(1, 1).await;
+        supervisor.started(1, 1).await;
         assert!(matches!(
-            event(&mut heard).await,
+            event(&mut received).await,
             NodeEvent::Started { generation: 4, .. }
         ));
-        assert_eq!(control.view().pod, "pod-b");
-        control.doom();
-        drop(far);
-        let mut far = Far::open(&doors, "pod-c");
-        far.hello(0).await;
-        assert!(matches!(event(&mut heard).await, NodeEvent::Exited { asked: true, .. }));
+        assert_eq!(control.status().pod, "pod-b");
+        control.expect_deletion();
+        drop(supervisor);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-c");
+        supervisor.hello(0).await;
+        assert!(matches!(
+            event(&mut received).await,
+            NodeEvent::Exited { asked: true, .. }
+        ));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_crash_is_done_when_the_line_breaks_and_never_asked_twice() {
-        let doors = doors();
-        let (control, _heard) = line(&doors);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
+    async fn crash_completes_on_disconnect_and_is_not_resent() {
+        let connector = fake_connector();
+        let (control, _heard) = open_control(&connector);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
         let control = Arc::new(control);
-        let asking = tokio::spawn({
+        let pending = tokio::spawn({
             let control = Arc::clone(&control);
-            async move { control.ask(Ask::Crash, LIMIT).await }
+            async move { control.request(SupervisorRequest::Crash, TIMEOUT).await }
         });
-        assert_eq!(far.call().await.ask, Ask::Crash);
-        drop(far);
-        assert_eq!(asking.await.unwrap().unwrap(), Reply::Done);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        let asking = tokio::spawn(async move { control.ask(Ask::Start, LIMIT).await });
-        let next = far.call().await;
-        assert_eq!(next.ask, Ask::Start);
-        far.say(Said::Answer {
-            id: next.id,
-            result: Ok(Reply::Done),
-        })
-        .await;
-        asking.await.unwrap().unwrap();
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Crash);
+        drop(supervisor);
+        assert_eq!(pending.await.unwrap().unwrap(), Reply::Done);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        let pending = tokio::spawn(async move { control.request(SupervisorRequest::Start, TIMEOUT).await });
+        let next = supervisor.call().await;
+        assert_eq!(next.ask, SupervisorRequest::Start);
+        supervisor
+            .send(SupervisorMessage::Answer {
+                id: next.id,
+                result: Ok(Reply::Done),
+            })
+            .await;
+        pending.await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_the_links_have_to_be_is_told_to_each_container_first_also_that_they_are_clear() {
-        let doors = doors();
-        let (control, _heard) = line(&doors);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        drop(far);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        // Nobody has said yet what they have to be, so nobody is told: the supervisor may know better.
+    async fn link_state_is_replayed_first_even_when_empty() {
+        let connector = fake_connector();
+        let (control, _heard) = open_control(&connector);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        drop(supervisor);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        // No link state has been set, so none is sent: the supervisor may already have one.
         tokio::select! {
-            call = far.call() => assert_eq!(call.ask, Ask::Renew),
-            early = control.ask(Ask::Renew, LIMIT) => panic!("{early:?}"),
+            call = supervisor.call() => assert_eq!(call.ask, SupervisorRequest::Renew),
+            early = control.request(SupervisorRequest::Renew, TIMEOUT) => panic!("{early:?}"),
         }
-        // The heal of a container that is away is given up, and counts all the same.
-        drop(far);
-        let heal = control.ask_now(Ask::Shape(Vec::new()), Duration::from_millis(1)).await;
+        // A heal that times out while the container is down still takes effect later.
+        drop(supervisor);
+        let heal = control
+            .request_within(SupervisorRequest::Shape(Vec::new()), Duration::from_millis(1))
+            .await;
         assert_eq!(heal.unwrap_err().code, "infra/supervisor-silent");
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        assert_eq!(far.call().await.ask, Ask::Shape(Vec::new()));
-        assert!(!control.shaped());
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Shape(Vec::new()));
+        assert!(!control.has_link_faults());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_does_not_outlast_a_container_is_told_to_that_one_alone() {
-        let doors = doors();
-        let (control, _heard) = line(&doors);
+    async fn container_scoped_faults_are_not_replayed_to_new_container() {
+        let connector = fake_connector();
+        let (control, _heard) = open_control(&connector);
         let shape = |drops| LinkShape {
             link: trialnet_model::link::LinkId {
                 from: "n-0".into(),
@@ -870,82 +899,89 @@ mod tests {
             drops,
         };
         let both = vec![shape(true), shape(false)];
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
         let control = Arc::new(control);
-        let asking = tokio::spawn({
+        let pending = tokio::spawn({
             let (control, both) = (Arc::clone(&control), both.clone());
-            async move { control.ask(Ask::Shape(both), LIMIT).await }
+            async move { control.request(SupervisorRequest::Shape(both), TIMEOUT).await }
         });
-        let call = far.call().await;
-        assert_eq!(call.ask, Ask::Shape(both.clone()));
-        far.say(Said::Answer {
-            id: call.id,
-            result: Ok(Reply::Done),
-        })
-        .await;
-        asking.await.unwrap().unwrap();
-        drop(far);
-        // The same container again, after the line broke.
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        assert_eq!(far.call().await.ask, Ask::Shape(both));
-        drop(far);
-        let mut far = Far::open(&doors, "pod-b");
-        far.hello(0).await;
-        assert_eq!(far.call().await.ask, Ask::Shape(vec![shape(false)]));
+        let call = supervisor.call().await;
+        assert_eq!(call.ask, SupervisorRequest::Shape(both.clone()));
+        supervisor
+            .send(SupervisorMessage::Answer {
+                id: call.id,
+                result: Ok(Reply::Done),
+            })
+            .await;
+        pending.await.unwrap().unwrap();
+        drop(supervisor);
+        // Reconnect to the same container.
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Shape(both));
+        drop(supervisor);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-b");
+        supervisor.hello(0).await;
+        assert_eq!(
+            supervisor.call().await.ask,
+            SupervisorRequest::Shape(vec![shape(false)])
+        );
         drop(control);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_line_that_is_down_says_why() {
-        let why = Arc::new(Mutex::new(0));
-        let seen = Arc::clone(&why);
+    async fn timeout_error_includes_disconnect_reason() {
+        let attempts = Arc::new(Mutex::new(0));
+        let counter = Arc::clone(&attempts);
         let connect: Connect = Arc::new(move || {
-            *seen.lock().unwrap() += 1;
-            Box::pin(async { Err((Silence::Refused, "no such pod".to_owned())) })
+            *counter.lock().unwrap() += 1;
+            Box::pin(async { Err((RpcFailure::Refused, "no such pod".to_owned())) })
         });
         let (records, _heard) = mpsc::unbounded_channel();
         let peer = peer();
         let control = Control::open(peer, connect, records);
-        control.until(|view| !view.why.is_empty()).await;
-        let trouble = control.ask(Ask::Renew, Duration::from_millis(250)).await.unwrap_err();
-        assert_eq!(trouble.code, "infra/supervisor-silent");
-        assert!(trouble.seen.contains("no such pod"), "{trouble}");
-        assert!(*why.lock().unwrap() > 1, "it tries again");
+        control.wait_until(|view| !view.reason.is_empty()).await;
+        let error = control
+            .request(SupervisorRequest::Renew, Duration::from_millis(250))
+            .await
+            .unwrap_err();
+        assert_eq!(error.code, "infra/supervisor-silent");
+        assert!(error.seen.contains("no such pod"), "{error}");
+        assert!(*attempts.lock().unwrap() > 1, "the connection is retried");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_cluster_that_opens_no_line_is_waited_for() {
-        let doors = doors();
+    async fn request_waits_for_busy_cluster_to_connect() {
+        let connector = fake_connector();
         let busy = Arc::new(AtomicBool::new(true));
-        let (still, open) = (Arc::clone(&busy), Arc::clone(&doors.connect));
+        let (still, open) = (Arc::clone(&busy), Arc::clone(&connector.connect));
         let connect: Connect = Arc::new(move || {
             if still.load(Ordering::Relaxed) {
-                return Box::pin(async { Err((Silence::Opening, "not yet".to_owned())) });
+                return Box::pin(async { Err((RpcFailure::Opening, "not yet".to_owned())) });
             }
             open()
         });
         let (records, _heard) = mpsc::unbounded_channel();
         let peer = peer();
         let control = Arc::new(Control::open(peer, connect, records));
-        control.until(|view| view.opens).await;
+        control.wait_until(|view| view.connecting).await;
         let soon = Duration::from_secs(2);
-        assert!(control.ask_now(Ask::Renew, soon).await.is_err());
-        let late = control.ask(Ask::Renew, soon).await.unwrap_err();
-        assert!(late.seen.contains("no answer within 30s; not yet"), "{late}");
-        let asking = tokio::spawn({
+        assert!(control.request_within(SupervisorRequest::Renew, soon).await.is_err());
+        let late = control.request(SupervisorRequest::Renew, soon).await.unwrap_err();
+        assert!(late.seen.contains("no response within 30s; not yet"), "{late}");
+        let pending = tokio::spawn({
             let control = Arc::clone(&control);
-            async move { control.ask(Ask::Pause, soon).await }
+            async move { control.request(SupervisorRequest::Pause, soon).await }
         });
         tokio::time::sleep(soon * 3).await;
         busy.store(false, Ordering::Relaxed);
-        let mut far = Far::open(&doors, "pod-a");
-        far.hello(0).await;
-        let call = far.call().await;
-        assert_eq!(call.ask, Ask::Pause);
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        let call = supervisor.call().await;
+        assert_eq!(call.ask, SupervisorRequest::Pause);
         let result = Ok(Reply::Done);
-        far.say(Said::Answer { id: call.id, result }).await;
-        asking.await.unwrap().unwrap();
+        supervisor.send(SupervisorMessage::Answer { id: call.id, result }).await;
+        pending.await.unwrap().unwrap();
     }
 }

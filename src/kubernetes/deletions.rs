@@ -11,16 +11,16 @@ use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use trialnet_model::NodeName;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::exhaustion::EVICTED;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
 use super::api::Api;
 use super::objects::{observer, pod_name};
-use super::watch::{self, Pod, Pods, View};
+use super::watch::{self, NamespaceView, Pod, PodWatcher};
 
-/// For the request that tells whether the whole namespace is being deleted.
+/// Timeout for the request that checks whether the whole namespace is being deleted.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the cluster may take to report why it terminated a container. The kubelet reports an eviction only after
 /// the containers have exited.
@@ -29,7 +29,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Watches the pods of one run for external deletions and records each as an infrastructure error.
 pub(super) struct Deletions {
     api: Api,
-    pods: Pods,
+    pods: PodWatcher,
     records: mpsc::UnboundedSender<Record>,
     tracker: Mutex<Tracker>,
     /// Held from detection to recording, so that no caller of [`Self::check`] overtakes the record.
@@ -50,9 +50,9 @@ struct Tracker {
 }
 
 impl Deletions {
-    pub(super) fn new(api: Api, pods: Pods, records: mpsc::UnboundedSender<Record>) -> Self {
+    pub(super) fn new(api: Api, pods: PodWatcher, records: mpsc::UnboundedSender<Record>) -> Self {
         let mut tracker = Tracker::default();
-        pods.look(|view| tracker.update(view));
+        pods.with_view(|view| tracker.update(view));
         Self {
             api,
             pods,
@@ -78,7 +78,7 @@ impl Deletions {
 
     /// Declares that a step may make the cluster delete the current pod of `node`.
     pub(super) fn expect_current(&self, node: &str) {
-        let uid = self.pods.look(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
+        let uid = self.pods.with_view(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
         lock(&self.tracker).expected.extend(uid);
     }
 
@@ -92,7 +92,7 @@ impl Deletions {
         }
     }
 
-    /// Ends the reports, because the teardown begins.
+    /// Stops reporting, at the start of teardown.
     pub(super) fn stop(&self) {
         lock(&self.tracker).stopped = true;
     }
@@ -109,10 +109,10 @@ impl Deletions {
     /// Returns once every external deletion that the pod watch has seen is recorded.
     pub(super) async fn check(&self) {
         let _reporting = self.reporting.lock().await;
-        let deleted = self.pods.look(|view| lock(&self.tracker).update(view));
+        let deleted = self.pods.with_view(|view| lock(&self.tracker).update(view));
         let Some(first) = deleted.first() else { return };
         let namespace = &first.namespace;
-        let api = self.api.within(NAMESPACE_TIMEOUT);
+        let api = self.api.with_timeout(NAMESPACE_TIMEOUT);
         let found = Box::pin(api.get::<Namespace>(None, namespace)).await;
         let errors = if found.is_ok_and(|found| found.is_none_or(|found| found.metadata.deletion_timestamp.is_some())) {
             vec![namespace_deleted(namespace)]
@@ -147,8 +147,8 @@ impl Deletions {
 }
 
 impl Tracker {
-    /// Takes in the current pods; returns those that were deleted or evicted unexpectedly since the last call.
-    fn update(&mut self, view: &View) -> Vec<Pod> {
+    /// Updates the tracked pods. Returns those that were deleted or evicted unexpectedly since the last call.
+    fn update(&mut self, view: &NamespaceView) -> Vec<Pod> {
         let mut deleted = Vec::new();
         for (uid, before) in std::mem::take(&mut self.live) {
             let now = view.pods.get(&before.name).filter(|pod| pod.uid == uid);
@@ -157,8 +157,11 @@ impl Tracker {
                 continue;
             }
             let last = || {
-                let last = view.gone.iter().rfind(|pod| pod.metadata.uid.as_ref() == Some(&uid))?;
-                Some(watch::read((**last).clone(), None))
+                let last = view
+                    .deleted_pods
+                    .iter()
+                    .rfind(|pod| pod.metadata.uid.as_ref() == Some(&uid))?;
+                Some(watch::convert_pod((**last).clone(), None))
             };
             deleted.push(Pod {
                 node: before.node.clone(),
@@ -180,16 +183,16 @@ fn is_removed(pod: &Pod) -> bool {
     pod.deleting || pod.reason.is_some()
 }
 
-/// The error for the namespace of a run that was deleted externally.
-pub(super) fn namespace_deleted(namespace: &str) -> Trouble {
-    trouble(
+/// Returns the error for a run's namespace that was deleted externally.
+pub(super) fn namespace_deleted(namespace: &str) -> InfraError {
+    infra_error(
         "infra/namespace-gone",
         format!("the namespace {namespace} exists until the run ends"),
         format!("the namespace {namespace} was deleted externally"),
     )
 }
 
-fn pod_deleted(pod: &Pod) -> Trouble {
+fn pod_deleted(pod: &Pod) -> InfraError {
     let name = format!("the pod {}/{}", pod.namespace, pod.name);
     let (code, observed) = match pod.reason.as_ref().or(pod.disruption.as_ref()) {
         Some((reason, message)) => (
@@ -203,9 +206,9 @@ fn pod_deleted(pod: &Pod) -> Trouble {
         ),
         None => ("infra/pod-deleted", format!("{name} was deleted externally")),
     };
-    Trouble {
+    InfraError {
         node: pod.node.clone(),
-        ..trouble(code, "only steps of the scenario delete or evict pods", observed)
+        ..infra_error(code, "only steps of the scenario delete or evict pods", observed)
     }
 }
 
@@ -223,13 +226,13 @@ mod tests {
         }
     }
 
-    /// The errors that `tracker` reports while the node's pod goes from `pod("1")` through `states`.
+    /// Returns the errors that `tracker` reports while the node's pod goes from `pod("1")` through `states`.
     fn errors(mut tracker: Tracker, states: &[Option<Pod>]) -> Vec<String> {
         let mut errors = Vec::new();
         for state in [Some(pod("1"))].iter().chain(states) {
-            let view = View {
+            let view = NamespaceView {
                 pods: state.iter().map(|pod| (pod.name.clone(), pod.clone())).collect(),
-                ..View::default()
+                ..NamespaceView::default()
             };
             let deleted = tracker.update(&view);
             errors.extend(

@@ -1,8 +1,9 @@
-//! Images made from programs, without a registry and without docker build, and loaded into the cluster's nodes.
+//! Builds container images from binaries, without a registry or `docker build`, and loads them into the cluster nodes.
 //!
-//! An image holds a program, and, if it is linked dynamically, its loader and the libraries that it links, at the paths where the loader looks
-//! for them. Of each file only the part that is ever loaded goes in: a debug build is several times as long. The name's tag follows from the content,
-//! so the same program is the same image everywhere, and one that a node has never needs to be loaded again.
+//! An image holds a binary and, if it is dynamically linked, its loader and libraries at the paths where the loader
+//! expects them. Only the loadable part of each file is included, since a debug build is several times larger. The tag
+//! is derived from the content, so the same binary always gives the same image, and a cluster node never has to load it
+//! twice.
 
 mod archive;
 mod elf;
@@ -17,116 +18,119 @@ use std::path::{Path, PathBuf};
 use archive::{Content, Files};
 use elf::Elf;
 pub use inspect::add_entry_point;
-use libraries::Linked;
-pub use load::{load, reaches};
+use libraries::Dependencies;
+pub use load::{check_loading, load};
 use sha2::{Digest as _, Sha256};
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 
-/// The registry in the names of images that trialnet makes. It does not exist, so they can only be loaded.
+/// The registry name in the images that trialnet builds. It does not exist, so the images cannot be pulled.
 pub const REGISTRY: &str = "trialnet.local";
-/// Who runs the programs, unless the pod says otherwise.
+/// The UID that runs the binaries, unless the pod overrides it.
 pub const USER: u32 = 1000;
-/// The folder of trialnet itself in its image, and in every pod.
-pub const OWN_FOLDER: &str = "/trialnet/bin";
+/// The directory of the trialnet binary in its image and in every pod.
+pub const TRIALNET_DIR: &str = "/trialnet/bin";
 
-/// Where other programs are.
-const PROGRAMS: &str = "/usr/local/bin";
+/// The directory of all other binaries.
+const BIN_DIR: &str = "/usr/local/bin";
 
-/// An image that can be written and loaded. What it is made from is kept open.
+/// An image that can be written and loaded. Its source files are kept open.
 #[derive(Clone, Debug)]
-pub struct Made {
-    /// Its name: `trialnet.local/<program>:<16 hexadecimal digits>`.
+pub struct BuiltImage {
+    /// The image reference: `trialnet.local/<program>:<16 hexadecimal digits>`.
     pub tag: String,
-    /// The program's path in the image.
+    /// The binary's path in the image.
     pub program: String,
     files: Files,
-    /// The image's configuration as JSON; its sum is the image's id.
+    /// The image's configuration as JSON; its digest is the image ID.
     config: Vec<u8>,
-    layer: archive::Sum,
+    layer: archive::LayerDigest,
 }
 
 /// The image of trialnet itself.
 #[derive(Clone, Debug)]
-pub struct Own {
+pub struct TrialnetImage {
     /// The image.
-    pub made: Made,
-    /// The command that runs trialnet in it, and in every container that has a copy of its folder [`OWN_FOLDER`] at the same path.
+    pub image: BuiltImage,
+    /// The command that runs trialnet in the image, or in any container that has a copy of [`TRIALNET_DIR`] at the same
+    /// path.
     pub command: Vec<String>,
 }
 
-impl Made {
-    /// The same image under another name.
+impl BuiltImage {
+    /// Returns the image with a different reference.
     #[must_use]
-    pub fn named(self, tag: String) -> Self {
+    pub fn with_tag(self, tag: String) -> Self {
         Self { tag, ..self }
     }
 
-    /// Writes the image as an archive that `docker load`, `ctr images import` and minikube read (docker image specification 1.2). The same image gives the same bytes.
+    /// Writes a reproducible archive for `docker load`, `ctr images import` and minikube (Docker image specification
+    /// 1.2).
     ///
     /// # Errors
-    /// When the destination fails, or a file that the image is made from was changed in place.
+    /// If writing fails, or a source file was modified in place.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
         archive::write(out, &self.tag, &self.config, &self.files, &self.layer)
     }
 }
 
-/// Makes an image from a program of this machine: a path, or a name on PATH.
+/// Builds an image from a binary on this host, given as a path or a name on PATH.
 ///
 /// # Errors
-/// `infra/program-missing` if there is none, `infra/image-program` if it cannot run in an image: a script, another system's program, or one with a library missing.
-pub fn of_program(program: &Path) -> Result<Made, Trouble> {
-    of_program_called(program, None)
+/// `infra/program-missing` if it does not exist; `infra/image-program` if it cannot run in an image: a script, a binary
+/// for another platform, or one with a missing library.
+pub fn from_binary(program: &Path) -> Result<BuiltImage, InfraError> {
+    from_binary_named(program, None)
 }
 
-/// The same, with another name for the program in the image than that of its file.
+/// Builds an image like [`from_binary`], naming the binary `called` in the image.
 ///
 /// # Errors
-/// As [`of_program`].
-pub fn of_program_called(program: &Path, called: Option<&str>) -> Result<Made, Trouble> {
+/// See [`from_binary`].
+pub fn from_binary_named(program: &Path, called: Option<&str>) -> Result<BuiltImage, InfraError> {
     let path = locate(program)?;
     let name = called.map_or_else(|| file_name(&path), str::to_owned);
     let (elf, failed) = open(&path)?;
-    let at = format!("{PROGRAMS}/{name}");
-    let Linked {
+    let at = format!("{BIN_DIR}/{name}");
+    let Dependencies {
         loader,
         libraries,
-        folders,
+        search_dirs: dirs,
     } = libraries::find(&elf, &path, Path::new(&at)).map_err(&failed)?;
     let mut files = base_files();
     files.insert(at.clone(), (0o755, Content::Part(elf.part.clone())));
     for library in loader.into_iter().chain(libraries) {
         files.insert(
-            library.at.to_string_lossy().into_owned(),
+            library.image_path.to_string_lossy().into_owned(),
             (0o755, Content::Part(library.part)),
         );
     }
-    let mut env = vec![format!("PATH={PROGRAMS}:/usr/bin:/bin")];
-    if !folders.is_empty() {
-        // The image has no cache of libraries, and which folders a loader knows by itself is the distribution's choice.
-        let folders: Vec<_> = folders.iter().map(|folder| folder.to_string_lossy()).collect();
-        env.push(format!("LD_LIBRARY_PATH={}", folders.join(":")));
+    let mut env = vec![format!("PATH={BIN_DIR}:/usr/bin:/bin")];
+    if !dirs.is_empty() {
+        // The image has no ld.so cache, and the loader's default directories depend on the distribution.
+        let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
+        env.push(format!("LD_LIBRARY_PATH={}", dirs.join(":")));
     }
-    make(&name, &elf, at.clone(), &[at], &env, files).map_err(|error| failed(error.to_string()))
+    assemble(&name, &elf, at.clone(), &[at], &env, files).map_err(|error| failed(error.to_string()))
 }
 
-/// Makes the image of trialnet itself from its executable. Everything is in one folder, from which it runs whatever else the container holds:
-/// if it is linked dynamically, the command begins with its own loader.
+/// Builds the image of trialnet itself. All files are in one directory, so that it runs in any container: if it is
+/// dynamically linked, the command starts with its own loader.
 ///
 /// # Errors
-/// `infra/image-program` if this trialnet is no Linux program.
-pub fn of_self(exe: &Path) -> Result<Own, Trouble> {
-    // Where an executable was replaced while it runs, the running one is meant.
+/// `infra/image-program` if this trialnet is not a Linux binary.
+pub fn from_trialnet(exe: &Path) -> Result<TrialnetImage, InfraError> {
+    // If the file was replaced while trialnet runs, use the running binary.
     let running = std::env::current_exe().is_ok_and(|current| current == exe);
     let file = if running { Path::new("/proc/self/exe") } else { exe };
     let (elf, failed) = open(if file.exists() { file } else { exe })?;
-    let program = format!("{OWN_FOLDER}/trialnet");
-    let Linked { loader, libraries, .. } = libraries::find(&elf, exe, Path::new(&program)).map_err(&failed)?;
+    let program = format!("{TRIALNET_DIR}/trialnet");
+    let Dependencies { loader, libraries, .. } = libraries::find(&elf, exe, Path::new(&program)).map_err(&failed)?;
     let mut files = base_files();
     files.insert(program.clone(), (0o755, Content::Part(elf.part.clone())));
     let mut command = vec![program.clone()];
     if let Some(loader) = loader {
-        let at = format!("{OWN_FOLDER}/ld.so");
-        let lib = format!("{OWN_FOLDER}/lib");
+        let at = format!("{TRIALNET_DIR}/ld.so");
+        let lib = format!("{TRIALNET_DIR}/lib");
         command = vec![at.clone(), "--library-path".to_owned(), lib.clone(), program.clone()];
         files.insert(at, (0o755, Content::Part(loader.part)));
         for library in libraries {
@@ -134,17 +138,25 @@ pub fn of_self(exe: &Path) -> Result<Own, Trouble> {
             files.entry(at).or_insert((0o755, Content::Part(library.part)));
         }
     }
-    let env = [format!("PATH={OWN_FOLDER}:/usr/bin:/bin")];
-    let made = make("trialnet", &elf, program, &command, &env, files).map_err(|error| failed(error.to_string()))?;
-    Ok(Own { made, command })
+    let env = [format!("PATH={TRIALNET_DIR}:/usr/bin:/bin")];
+    let image =
+        assemble("trialnet", &elf, program, &command, &env, files).map_err(|error| failed(error.to_string()))?;
+    Ok(TrialnetImage { image, command })
 }
 
-/// Puts an image together: sums its layer, writes its configuration.
-fn make(name: &str, elf: &Elf, program: String, entry: &[String], env: &[String], files: Files) -> io::Result<Made> {
-    let layer = archive::sum(&files)?;
+/// Assembles an image: hashes its layer and generates its configuration.
+fn assemble(
+    name: &str,
+    elf: &Elf,
+    program: String,
+    entry: &[String],
+    env: &[String],
+    files: Files,
+) -> io::Result<BuiltImage> {
+    let layer = archive::layer_digest(&files)?;
     let moment = "1970-01-01T00:00:00Z";
     let config = serde_json::json!({
-        "architecture": elf.machine.name(),
+        "architecture": elf.arch.name(),
         "os": "linux",
         "created": moment,
         "config": {
@@ -158,7 +170,7 @@ fn make(name: &str, elf: &Elf, program: String, entry: &[String], env: &[String]
     });
     let config = config.to_string().into_bytes();
     let sum = hex::encode(Sha256::digest(&config));
-    Ok(Made {
+    Ok(BuiltImage {
         tag: format!("{REGISTRY}/{}:{}", image_name(name), &sum[..16]),
         program,
         files,
@@ -167,11 +179,11 @@ fn make(name: &str, elf: &Elf, program: String, entry: &[String], env: &[String]
     })
 }
 
-/// What every image holds: names for root and the user, how host names are resolved, and a folder for temporary files.
+/// Returns the files that every image has: user and group entries, the name resolution config, and `/tmp`.
 fn base_files() -> Files {
     let text = |text: String| (0o644, Content::Bytes(text.into_bytes()));
     BTreeMap::from([
-        ("/tmp".to_owned(), (0o1777, Content::Folder)),
+        ("/tmp".to_owned(), (0o1777, Content::Directory)),
         (
             "/etc/passwd".to_owned(),
             text(format!(
@@ -186,39 +198,39 @@ fn base_files() -> Files {
     ])
 }
 
-/// Opens a program; also gives the function that turns what is wrong with it into trouble.
-fn open(path: &Path) -> Result<(Elf, impl Fn(String) -> Trouble + Clone + use<>), Trouble> {
+/// Opens a binary. Also returns a function that turns a problem with it into an error.
+fn open(path: &Path) -> Result<(Elf, impl Fn(String) -> InfraError + Clone + use<>), InfraError> {
     let shown = path.display().to_string();
-    let failed = move |seen: String| {
-        trouble(
+    let failed = move |observed: String| {
+        infra_error(
             "infra/image-program",
-            format!("{shown} can be made into an image"),
-            format!("{seen}; a statically linked program always can, or name an `image` that a registry has"),
+            format!("an image can be built from {shown}"),
+            format!("{observed}; use a statically linked binary, or set `image` to an image in a registry"),
         )
     };
     let elf = elf::open(path).map_err(|error| failed(error.to_string()))?;
-    if !elf.starts || (elf.interpreter.is_none() && !elf.needed.is_empty()) {
+    if !elf.has_entry_point || (elf.interpreter.is_none() && !elf.needed.is_empty()) {
         return Err(failed("it is a library".to_owned()));
     }
     Ok((elf, failed))
 }
 
-/// A program's path: of a name without a slash, the first on PATH.
-fn locate(program: &Path) -> Result<PathBuf, Trouble> {
-    let missing = |seen: String| {
-        let expected = format!("the program {} is there", program.display());
-        trouble("infra/program-missing", expected, seen)
+/// Resolves a binary's path. A name without a slash is looked up on PATH.
+fn locate(program: &Path) -> Result<PathBuf, InfraError> {
+    let missing = |observed: String| {
+        let expected = format!("the binary {} exists", program.display());
+        infra_error("infra/program-missing", expected, observed)
     };
     if program.components().count() > 1 || program.is_absolute() {
         return if program.is_file() {
             Ok(program.to_owned())
         } else {
-            Err(missing("there is no such file".to_owned()))
+            Err(missing("no such file".to_owned()))
         };
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
-        .map(|folder| folder.join(program))
+        .map(|dir| dir.join(program))
         .find(|path| path.is_file())
         .ok_or_else(|| missing("it is not on PATH".to_owned()))
 }
@@ -227,7 +239,7 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// A name as references to images allow it: lower case letters, digits, single separators between them.
+/// Converts a name to a valid image name: lower-case letters and digits, with single separators between them.
 fn image_name(name: &str) -> String {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let mut out = String::new();

@@ -1,7 +1,7 @@
-//! Jobs: a chain's own program that runs to its end in a pod, before the network is applied.
+//! Jobs: runs a chain's binary to completion in a pod, before the network is applied.
 //!
-//! The pod has the claims that the node's pod will have, so that what the job leaves in them (a key) is there when the node starts. It is removed
-//! when it has ended; what it printed is in the run folder.
+//! The pod mounts the same PersistentVolumeClaims as the node's pod, so that the job's output (such as a key) is there
+//! when the node starts. The pod is deleted afterwards, and its log is saved in the run directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,67 +13,67 @@ use serde::Serialize;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 use trialnet_model::crash::ExitLog;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::spec::{Job, JobOutput, Program};
 
 use super::api::Manifest;
 use super::image::add_entry_point;
 use super::objects::job::{self as object, CONTAINER, JOB};
 use super::objects::{self, Image};
-use super::provider::patiently;
-use super::watch::{Container, Pods, State, Terminated};
-use super::{Kubernetes, Shared, Site};
+use super::provider::with_retries;
+use super::watch::{Container, PodWatcher, State, Terminated};
+use super::{ClusterHandle, Kubernetes, Shared};
 
-/// How long a new namespace may be without what its controllers put there.
-const NEW: Duration = Duration::from_secs(10);
-/// Between two attempts to make a pod in a new namespace, and the longest time between two looks at one.
-const AGAIN: Duration = Duration::from_millis(200);
-/// How long the log of a pod that has ended may take.
-const LOG: Duration = Duration::from_secs(10);
+/// How long a new namespace may take to get its service account.
+const SERVICE_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts to create a pod in a new namespace, and the longest interval between pod checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for reading the log of a terminated pod.
+const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the jobs of a run have in common.
+/// State that the jobs of a run share.
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// What objects depend on, by program: its image is made and loaded once.
+    /// Object options by binary, so that each image is built and loaded once.
     prepared: tokio::sync::Mutex<BTreeMap<String, Arc<objects::Options>>>,
 }
 
 impl Kubernetes {
-    pub(super) async fn do_run_job(&self, job: &Job) -> Result<JobOutput, Trouble> {
-        let site = self.site().await?;
+    pub(super) async fn do_run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
+        let handle = self.cluster_handle().await?;
         if self.shared.options.persistence.is_lost(true) && !job.volumes.is_empty() {
-            return Err(trouble(
+            return Err(infra_error(
                 "infra/render",
-                format!("a volume that keeps what the job {} leaves in it", job.name),
-                "such a volume goes with the job's pod; use `persistence = \"volume\"`",
+                format!("a volume that keeps the output of the job {}", job.name),
+                "this kind of volume is deleted with the job's pod; use `persistence = \"volume\"`",
             ));
         }
-        let options = self.shared.prepare(site, job).await?;
+        let options = self.shared.prepare(handle, job).await?;
         let image = match &job.program {
             Program::Trialnet => options.own_image.clone(),
-            Program::Chain { .. } | Program::Found => self.shared.image(&options, job)?,
+            Program::Chain { .. } | Program::Attached => self.shared.image(&options, job)?,
         };
         let name = object::pod_name(&job.name);
         let namespace = Some(options.namespace.as_str());
         let done = async {
-            // Before the pod: a watch begins with what is there.
-            let pods = Pods::spawn(&site.api, &options.namespace, Some(&format!("{JOB}={name}")));
+            // Start the watch before creating the pod, so that no state change is missed.
+            let pods = PodWatcher::spawn(&handle.api, &options.namespace, Some(&format!("{JOB}={name}")));
             let claims: Vec<_> = object::claims(job, &options)
                 .iter()
                 .map(manifest::<PersistentVolumeClaim>)
                 .collect();
-            site.api.apply_manifests(&claims).await?;
-            make(site, manifest::<Pod>(&object::pod(job, &image, &options))).await?;
-            let ended = match ended(&pods, job, &name, self.shared.options.start).await {
-                Ok(ended) => ended,
-                Err(trouble) => return Err(add_entry_point(&site.cluster, pods.get(&name), trouble).await),
+            handle.api.apply_manifests(&claims).await?;
+            create_pod(handle, manifest::<Pod>(&object::pod(job, &image, &options))).await?;
+            let terminated = match wait_for_exit(&pods, job, &name, self.shared.options.start).await {
+                Ok(terminated) => terminated,
+                Err(error) => return Err(add_entry_point(&handle.cluster, pods.get(&name), error).await),
             };
-            self.shared.output(site, job, &name, &ended).await
+            self.shared.output(handle, job, &name, &terminated).await
         };
         let done = done.await;
-        // Also one that still runs; what remains goes with the namespace.
+        // Delete the pod even if it is still running. If that fails, it is deleted with the namespace.
         let params = DeleteParams::default().grace_period(0);
-        if let Err(failure) = site.api.delete::<Pod>(namespace, &name, &params).await {
+        if let Err(failure) = handle.api.delete::<Pod>(namespace, &name, &params).await {
             tracing::debug!("{failure}");
         }
         done
@@ -81,134 +81,148 @@ impl Kubernetes {
 }
 
 impl Shared {
-    /// Makes the program's image and loads it, and makes the namespace; what was made before is as it was.
-    async fn prepare(&self, site: &Site, job: &Job) -> Result<Arc<objects::Options>, Trouble> {
+    /// Builds and loads the binary's image and creates the namespace, once per binary.
+    async fn prepare(&self, handle: &ClusterHandle, job: &Job) -> Result<Arc<objects::Options>, InfraError> {
         let mut prepared = self.jobs.prepared.lock().await;
         let program = format!("{:?}", job.program);
         if let Some(options) = prepared.get(&program) {
             return Ok(Arc::clone(options));
         }
-        let (mut options, _) = self.object_options(site, &[object::spec(job)], Vec::new()).await?;
-        // The same program is another node's too.
+        let (mut options, _) = self.object_options(handle, &[object::spec(job)], Vec::new()).await?;
+        // Other nodes use the same binary, so drop the node name from the key.
         let images = std::mem::take(&mut options.images).into_iter();
         options.images = images
             .map(|((_, component), image)| ((String::new(), component), image))
             .collect();
-        site.api.apply(&objects::namespace(&options)).await?;
+        handle.api.apply(&objects::namespace(&options)).await?;
         let options = Arc::new(options);
         prepared.insert(program, Arc::clone(&options));
         Ok(options)
     }
 
-    fn image(&self, options: &objects::Options, job: &Job) -> Result<Image, Trouble> {
+    fn image(&self, options: &objects::Options, job: &Job) -> Result<Image, InfraError> {
         let key = (String::new(), CONTAINER.to_owned());
         options.images.get(&key).cloned().ok_or_else(|| {
-            trouble(
+            infra_error(
                 "infra/render",
                 format!("an image for the job {}", job.name),
-                format!("none was chosen in {}", self.namespace),
+                format!("none was selected in {}", self.namespace),
             )
         })
     }
 
-    /// What the job printed, which is kept in the run folder too; an error if it did not end well.
-    async fn output(&self, site: &Site, job: &Job, pod: &str, ended: &Terminated) -> Result<JobOutput, Trouble> {
+    /// Returns the job's output and saves it in the run directory. Fails if the job exited with an error.
+    async fn output(
+        &self,
+        handle: &ClusterHandle,
+        job: &Job,
+        pod: &str,
+        terminated: &Terminated,
+    ) -> Result<JobOutput, InfraError> {
         let params = LogParams {
             container: Some(CONTAINER.to_owned()),
             ..LogParams::default()
         };
-        let pods = kube::Api::<Pod>::namespaced(site.client.clone(), &self.namespace);
-        let read = Box::pin(patiently(LOG, || pods.logs(pod, &params))).await;
-        let read = read.map_err(|why| why.to_string());
+        let pods = kube::Api::<Pod>::namespaced(handle.client.clone(), &self.namespace);
+        let read = Box::pin(with_retries(LOG_TIMEOUT, || pods.logs(pod, &params))).await;
+        let read = read.map_err(|cause| cause.to_string());
         if let Ok(text) = &read {
             let path = self.logs().join(format!("{pod}.out"));
             if let Err(error) = fs_err::tokio::write(&path, text).await {
-                return Err(trouble("infra/run-folder", "the output of a job", error.to_string()));
+                return Err(infra_error(
+                    "infra/run-folder",
+                    "the output of a job",
+                    error.to_string(),
+                ));
             }
         }
-        if ended.code != 0 {
+        if terminated.code != 0 {
             let explanation = match read {
                 Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
-                Err(why) => format!("; its log cannot be read: {why}"),
+                Err(cause) => format!("; could not read its log: {cause}"),
             };
-            return Err(trouble(
+            return Err(infra_error(
                 "infra/job-failed",
-                format!("the job {} done", job.name),
-                format!("{}{explanation}", ended.words()),
+                format!("the job {} succeeds", job.name),
+                format!("{}{explanation}", terminated.describe()),
             ));
         }
         match read {
             Ok(text) => Ok(JobOutput {
                 stdout: text.into_bytes(),
             }),
-            Err(why) => Err(trouble("infra/io", format!("the output of the job {}", job.name), why)),
+            Err(cause) => Err(infra_error(
+                "infra/io",
+                format!("the output of the job {}", job.name),
+                cause,
+            )),
         }
     }
 }
 
-/// Makes a pod. A namespace that is new has no service account yet, without which no pod is accepted.
-async fn make(site: &Site, pod: Manifest) -> Result<(), Trouble> {
-    let deadline = Instant::now() + NEW;
+/// Creates a pod. Retries while a new namespace lacks its service account, without which pods are rejected.
+async fn create_pod(handle: &ClusterHandle, pod: Manifest) -> Result<(), InfraError> {
+    let deadline = Instant::now() + SERVICE_ACCOUNT_TIMEOUT;
     loop {
-        let refused = match site.api.apply_manifests(std::slice::from_ref(&pod)).await {
+        let refused = match handle.api.apply_manifests(std::slice::from_ref(&pod)).await {
             Ok(()) => return Ok(()),
             Err(refused) => refused,
         };
-        let may_pass = refused.seen.contains("serviceaccount") && refused.seen.contains("not found");
-        if !may_pass || Instant::now() > deadline {
+        let is_transient = refused.seen.contains("serviceaccount") && refused.seen.contains("not found");
+        if !is_transient || Instant::now() > deadline {
             return Err(refused);
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// How the job's container ended; an error as soon as it is known that it cannot run, or when its time is over.
-/// The job's timeout counts from the start of its container; the pod has `start` for that, which includes the image pull.
-async fn ended(pods: &Pods, job: &Job, name: &str, start: Ms) -> Result<Terminated, Trouble> {
+/// Waits for the job's container to terminate. Fails as soon as it is known that it cannot run, or on timeout. The
+/// job's timeout counts from the start of its container; `start` limits the time until then, including the image pull.
+async fn wait_for_exit(pods: &PodWatcher, job: &Job, name: &str, start: Ms) -> Result<Terminated, InfraError> {
     let mut pods = pods.clone();
     let mut deadline = Instant::now() + start.duration();
     let mut running = false;
     loop {
-        let seen = pods.look(|view| {
+        let observed = pods.with_view(|view| {
             let Some(pod) = view.pods.get(name) else {
-                return Err(format!("there is no pod {name}"));
+                return Err(format!("pod {name} does not exist"));
             };
             let container = pod.container(CONTAINER);
             let state = container.map(|container| &container.state);
             if !running && matches!(state, Some(State::Running { .. })) {
-                (running, deadline) = (true, Instant::now() + job.limit.duration());
+                (running, deadline) = (true, Instant::now() + job.timeout.duration());
             }
-            if let Some(State::Terminated(ended)) = state
+            if let Some(State::Terminated(terminated)) = state
                 && container.and_then(Container::missing_binary).is_none()
-                && !matches!(ended.reason.as_str(), "StartError" | "ContainerCannotRun")
+                && !matches!(terminated.reason.as_str(), "StartError" | "ContainerCannotRun")
             {
-                return Ok(Ok(ended.clone()));
+                return Ok(Ok(terminated.clone()));
             }
-            if let Some(found) = view.verdict(pod, Instant::now()) {
-                return Ok(Err(found.trouble));
+            if let Some(found) = view.diagnose_pod(pod, Instant::now()) {
+                return Ok(Err(found.error));
             }
             Err(format!("the pod {name} is {}: {state:?}", pod.phase))
         });
-        let seen = match seen {
+        let observed = match observed {
             Ok(known) => return known,
-            Err(seen) => seen,
+            Err(observed) => observed,
         };
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             let expected = match running {
-                true => format!("the job {} done within {}", job.name, job.limit),
-                false => format!("the job {} started within {start} (`limits.start`)", job.name),
+                true => format!("the job {} finishes within {}", job.name, job.timeout),
+                false => format!("the job {} starts within {start} (`limits.start`)", job.name),
             };
-            return Err(trouble("infra/job-timeout", expected, seen));
+            return Err(infra_error("infra/job-timeout", expected, observed));
         }
-        // Some of what is looked for depends on how long it lasts.
-        drop(tokio::time::timeout(left.min(AGAIN), pods.changed()).await);
+        // Some conditions are errors only after they have lasted for a while.
+        drop(tokio::time::timeout(left.min(POLL_INTERVAL), pods.changed()).await);
     }
 }
 
 fn manifest<K: kube::Resource<DynamicType = ()> + Serialize>(object: &K) -> Manifest {
     Manifest {
         resource: ApiResource::erase::<K>(&()),
-        value: serde_json::to_value(object).expect("an object has only text keys"),
+        value: serde_json::to_value(object).expect("all object keys are strings"),
     }
 }

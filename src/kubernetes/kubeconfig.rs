@@ -21,16 +21,16 @@ use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig, Kubeconfi
 use kube::{Client, Config};
 use tower::{BoxError, ServiceBuilder};
 use trialnet_model::env;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 
 pub(super) use self::proxy::Proxy;
-use super::provider::{CONFIG, causes};
+use super::provider::{CONFIG, error_chain};
 
-/// Shorter than [`super::provider::ANSWER_LIMIT`], so that the error names the cause.
+/// Shorter than [`super::provider::API_SERVER_TIMEOUT`], so that the error names the cause.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The absolute paths of the files that kubectl would merge: `explicit` (`--kubeconfig`), else those in `KUBECONFIG`,
-/// else `~/.kube/config`. They need not exist.
+/// Returns the absolute paths of the files that kubectl would merge: `explicit` (`--kubeconfig`), else those in
+/// `KUBECONFIG`, else `~/.kube/config`. They need not exist.
 pub(super) fn files(explicit: Option<&Path>) -> Vec<PathBuf> {
     select_files(
         explicit,
@@ -53,10 +53,10 @@ fn select_files(explicit: Option<&Path>, variable: Option<&OsStr>, home: Option<
 ///
 /// # Errors
 /// `infra/cluster-config` if none exists, or one cannot be read or parsed.
-pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, Trouble> {
+pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
     let failed = |cause: String| {
-        let help = "name one with --kubeconfig or KUBECONFIG, or let trialnet make a kind cluster with --create";
-        trouble(CONFIG, "there is a kubeconfig", format!("{cause}; {help}"))
+        let help = "specify one with --kubeconfig or KUBECONFIG, or create a kind cluster with --create";
+        infra_error(CONFIG, "a kubeconfig exists", format!("{cause}; {help}"))
     };
     let mut merged: Option<Kubeconfig> = None;
     let mut missing = Vec::new();
@@ -67,14 +67,14 @@ pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, Trouble> {
                 missing.push(format!("{}: {error}", file.display()));
                 continue;
             }
-            Err(error) => return Err(failed(format!("{}: {}", file.display(), causes(&error)))),
+            Err(error) => return Err(failed(format!("{}: {}", file.display(), error_chain(&error)))),
         };
         unset_empty_values(&mut next);
         let both = merged.unwrap_or_default().merge(next);
-        merged = Some(both.map_err(|error| failed(causes(&error)))?);
+        merged = Some(both.map_err(|error| failed(error_chain(&error)))?);
     }
     if missing.is_empty() {
-        missing.push("no file is named".to_owned());
+        missing.push("no file is specified".to_owned());
     }
     merged.ok_or_else(|| failed(missing.join(", ")))
 }
@@ -111,13 +111,13 @@ fn unset_empty_values(config: &mut Kubeconfig) {
     }
 }
 
-/// The names of the contexts, formatted as the end of a message.
+/// Returns the names of the contexts, formatted as the end of a message.
 pub(super) fn list_contexts(config: &Kubeconfig) -> String {
     let names: Vec<_> = config.contexts.iter().map(|named| named.name.as_str()).collect();
     if names.is_empty() {
         String::new()
     } else {
-        format!(" (there are: {})", names.join(", "))
+        format!(" (available: {})", names.join(", "))
     }
 }
 
@@ -140,19 +140,19 @@ impl Context {
     ///
     /// # Errors
     /// `infra/cluster-config` if the context or its cluster is missing, or a URL is invalid.
-    pub(super) fn resolve(config: &Kubeconfig, name: &str) -> Result<Self, Trouble> {
+    pub(super) fn resolve(config: &Kubeconfig, name: &str) -> Result<Self, InfraError> {
         Self::resolve_with(config, name, &env::var)
     }
 
-    fn resolve_with(config: &Kubeconfig, name: &str, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, Trouble> {
-        let failed = |cause: String| trouble(CONFIG, format!("the kubeconfig has the context {name}"), cause);
+    fn resolve_with(config: &Kubeconfig, name: &str, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, InfraError> {
+        let failed = |cause: String| infra_error(CONFIG, format!("the kubeconfig has the context {name}"), cause);
         let context = config.contexts.iter().find(|named| named.name == name);
         let context = context.and_then(|named| named.context.as_ref());
         let context = context.ok_or_else(|| failed(format!("it has no such context{}", list_contexts(config))))?;
         let invalid = |cause: &str| failed(format!("its cluster {} {cause}", context.cluster));
         let cluster = config.clusters.iter().find(|named| named.name == context.cluster);
         let cluster = cluster.and_then(|named| named.cluster.clone());
-        let cluster = cluster.ok_or_else(|| invalid("is not there"))?;
+        let cluster = cluster.ok_or_else(|| invalid("does not exist"))?;
         let server = cluster.server.as_deref().ok_or_else(|| invalid("has no server"))?;
         let server = parse_url(server).map_err(|error| invalid(&format!("has an invalid server: {error}")))?;
         let proxy = Proxy::select(&server, cluster.proxy_url.as_deref(), var);
@@ -167,7 +167,7 @@ impl Context {
         })
     }
 
-    /// Whether the cluster entry has the extension that minikube writes.
+    /// Returns whether the cluster entry has the extension that minikube writes.
     pub(super) fn has_minikube_extension(&self) -> bool {
         let mut extensions = self.cluster.extensions.iter().flatten();
         extensions.any(|named| named.extension["provider"] == "minikube.sigs.k8s.io")
@@ -177,7 +177,7 @@ impl Context {
     ///
     /// # Errors
     /// `infra/cluster-config` if the certificates or credentials cannot be loaded.
-    pub(super) async fn connect(self) -> Result<Client, Trouble> {
+    pub(super) async fn connect(self) -> Result<Client, InfraError> {
         let expected = format!("the context {} of the kubeconfig can be used", self.name);
         let hint = self.user.exec.as_ref().and_then(|exec| exec.install_hint.clone());
         let built = tokio::task::spawn_blocking(move || self.build_client()).await;
@@ -187,7 +187,11 @@ impl Context {
                 Some(kube::Error::Auth(kube::client::AuthError::AuthExecStart(_)))
             );
             let hint = hint.filter(|_| not_started).map(|hint| format!("; {}", hint.trim()));
-            trouble(CONFIG, expected, causes(error.as_ref()) + &hint.unwrap_or_default())
+            infra_error(
+                CONFIG,
+                expected,
+                error_chain(error.as_ref()) + &hint.unwrap_or_default(),
+            )
         })
     }
 
@@ -242,7 +246,7 @@ impl Context {
         Ok(config)
     }
 
-    /// The parts of the user entry that client-go would use.
+    /// Returns the parts of the user entry that client-go would use.
     fn credentials(&self) -> Result<AuthInfo, BoxError> {
         let mut user = self.user.clone();
         if self.server.scheme_str() != Some("https") {
@@ -288,7 +292,7 @@ fn parse_url(text: &str) -> Result<Uri, http::uri::InvalidUri> {
     }
 }
 
-/// The host of `url` in lower case and without brackets, and its port or the default port of its scheme.
+/// Returns the host of `url` in lower case and without brackets, and its port or the default port of its scheme.
 pub(super) fn host_and_port(url: &Uri) -> (String, u16) {
     let default = match url.scheme_str() {
         Some("https") => 443,
@@ -381,7 +385,7 @@ mod tests {
         assert!(error.seen.ends_with("; install the plugin"), "{error}");
     }
 
-    /// The first bytes that a proxy receives after each of its `replies`, for a server on loopback.
+    /// Returns the first bytes that a proxy receives after each of its `replies`, for a server on loopback.
     async fn record_handshake(proxy: &str, replies: &[&[u8]]) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

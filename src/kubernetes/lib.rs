@@ -1,38 +1,39 @@
-//! Nodes as pods in a namespace of a cluster, one namespace for each run.
+//! The Kubernetes backend: runs nodes as pods, in one namespace per run.
 //!
-//! Objects are made without a cluster ([`objects`]) and applied in parallel ([`api`]). In each container a supervisor is the first process
-//! ([`trialnet_agent::supervise`]); [`control`] is the line to it. What runs, and what keeps a pod from running, is seen from the API server
-//! ([`watch`]), not from the injector. A guard process ([`guard`]) removes the namespace when trialnet asks, or is gone.
+//! [`objects`] builds the manifests without a cluster, and [`api`] applies them in parallel. A supervisor
+//! ([`trialnet_agent::supervise`]) is PID 1 of each container; [`control`] is the connection to it. Pod status and
+//! startup failures come from the API server ([`watch`]), not from the fault injector. A reaper process ([`reaper`])
+//! deletes the namespace on request, or when trialnet dies.
 
 pub mod access;
 pub mod api;
+pub mod api_outage;
 pub mod attach;
+pub mod capabilities;
 pub mod claim;
 mod command;
 pub mod control;
 pub mod credentials;
-mod datagrams;
 mod deletions;
-pub mod desk;
 pub mod gc;
-pub mod guard;
 pub mod image;
+pub mod inspect;
 mod job;
+pub mod kube_nodes;
 mod kubeconfig;
 mod local_cluster;
 pub mod logs;
-pub mod machines;
+pub mod node_agents;
 pub mod objects;
-pub mod offers;
-pub mod outage;
 mod packet_links;
-pub mod packets;
+pub mod port_forward;
 pub mod provider;
+pub mod reaper;
 pub mod replace;
+pub mod session;
 pub mod storage;
-pub mod survey;
 pub mod teardown;
-pub mod tunnel;
+mod udp_probe;
 pub mod watch;
 
 #[cfg(test)]
@@ -52,67 +53,72 @@ use kube::ResourceExt;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::registry::InCluster;
-use trialnet_agent::supervise::protocol::{Ask, Reply, token_digest};
-use trialnet_agent::tamper::Tamper;
+use trialnet_agent::registry::ClusterLocation;
+use trialnet_agent::supervise::protocol::{Reply, SupervisorRequest, token_digest};
 use trialnet_agent::tamper;
-use trialnet_chain::endpoint::{Bytes, Dial, Endpoint};
-use trialnet_engine::backend::{Deployer, MachineStrike, NodeOps, Observer, Teardown};
-use trialnet_model::error::{Trouble, node_trouble, trouble};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, PacketEvidence, PacketShape, Volley};
-use trialnet_model::process::{ComponentState, Incarnation, NodeState, RunState, StressEvidence};
-use trialnet_model::record::{Record, Silence};
-use trialnet_model::spec::{Addresses, Capabilities, Component, Job, JobOutput, NodeSpec, Wanted};
+use trialnet_agent::tamper::Tamper;
+use trialnet_chain::endpoint::{ByteStream, Dialer, Endpoint};
+use trialnet_engine::backend::{Deployer, KubeNodeDisruption, NodeOps, Observer, Teardown};
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_model::link::{
+    LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
+};
+use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, RunState, StressEvidence};
+use trialnet_model::record::{Record, RpcFailure};
+use trialnet_model::spec::{Addresses, Capabilities, Component, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::traffic::{Socket, Traffic, direct_routes};
-use trialnet_model::volume::{Copying, Damage, Digest, VolumeEvidence};
-use trialnet_model::{Duties, LinkFaults, Ms, NodeName, Outage, Persistence, Provider, REFUSED, Removal, Stress, env};
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::{
+    AgentRequirements, BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, Outage, Persistence, Provider, Removal, Stress,
+    env,
+};
 
 use self::api::{Api, Cause};
 use self::claim::Claim;
 use self::control::{BeforeExit, Connect, Control, Peer};
 use self::credentials::Credentials;
-use self::datagrams::Datagrams;
 use self::deletions::Deletions;
-use self::guard::Guard;
+use self::kube_nodes::lease::LeaseHolder;
 use self::logs::Logs;
-use self::machines::lease::Holder;
+use self::node_agents::NodeAgents;
 use self::objects::{Image, images};
 use self::packet_links::{AgentProbe, PacketRules};
-use self::packets::Packets;
+use self::port_forward::PortForward;
 use self::provider::{Cluster, Flags};
-use self::replace::Later;
-use self::tunnel::Forward;
-use self::watch::{Pods, State};
+use self::reaper::Reaper;
+use self::replace::Replacements;
+use self::udp_probe::UdpProber;
+use self::watch::{PodWatcher, State};
 
-/// The file in the folder of the logs to which the guard's own standard error goes.
-const GUARD_LOG: &str = "trialnet.guard.log";
-/// How long a supervisor may take for what takes no time, its line included.
-const PROMPT: Duration = Duration::from_secs(10);
-/// How long one may take to say what the kernel says of its process.
-const LOOK: Duration = Duration::from_secs(3);
-/// How long a container that is away is waited for.
-const AWAY: Duration = Duration::from_millis(500);
-/// How long a renewal of leases may take.
-const RENEW: Duration = Duration::from_secs(2);
-/// One that takes longer than this is recorded.
-const LATE: Duration = Duration::from_millis(200);
-/// How long after another container was seen, or could not be reached, its volume is locked again.
-const LOCK_AGAIN: Duration = Duration::from_secs(1);
-/// How long after the disruption budget has refused an eviction of a drain it is asked again.
-const EVICT_AGAIN: Duration = Duration::from_millis(500);
-/// For how long the API server does not answer when it is lost.
-const LOST: Duration = Duration::from_secs(8);
-/// How long the last lines of the logs, and the dumps, may take.
-const LAST_WORDS: Duration = Duration::from_secs(3);
+/// The file in the log directory that receives the reaper's stderr.
+const REAPER_LOG: &str = "trialnet.guard.log";
+/// Timeout for a quick supervisor request, including the time to connect.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a supervisor request that only reads state.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a container that is not running.
+const CONTAINER_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for a lease renewal.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
+/// Renewals slower than this are recorded.
+const SLOW_RENEWAL: Duration = Duration::from_millis(200);
+/// Delay before making a volume read-only again, after its container was replaced or an attempt failed.
+const RELOCK_DELAY: Duration = Duration::from_secs(1);
+/// Delay before retrying an eviction that the disruption budget refused.
+const EVICT_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long the API server must be unresponsive to count as lost.
+const API_LOST_AFTER: Duration = Duration::from_secs(8);
+/// Timeout for collecting the final log lines, and for the object dump.
+const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What this backend offers.
+/// Returns the capabilities of this backend.
 #[must_use]
 pub fn capabilities() -> &'static Capabilities {
     static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| Capabilities {
         backend: "kubernetes",
-        // What no proxy can do the agents do.
-        lacks: BTreeMap::new(),
+        // The node agents cover the faults that a proxy cannot inject.
+        unsupported: BTreeMap::new(),
     });
     &CAPABILITIES
 }
@@ -120,40 +126,40 @@ pub fn capabilities() -> &'static Capabilities {
 /// The images of components, by node and component.
 type Images = BTreeMap<(NodeName, String), Image>;
 
-/// What the backend needs to know of the run.
+/// Per-run options of the backend.
 #[derive(Clone, Debug)]
 pub struct KubernetesOptions {
-    /// Trialnet's executable: it answers the hidden subcommands, and goes into the pods.
+    /// The trialnet binary. It runs the hidden subcommands and is copied into the pods.
     pub exe: PathBuf,
-    /// The run folder. Logs, events and dumps are below it.
+    /// The run directory, which holds logs, events and dumps.
     pub run_dir: PathBuf,
     /// The id of the run.
     pub run_id: String,
     /// The scenario's name.
     pub scenario: String,
-    /// What the file says of the backend.
+    /// The backend's settings from the scenario file.
     pub settings: trialnet_model::Kubernetes,
-    /// What the command line says of it.
+    /// The backend's command-line flags.
     pub flags: Flags,
     /// Whether volumes outlive pods.
     pub persistence: Persistence,
-    /// How long faults stay without a renewal.
+    /// How long faults stay active without a renewal.
     pub lease: Ms,
-    /// How long the network may take to start, and a node that is replaced.
+    /// Timeout for starting the network, or a replaced node.
     pub start: Ms,
-    /// The nodes that vote, for the disruption budget.
+    /// The voting nodes, for the disruption budget.
     pub voting: Vec<NodeName>,
-    /// How many of them have to stay; `None`: no budget.
+    /// How many voting nodes must stay available; `None`: no disruption budget.
     pub min_available: Option<u32>,
-    /// What the cluster's machines need agents for.
-    pub duties: Duties,
-    /// The nodes whose machines are to be struck: none of the others is placed on these.
-    pub alone: BTreeSet<NodeName>,
-    /// Whether machines or the API server are to fail, which those of kind clusters can be made to.
+    /// The features that require node agents.
+    pub agent_requirements: AgentRequirements,
+    /// The nodes whose cluster nodes are fault targets. Each gets a dedicated cluster node.
+    pub dedicated: BTreeSet<NodeName>,
+    /// Whether the plan fails cluster nodes or the API server, which requires a kind cluster.
     pub outages: bool,
 }
 
-/// The Kubernetes backend. A copy is the same backend.
+/// The Kubernetes backend. Clones share the same state.
 #[derive(Clone)]
 pub struct Kubernetes {
     shared: Arc<Shared>,
@@ -161,207 +167,218 @@ pub struct Kubernetes {
 
 struct Shared {
     options: KubernetesOptions,
-    /// Whether the nodes are pods of somebody else, and it only has the agents.
-    beside: bool,
+    /// Whether the run attaches to existing pods and uses this backend only for the node agents.
+    agents_only: bool,
     namespace: String,
     records: mpsc::UnboundedSender<Record>,
-    site: OnceCell<Site>,
-    /// What guards the namespace, from before anything is made; none: the namespace stays by itself.
-    guard: OnceLock<Guard>,
+    cluster_handle: OnceCell<ClusterHandle>,
+    /// The reaper, started before anything is created. Unset for a detached session.
+    reaper: OnceLock<Reaper>,
     reserved: OnceLock<(Addresses, Vec<LinkId>)>,
     network: OnceLock<Network>,
     /// Detects external deletions, with its task. A session that is reattached has none.
     deletions: OnceLock<(Arc<Deletions>, AbortOnDropHandle<()>)>,
     /// The secret that the supervisors require. The pods contain only its digest.
     control_token: String,
-    /// What observes from beside the nodes, if anything does.
+    /// The in-cluster observer, if there is one.
     observer: OnceLock<Observer>,
-    /// What nodes may be replaced by.
-    provided: OnceLock<Vec<NodeSpec>>,
-    /// The same once it is known what their pods are made of.
-    later: OnceLock<Later>,
+    /// The specs that may replace nodes later in the run.
+    replacement_specs: OnceLock<Vec<NodeSpec>>,
+    /// The replacement specs with their images and object options, once those are known.
+    replacements: OnceLock<Replacements>,
     /// How often each node has been replaced.
     replaced: Mutex<BTreeMap<NodeName, u32>>,
-    /// The agents, where packets are to be lost.
-    packets: OnceLock<Packets>,
-    /// The rules that the agents enforce.
+    /// The node agents, if the plan needs them.
+    packets: OnceLock<NodeAgents>,
+    /// The packet rules that the node agents enforce.
     rules: PacketRules,
-    /// By node and port.
-    tunnels: Mutex<BTreeMap<(NodeName, String), Forward>>,
-    /// Nodes whose containers a step has ended, with what they were then, until the platform has them back.
-    disturbed: Mutex<BTreeMap<NodeName, Vec<Incarnation>>>,
-    /// The machines that were struck, by the fault for which they were.
-    struck: Mutex<BTreeMap<String, Struck>>,
-    /// Who holds their lease, from the first on.
-    holder: OnceCell<Holder>,
-    /// Since when a supervisor whose line is up owes the answer to a renewal.
-    owed: Mutex<Option<Instant>>,
-    /// Nodes whose volumes nobody is to write to, each with who sees that it stays so over its containers.
+    /// Port-forwards, by node and port name.
+    port_forwards: Mutex<BTreeMap<(NodeName, String), PortForward>>,
+    /// Nodes whose containers a step terminated, with their previous container identities, until the kubelet restarts
+    /// them.
+    expected_restarts: Mutex<BTreeMap<NodeName, Vec<ContainerIdentity>>>,
+    /// The targeted cluster nodes, by fault ID.
+    kube_node_faults: Mutex<BTreeMap<String, KubeNodeFault>>,
+    /// The lease holder for cluster node faults, started with the first such fault.
+    lease_holder: OnceCell<LeaseHolder>,
+    /// Since when a connected supervisor has left renewals unanswered.
+    renewal_pending_since: Mutex<Option<Instant>>,
+    /// Nodes with read-only volumes, each with the task that keeps the volume read-only across container restarts.
     locked: Mutex<BTreeMap<NodeName, AbortOnDropHandle<()>>>,
-    watching: Mutex<Option<AbortOnDropHandle<()>>>,
-    /// Writes down what there is once all is up, for the case that nobody can at the end.
-    dumping: Mutex<Option<AbortOnDropHandle<()>>>,
+    watch_task: Mutex<Option<AbortOnDropHandle<()>>>,
+    /// The task that dumps the objects after startup, in case the final dump is not possible.
+    dump_task: Mutex<Option<AbortOnDropHandle<()>>>,
     jobs: job::Jobs,
-    over: std::sync::atomic::AtomicBool,
+    torn_down: std::sync::atomic::AtomicBool,
 }
 
-/// The cluster.
-struct Site {
+/// The selected cluster and the clients for it.
+struct ClusterHandle {
     cluster: Cluster,
     client: kube::Client,
     api: Api,
-    /// What the pods may pull images with.
+    /// Image pull credentials for the pods.
     credentials: Credentials,
     /// The cluster node to which the storage class restricts all pods.
     pin: Option<storage::Pin>,
 }
 
-impl Site {
-    /// The error that keeps a node's pod from running, if there is one.
-    async fn pod_trouble(&self, pods: &Pods, node: &NodeName) -> Option<Trouble> {
-        let trouble = pods.trouble(&self.client, [node]).await?;
+impl ClusterHandle {
+    /// Returns the error that keeps a node's pod from running, if there is one.
+    async fn pod_error(&self, pods: &PodWatcher, node: &NodeName) -> Option<InfraError> {
+        let error = pods.diagnose_nodes(&self.client, [node]).await?;
         let pod = pods.get(&objects::pod_name(node));
-        Some(image::add_entry_point(&self.cluster, pod, trouble).await)
+        Some(image::add_entry_point(&self.cluster, pod, error).await)
     }
 }
 
-/// What was done to machines for a fault.
+/// A fault that was injected into cluster nodes.
 #[derive(Clone)]
-struct Struck {
-    how: MachineStrike,
-    machines: BTreeSet<String>,
+struct KubeNodeFault {
+    action: KubeNodeDisruption,
+    kube_nodes: BTreeSet<String>,
     nodes: Vec<NodeName>,
-    /// They were only cordoned, and are given back.
+    /// Whether the fault was a plain cordon that has been reverted.
     restored: bool,
 }
 
-/// What was applied.
+/// The deployed network.
 struct Network {
-    pods: Pods,
+    pods: PodWatcher,
     logs: tokio::sync::Mutex<Option<Logs>>,
     nodes: BTreeMap<NodeName, Node>,
 }
 
-/// A node as it was applied.
+/// A deployed node.
 struct Node {
     spec: NodeSpec,
-    /// In the order of the spec's components.
+    /// Control connections, in the order of the spec's components.
     controls: Vec<Control>,
 }
 
 impl Kubernetes {
-    /// A backend for one run; what happens to its nodes by itself goes to `records`. Nothing is made before [`Deployer::reserve`].
+    /// Creates a backend for one run. Unsolicited node events are sent to `records`. Nothing is created before
+    /// [`Deployer::reserve`].
     #[must_use]
     pub fn new(options: KubernetesOptions, records: mpsc::UnboundedSender<Record>) -> Self {
         let namespace = objects::namespace_name(&options.scenario, &options.run_id);
         Self {
             shared: Arc::new(Shared {
                 options,
-                beside: false,
+                agents_only: false,
                 namespace,
                 records,
-                site: OnceCell::new(),
-                guard: OnceLock::new(),
+                cluster_handle: OnceCell::new(),
+                reaper: OnceLock::new(),
                 reserved: OnceLock::new(),
                 network: OnceLock::new(),
                 deletions: OnceLock::new(),
                 control_token: hex::encode(rand::random::<[u8; 32]>()),
                 observer: OnceLock::new(),
-                provided: OnceLock::new(),
-                later: OnceLock::new(),
+                replacement_specs: OnceLock::new(),
+                replacements: OnceLock::new(),
                 replaced: Mutex::default(),
                 packets: OnceLock::new(),
                 rules: PacketRules::default(),
-                tunnels: Mutex::default(),
-                disturbed: Mutex::default(),
-                struck: Mutex::default(),
-                holder: OnceCell::new(),
-                owed: Mutex::default(),
+                port_forwards: Mutex::default(),
+                expected_restarts: Mutex::default(),
+                kube_node_faults: Mutex::default(),
+                lease_holder: OnceCell::new(),
+                renewal_pending_since: Mutex::default(),
                 locked: Mutex::default(),
-                watching: Mutex::default(),
-                dumping: Mutex::default(),
+                watch_task: Mutex::default(),
+                dump_task: Mutex::default(),
                 jobs: job::Jobs::default(),
-                over: std::sync::atomic::AtomicBool::new(false),
+                torn_down: std::sync::atomic::AtomicBool::new(false),
             }),
         }
     }
 
-    /// The same for a run on pods that somebody else made: all that it is for is [`Kubernetes::agents_for`].
-    fn beside(options: KubernetesOptions, records: mpsc::UnboundedSender<Record>) -> Self {
+    /// Creates a backend for a run on attached pods. It supports only [`Kubernetes::connect_agents_for`].
+    fn agents_only(options: KubernetesOptions, records: mpsc::UnboundedSender<Record>) -> Self {
         let mut network = Self::new(options, records);
         if let Some(shared) = Arc::get_mut(&mut network.shared) {
-            shared.beside = true;
+            shared.agents_only = true;
         }
         network
     }
 
-    /// The agents of the cluster for these pods of a namespace. The run has a namespace of its own all the same, with nothing in it: by that the agents know
-    /// that it goes on, with that its guard takes it off them, and in it stands which pods it strikes, which are no other run's.
-    async fn agents_for(&self, claim: &Claim, namespace: &str, pods: Pods) -> Result<Packets, Trouble> {
-        let site = self.site().await?;
-        let (options, _) = self.shared.object_options(site, &[], Vec::new()).await?;
+    /// Connects to the node agents on behalf of the attached `pods` in `namespace`.
+    ///
+    /// The run still gets an empty namespace of its own. It tells the agents that the run is alive, lets the reaper
+    /// deregister the run, and records which pods the run targets, so that no other run targets them.
+    async fn connect_agents_for(
+        &self,
+        claim: &Claim,
+        namespace: &str,
+        pods: PodWatcher,
+    ) -> Result<NodeAgents, InfraError> {
+        let handle = self.cluster_handle().await?;
+        let (options, _) = self.shared.object_options(handle, &[], Vec::new()).await?;
         let mut objects = objects::namespace(&options);
         objects.retain_mut(|object| match object {
             objects::Object::Namespace(own) => {
-                own.annotations_mut().insert(claim::STRIKES.to_owned(), claim.text());
+                own.annotations_mut()
+                    .insert(claim::CLAIM_ANNOTATION.to_owned(), claim.to_json());
                 true
             }
             _ => false,
         });
-        site.api.apply(&objects).await?;
-        let own: Vec<watch::Pod> = pods.look(|view| view.ours().cloned().collect());
-        let agents = self.shared.agents(site, (namespace, pods), &options).await?;
-        claim::alone(&site.api, &options.run, claim, &own).await?;
+        handle.api.apply(&objects).await?;
+        let own: Vec<watch::Pod> = pods.with_view(|view| view.run_pods().cloned().collect());
+        let agents = self.shared.join_agents(handle, (namespace, pods), &options).await?;
+        claim::ensure_exclusive(&handle.api, &options.run, claim, &own).await?;
         Ok(agents)
     }
 
-    /// The run's namespace.
+    /// Returns the run's namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.shared.namespace
     }
 
-    /// Chooses the cluster, sees that it answers and lets trialnet do what it needs, and starts the guard.
-    async fn site(&self) -> Result<&Site, Trouble> {
+    /// Returns the cluster. The first call selects it, starts the reaper, and checks connectivity and RBAC permissions.
+    async fn cluster_handle(&self) -> Result<&ClusterHandle, InfraError> {
         self.shared
-            .site
-            .get_or_try_init(|| Box::pin(self.shared.find_site()))
+            .cluster_handle
+            .get_or_try_init(|| Box::pin(self.shared.connect_cluster()))
             .await
     }
 
-    async fn do_apply(&self, specs: &[NodeSpec]) -> Result<(), Trouble> {
-        let site = self.site().await?;
+    async fn do_apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        let handle = self.cluster_handle().await?;
         let shared = &self.shared;
         let none = (Addresses::default(), Vec::new());
         let (addresses, links) = shared.reserved.get().unwrap_or(&none);
-        let provided = shared.provided.get().cloned().unwrap_or_default();
-        let (mut options, nodes) = shared.object_options(site, specs, provided).await?;
-        let alone = shared.options.alone.len();
-        if alone > 0 {
-            options.kept = machines::room(&site.api, alone, specs.len() > alone).await?;
+        let provided = shared.replacement_specs.get().cloned().unwrap_or_default();
+        let (mut options, nodes) = shared.object_options(handle, specs, provided).await?;
+        let dedicated = shared.options.dedicated.len();
+        if dedicated > 0 {
+            options.reserved_kube_nodes =
+                kube_nodes::reserve_kube_nodes(&handle.api, dedicated, specs.len() > dedicated).await?;
         }
-        let later = Later {
+        let later = Replacements {
             options: options.clone(),
             nodes,
         };
-        // It is applied once.
-        drop(shared.later.set(later));
+        // A network is applied only once.
+        drop(shared.replacements.set(later));
         let mut objects = objects::network(specs, addresses, links, &options)?;
         if let Some(observer) = shared.observer.get() {
             objects.extend(objects::observer::objects(observer, addresses, &options)?);
         }
-        let pods = Pods::spawn(&site.api, &shared.namespace, None);
-        shared.watch_deletions(site, &pods);
+        let pods = PodWatcher::spawn(&handle.api, &shared.namespace, None);
+        shared.watch_deletions(handle, &pods);
         let logs = Logs::spawn(
-            site.client.clone(),
+            handle.client.clone(),
             &shared.namespace,
             pods.clone(),
             &shared.options.run_dir,
         )
-        .map_err(|error| trouble("infra/run-folder", "files for the logs", error.to_string()))?;
+        .map_err(|error| infra_error("infra/run-folder", "log files can be created", error.to_string()))?;
         let nodes = specs.iter().map(|spec| {
             let controls = (spec.components.iter().enumerate())
-                .map(|(index, component)| shared.line(site, &pods, spec, index, &component.name))
+                .map(|(index, component)| shared.open_control(handle, &pods, spec, index, &component.name))
                 .collect();
             let spec = spec.clone();
             (spec.name.clone(), Node { spec, controls })
@@ -372,202 +389,243 @@ impl Kubernetes {
             pods,
         };
         if shared.network.set(network).is_err() {
-            return Err(trouble(
+            return Err(infra_error(
                 "infra/io",
-                "a network that is applied once",
-                "it was applied before",
+                "the network is applied only once",
+                "it was already applied",
             ));
         }
-        site.api.apply(&objects).await?;
+        handle.api.apply(&objects).await?;
         let network = shared.network()?;
-        if shared.options.duties.any() {
+        if shared.options.agent_requirements.any() {
             let pods = (shared.namespace.as_str(), network.pods.clone());
-            let agents = Box::pin(shared.agents(site, pods, &options)).await?;
-            // It is applied once.
+            let agents = Box::pin(shared.join_agents(handle, pods, &options)).await?;
+            // A network is applied only once.
             drop(shared.packets.set(agents));
         }
         let mut up = Vec::new();
         for node in network.nodes.values() {
             for control in &node.controls {
-                up.push(control.up(node.spec.started));
+                up.push(control.wait_until_up(node.spec.started));
             }
         }
         let all_up = async {
             join_all(up).await;
             match shared.packets.get() {
-                Some(packets) => packets.ready(shared.options.duties, shared.options.start).await,
+                Some(packets) => {
+                    packets
+                        .wait_until_ready(shared.options.agent_requirements, shared.options.start)
+                        .await
+                }
                 None => Ok(()),
             }
         };
         let none = BTreeSet::new();
         tokio::select! {
             up = Box::pin(all_up) => up?,
-            (_, stuck) = self.stuck(network, site, &none) => return Err(stuck),
-            lost = provider::lost(&site.client, LOST) => return Err(lost),
+            (_, stuck) = self.wait_for_pod_error(network, handle, &none) => return Err(stuck),
+            lost = provider::wait_until_unreachable(&handle.client, API_LOST_AFTER) => return Err(lost),
         }
-        let (me, handle) = (self.clone(), tokio::runtime::Handle::current());
-        *lock(&shared.watching) = Some(AbortOnDropHandle::new(
-            handle.spawn(Box::pin(async move { me.watch().await })),
+        let (me, runtime) = (self.clone(), tokio::runtime::Handle::current());
+        *lock(&shared.watch_task) = Some(AbortOnDropHandle::new(
+            runtime.spawn(Box::pin(async move { me.watch().await })),
         ));
-        let (client, namespace) = (site.client.clone(), shared.namespace.clone());
-        let folder = shared.options.run_dir.clone();
-        let dump = handle.spawn(Box::pin(async move {
-            drop(logs::dump(&client, &namespace, &folder).await);
+        let (client, namespace) = (handle.client.clone(), shared.namespace.clone());
+        let run_dir = shared.options.run_dir.clone();
+        let dump = runtime.spawn(Box::pin(async move {
+            drop(logs::dump(&client, &namespace, &run_dir).await);
         }));
-        *lock(&shared.dumping) = Some(AbortOnDropHandle::new(dump));
+        *lock(&shared.dump_task) = Some(AbortOnDropHandle::new(dump));
         Ok(())
     }
 
-    /// Waits for something that keeps a node from running and that no step has caused; those of `known` trouble are not looked at.
-    async fn stuck(&self, network: &Network, site: &Site, known: &BTreeSet<NodeName>) -> (NodeName, Trouble) {
+    /// Waits until a node cannot run for a reason that no step caused. Nodes in `known` are skipped.
+    async fn wait_for_pod_error(
+        &self,
+        network: &Network,
+        handle: &ClusterHandle,
+        known: &BTreeSet<NodeName>,
+    ) -> (NodeName, InfraError) {
         let mut pods = network.pods.clone();
         loop {
-            self.shared.calm(network);
+            self.shared.clear_completed_restarts(network);
             let observer = self.shared.observer.get().map(|_| objects::observer::NAME.to_owned());
             let nodes: Vec<&NodeName> = {
-                let disturbed = lock(&self.shared.disturbed);
+                let disturbed = lock(&self.shared.expected_restarts);
                 let undisturbed = |node: &&NodeName| !disturbed.contains_key(*node);
                 let nodes = network.nodes.keys().filter(undisturbed).chain(&observer);
                 nodes.filter(|node| !known.contains(*node)).collect()
             };
             for node in nodes {
-                if let Some(trouble) = site.pod_trouble(&pods, node).await {
-                    return (node.clone(), trouble);
+                if let Some(error) = handle.pod_error(&pods, node).await {
+                    return (node.clone(), error);
                 }
             }
-            // Some of what is looked for depends on how long it lasts.
+            // Some conditions are errors only after they have lasted for a while.
             drop(tokio::time::timeout(Duration::from_millis(500), pods.changed()).await);
         }
     }
 
-    /// Reports what keeps nodes from running, of each node once; and that the API server is lost, unless somebody in the cluster still observes.
+    /// Reports each node that cannot run, once. Also reports a lost API server, unless an in-cluster observer is
+    /// running.
     async fn watch(&self) {
-        let (Some(network), Some(site)) = (self.shared.network.get(), self.shared.site.get()) else {
+        let (Some(network), Some(handle)) = (self.shared.network.get(), self.shared.cluster_handle.get()) else {
             return;
         };
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         let mut needed = self.shared.observer.get().is_none();
         loop {
-            let trouble = tokio::select! {
-                (node, trouble) = self.stuck(network, site, &told) => {
-                    told.insert(node);
-                    trouble
+            let error = tokio::select! {
+                (node, error) = self.wait_for_pod_error(network, handle, &reported) => {
+                    reported.insert(node);
+                    error
                 }
-                lost = provider::lost(&site.client, LOST), if needed => {
+                lost = provider::wait_until_unreachable(&handle.client, API_LOST_AFTER), if needed => {
                     needed = false;
                     lost
                 }
             };
-            self.shared.record(trouble.into());
+            self.shared.record(error.into());
         }
     }
 
-    /// Asks the supervisors of a node, or that of one component.
-    async fn order(&self, node: &str, component: Option<&str>, ask: Ask, limit: Duration) -> Result<(), Trouble> {
-        let mut asked = Vec::new();
-        for control in self.shared.node(node)?.lines(component)? {
-            asked.push(control.ask(ask.clone(), limit));
+    /// Sends a request to all supervisors of a node, or to that of one component.
+    async fn send_command(
+        &self,
+        node: &str,
+        component: Option<&str>,
+        request: SupervisorRequest,
+        timeout: Duration,
+    ) -> Result<(), InfraError> {
+        let mut requests = Vec::new();
+        for control in self.shared.node(node)?.select_controls(component)? {
+            requests.push(control.request(request.clone(), timeout));
         }
-        try_join_all(asked).await.map(drop)
+        try_join_all(requests).await.map(drop)
     }
 
-    /// Ends one component of a node, or all of them. The others learn of it first: they may end for it.
-    async fn do_end(&self, node: &str, component: Option<&str>, how: Ask) -> Result<(), Trouble> {
-        if let Some(struck) = component {
+    /// Terminates one or all components of a node. The other components are notified first, because they may exit as a
+    /// result.
+    async fn terminate(
+        &self,
+        node: &str,
+        component: Option<&str>,
+        request: SupervisorRequest,
+    ) -> Result<(), InfraError> {
+        if let Some(target) = component {
             let found = self.shared.node(node)?;
-            let mut asked = Vec::new();
+            let mut requests = Vec::new();
             for (other, control) in found.spec.components.iter().zip(&found.controls) {
-                if other.name != struck {
-                    asked.push(self.ask_or_leave(node, other, control, Ask::Attend));
+                if other.name != target {
+                    requests.push(self.send_or_defer(node, other, control, SupervisorRequest::Attend));
                 }
             }
-            try_join_all(asked).await?;
+            try_join_all(requests).await?;
         }
-        self.order(node, component, how, PROMPT).await
+        self.send_command(node, component, request, REQUEST_TIMEOUT).await
     }
 
-    /// Asks the supervisor of a node's first component: all of them see the node's volumes.
-    async fn ask_first(&self, node: &str, ask: Ask) -> Result<Reply, Trouble> {
+    /// Sends a request to the supervisor of a node's first component. All components see the node's volumes.
+    async fn request_first(&self, node: &str, request: SupervisorRequest) -> Result<Reply, InfraError> {
         let found = self.shared.node(node)?;
-        let Some(control) = found.lines(None)?.into_iter().next() else {
-            return Err(node_trouble("infra/io", node, "a component", "it has none"));
+        let Some(control) = found.select_controls(None)?.into_iter().next() else {
+            return Err(node_infra_error(
+                "infra/io",
+                node,
+                "at least one component",
+                "the node has none",
+            ));
         };
-        control.ask(ask, PROMPT).await
+        control.request(request, REQUEST_TIMEOUT).await
     }
 
-    /// Starts what is down: that some components run is no error, that all do is one.
-    async fn do_start(&self, node: &str) -> Result<(), Trouble> {
-        let mut asked = Vec::new();
-        for control in self.shared.node(node)?.lines(None)? {
-            asked.push(control.ask(Ask::Start, PROMPT));
+    /// Starts the components that are down. Fails if all of them are already running.
+    async fn do_start(&self, node: &str) -> Result<(), InfraError> {
+        let mut requests = Vec::new();
+        for control in self.shared.node(node)?.select_controls(None)? {
+            requests.push(control.request(SupervisorRequest::Start, REQUEST_TIMEOUT));
         }
-        let done = join_all(asked).await;
+        let done = join_all(requests).await;
         let started = done.iter().any(Result::is_ok);
-        let failed = |trouble: &Trouble| !(started && trouble.code == "infra/node-runs");
+        let failed = |error: &InfraError| !(started && error.code == "infra/node-runs");
         done.into_iter()
             .filter_map(Result::err)
             .find(failed)
             .map_or(Ok(()), Err)
     }
 
-    async fn do_state(&self, name: &str) -> Result<NodeState, Trouble> {
+    async fn do_state(&self, name: &str) -> Result<NodeState, InfraError> {
         let node = self.shared.node(name)?;
-        let mut looks = Vec::new();
+        let mut queries = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
-            looks.push(self.look(name, &component.name, control));
+            queries.push(self.component_state(name, &component.name, control));
         }
-        let components = try_join_all(looks).await?;
+        let components = try_join_all(queries).await?;
         Ok(NodeState { components })
     }
 
-    async fn look(&self, node: &str, component: &str, control: &Control) -> Result<ComponentState, Trouble> {
-        let view = control.view();
+    async fn component_state(
+        &self,
+        node: &str,
+        component: &str,
+        control: &Control,
+    ) -> Result<ComponentState, InfraError> {
+        let view = control.status();
         let mut state = ComponentState {
             name: component.to_owned(),
             pid: view.pid,
             generation: view.generation,
             run: RunState::Gone,
-            place: self.shared.incarnation(node, component).map(|(place, _)| place),
+            container: self.shared.incarnation(node, component).map(|(identity, _)| identity),
         };
         if !self.shared.container_runs(node, component) {
             return Ok(state);
         }
-        match control.ask(Ask::State, LOOK).await {
-            // A pod that was deleted by force may still answer when its successor is there, of which nothing has been heard yet.
-            Ok(_) if (state.place.as_ref()).is_some_and(|place| place.pod_uid != control.view().pod) => Ok(state),
+        match control.request(SupervisorRequest::State, QUERY_TIMEOUT).await {
+            // A force-deleted pod may still respond while its replacement exists but has not connected yet.
+            Ok(_) if (state.container.as_ref()).is_some_and(|identity| identity.pod_uid != control.status().pod) => {
+                Ok(state)
+            }
             Ok(Reply::State { pid, run, .. }) => {
                 state.pid = pid;
                 state.run = run;
                 Ok(state)
             }
-            Ok(other) => Err(nonsense(node, &other)),
-            // The container ended meanwhile.
+            Ok(other) => Err(unexpected_reply(node, &other)),
+            // The container exited in the meantime.
             Err(_) if !self.shared.container_runs(node, component) => Ok(state),
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         }
     }
 
-    async fn probe_own(
+    async fn probe_from_component(
         &self,
         node: &str,
         control: &Control,
         links: Vec<LinkId>,
-        look: LinkLook,
-    ) -> Result<Vec<LinkEvidence>, Trouble> {
-        let limit = look.limit.duration() + PROMPT;
-        match control.ask(Ask::Probe { links, look }, limit).await? {
+        probe: LinkProbeOptions,
+    ) -> Result<Vec<LinkEvidence>, InfraError> {
+        let timeout = probe.limit.duration() + REQUEST_TIMEOUT;
+        match control
+            .request(SupervisorRequest::Probe { links, look: probe }, timeout)
+            .await?
+        {
             Reply::Links(evidence) => Ok(evidence),
-            other => Err(nonsense(node, &other)),
+            other => Err(unexpected_reply(node, &other)),
         }
     }
 
-    async fn do_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, Trouble> {
+    async fn do_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
         let mut requests = Vec::new();
         for name in nodes {
             let node = self.shared.node(name)?;
             for (component, control) in node.spec.components.iter().zip(&node.controls) {
                 if self.shared.container_runs(name, &component.name) {
-                    requests.push(control.ask(Ask::Sockets, PROMPT).map_ok(move |reply| (name, reply)));
+                    requests.push(
+                        control
+                            .request(SupervisorRequest::Sockets, REQUEST_TIMEOUT)
+                            .map_ok(move |reply| (name, reply)),
+                    );
                 }
             }
         }
@@ -580,7 +638,7 @@ impl Kubernetes {
                     sockets.entry(name.clone()).or_default().extend(report.external);
                 }
                 Reply::Sockets(None) => return Ok(None),
-                other => return Err(nonsense(name, &other)),
+                other => return Err(unexpected_reply(name, &other)),
             }
         }
         let bypasses = direct_routes(&sockets);
@@ -591,175 +649,180 @@ impl Kubernetes {
         self.shared.options.settings.link_faults == LinkFaults::Packets
     }
 
-    async fn do_shape(&self, shapes: &[LinkShape]) -> Result<(), Trouble> {
+    async fn do_shape(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         if self.has_packet_links() {
             self.shared.rules.set_shapes(shapes);
             return self.apply_packet_rules().await;
         }
         let network = self.shared.network()?;
-        // Of a network that stays nobody here knows how its links were left.
-        let taken_over = self.shared.guard.get().is_none();
-        let mut asked = Vec::new();
+        // In a reattached session, the current link state is unknown.
+        let reattached = self.shared.reaper.get().is_none();
+        let mut requests = Vec::new();
         for (name, node) in &network.nodes {
             for (component, control) in node.spec.components.iter().zip(&node.controls) {
                 let own: Vec<LinkShape> = (shapes.iter())
                     .filter(|shape| shape.link.from == *name && component.ports.contains(&shape.link.port))
                     .cloned()
                     .collect();
-                if !own.is_empty() || control.shaped() || taken_over {
-                    asked.push(self.ask_or_leave(name, component, control, Ask::Shape(own)));
+                if !own.is_empty() || control.has_link_faults() || reattached {
+                    requests.push(self.send_or_defer(name, component, control, SupervisorRequest::Shape(own)));
                 }
             }
         }
-        try_join_all(asked).await.map(drop)
+        try_join_all(requests).await.map(drop)
     }
 
-    async fn do_stress(&self, name: &str, all: &BTreeMap<String, Stress>) -> Result<(), Trouble> {
+    async fn do_stress(&self, name: &str, all: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
         let node = self.shared.node(name)?;
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
-            asked.push(self.ask_or_leave(name, component, control, Ask::Stress(all.clone())));
+            requests.push(self.send_or_defer(name, component, control, SupervisorRequest::Stress(all.clone())));
         }
-        try_join_all(asked).await.map(drop)
+        try_join_all(requests).await.map(drop)
     }
 
-    /// Asks for what holds until something else is asked: a container that is away is told when it is there.
-    async fn ask_or_leave(
+    /// Sends a request that sets persistent state. A container that is down receives it when it reconnects.
+    async fn send_or_defer(
         &self,
         node: &str,
         component: &Component,
         control: &Control,
-        ask: Ask,
-    ) -> Result<(), Trouble> {
+        request: SupervisorRequest,
+    ) -> Result<(), InfraError> {
         let runs = self.shared.container_runs(node, &component.name);
         let done = if runs {
-            control.ask(ask, PROMPT).await
+            control.request(request, REQUEST_TIMEOUT).await
         } else {
-            control.ask_now(ask, AWAY).await
+            control.request_within(request, CONTAINER_DOWN_TIMEOUT).await
         };
         match done {
-            // It may have ended meanwhile.
-            Err(trouble) if self.shared.container_runs(node, &component.name) && runs => Err(trouble),
+            // The container may have exited in the meantime.
+            Err(error) if self.shared.container_runs(node, &component.name) && runs => Err(error),
             _ => Ok(()),
         }
     }
 
-    async fn do_lock_volume(&self, name: &str, on: bool) -> Result<(), Trouble> {
-        // Whoever locks it again does not once it is to be free.
+    async fn do_lock_volume(&self, name: &str, on: bool) -> Result<(), InfraError> {
+        // Stop the task that would make the volume read-only again.
         drop(lock(&self.shared.locked).remove(name));
         self.set_lock(name, on).await?;
         if on {
             let (me, node) = (self.clone(), name.to_owned());
-            let again = tokio::spawn(Box::pin(async move { me.keep_locked(&node).await }));
-            lock(&self.shared.locked).insert(name.to_owned(), AbortOnDropHandle::new(again));
+            let relock = tokio::spawn(Box::pin(async move { me.keep_locked(&node).await }));
+            lock(&self.shared.locked).insert(name.to_owned(), AbortOnDropHandle::new(relock));
         }
         Ok(())
     }
 
-    /// Locks the volume again whenever other containers take the places of those in which it was read-only.
+    /// Makes the volume read-only again whenever the node's containers are replaced.
     async fn keep_locked(&self, name: &str) {
         loop {
-            match self.do_another(name).await {
-                Ok(seen) => tracing::debug!("{seen}: its volume is locked again"),
+            match self.do_wait_for_replacement(name).await {
+                Ok(observed) => tracing::debug!("{observed}: making its volume read-only again"),
                 Err(_) => return,
             }
-            // Where the fault is to end with the container, that is known first.
-            tokio::time::sleep(LOCK_AGAIN).await;
-            while let Err(trouble) = self.set_lock(name, true).await {
-                tracing::debug!("its volume is not locked yet: {trouble}");
-                tokio::time::sleep(LOCK_AGAIN).await;
+            // If the fault ends with the container, give the engine time to revert it first.
+            tokio::time::sleep(RELOCK_DELAY).await;
+            while let Err(error) = self.set_lock(name, true).await {
+                tracing::debug!("the volume is not read-only yet: {error}");
+                tokio::time::sleep(RELOCK_DELAY).await;
             }
         }
     }
 
-    async fn set_lock(&self, name: &str, on: bool) -> Result<(), Trouble> {
+    async fn set_lock(&self, name: &str, on: bool) -> Result<(), InfraError> {
         let node = self.shared.node(name)?;
         let (Some(agents), Some(volume)) = (self.shared.packets.get(), node.spec.volumes.first()) else {
-            let seen = "there are no agents, or it has no volume";
-            let failed = node_trouble("infra/not-offered", name, "a volume that nobody can write to", seen);
+            let observed = "no node agents are running, or the node has no volume";
+            let failed = node_infra_error("infra/not-offered", name, "a read-only volume", observed);
             return if on { Err(failed) } else { Ok(()) };
         };
         let path = objects::pod::volume_path(volume);
         if on {
-            // Nobody has a file open for writing then.
-            self.order(name, None, Ask::Kill, PROMPT).await?;
-            self.order(name, None, Ask::Lock(true), PROMPT).await?;
-            agents.mount(name, &path, true, PROMPT).await?;
+            // Killing the processes closes all files that are open for writing.
+            self.send_command(name, None, SupervisorRequest::Kill, REQUEST_TIMEOUT)
+                .await?;
+            self.send_command(name, None, SupervisorRequest::Lock(true), REQUEST_TIMEOUT)
+                .await?;
+            agents.remount(name, &path, true, REQUEST_TIMEOUT).await?;
             return self.do_start(name).await;
         }
-        agents.mount(name, &path, false, PROMPT).await?;
-        let mut asked = Vec::new();
+        agents.remount(name, &path, false, REQUEST_TIMEOUT).await?;
+        let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
-            asked.push(self.ask_or_leave(name, component, control, Ask::Lock(false)));
+            requests.push(self.send_or_defer(name, component, control, SupervisorRequest::Lock(false)));
         }
-        try_join_all(asked).await.map(drop)
+        try_join_all(requests).await.map(drop)
     }
 
-    async fn do_volume(&self, name: &str) -> Result<Vec<VolumeEvidence>, Trouble> {
+    async fn do_probe_volume(&self, name: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
         let node = self.shared.node(name)?;
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
-            asked.push(async move {
-                match control.ask(Ask::Volume, LOOK).await? {
-                    Reply::Volume(seen) => Ok(VolumeEvidence {
+            requests.push(async move {
+                match control.request(SupervisorRequest::Volume, QUERY_TIMEOUT).await? {
+                    Reply::Volume(observed) => Ok(VolumeEvidence {
                         component: component.name.clone(),
-                        seen,
+                        seen: observed,
                     }),
-                    other => Err(nonsense(name, &other)),
+                    other => Err(unexpected_reply(name, &other)),
                 }
             });
         }
-        try_join_all(asked).await
+        try_join_all(requests).await
     }
 
-    async fn do_another(&self, name: &str) -> Result<String, Trouble> {
+    async fn do_wait_for_replacement(&self, name: &str) -> Result<String, InfraError> {
         let (network, node) = (self.shared.network()?, self.shared.node(name)?);
         let before = self.shared.incarnations(node);
         let mut pods = network.pods.clone();
         loop {
             let now = self.shared.incarnations(node);
-            if let Some(seen) = before
+            if let Some(observed) = before
                 .iter()
                 .zip(&now)
-                .find_map(|(before, now)| replaced(before.as_ref(), now.as_ref()))
+                .find_map(|(before, now)| describe_replacement(before.as_ref(), now.as_ref()))
             {
-                return Ok(format!("{name}: {seen}"));
+                return Ok(format!("{name}: {observed}"));
             }
             pods.changed().await;
         }
     }
 
-    async fn do_stressed(&self, name: &str, fault: &str) -> Result<Vec<StressEvidence>, Trouble> {
+    async fn do_probe_stress(&self, name: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
         let node = self.shared.node(name)?;
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
-            asked.push(async move {
-                match control.ask(Ask::Stressed(fault.to_owned()), LOOK).await? {
-                    Reply::Stressed(seen) => Ok(StressEvidence {
+            requests.push(async move {
+                match control
+                    .request(SupervisorRequest::Stressed(fault.to_owned()), QUERY_TIMEOUT)
+                    .await?
+                {
+                    Reply::Stressed(observed) => Ok(StressEvidence {
                         component: component.name.clone(),
-                        seen,
+                        observed,
                     }),
-                    other => Err(nonsense(name, &other)),
+                    other => Err(unexpected_reply(name, &other)),
                 }
             });
         }
-        try_join_all(asked).await
+        try_join_all(requests).await
     }
 
-    async fn do_probe(&self, links: &[LinkId], look: LinkLook) -> Result<Vec<LinkEvidence>, Trouble> {
+    async fn do_probe(&self, links: &[LinkId], probe: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         let network = self.shared.network()?;
         if self.has_packet_links() {
             let agents = self
                 .shared
                 .packets
                 .get()
-                .ok_or_else(trialnet_engine::backend::no_packets)?;
+                .ok_or_else(trialnet_engine::backend::packets_unsupported)?;
             let pods = &network.pods;
-            return AgentProbe { agents, pods }.links(links, &look).await;
+            return AgentProbe { agents, pods }.links(links, &probe).await;
         }
-        // A link may be asked for several times.
-        let mut seen: BTreeMap<LinkId, Vec<LinkEvidence>> = BTreeMap::new();
-        let mut looks = Vec::new();
+        // The same link may be requested more than once.
+        let mut by_link: BTreeMap<LinkId, Vec<LinkEvidence>> = BTreeMap::new();
+        let mut probes = Vec::new();
         for (name, node) in &network.nodes {
             for (component, control) in node.spec.components.iter().zip(&node.controls) {
                 let own: Vec<LinkId> = (links.iter())
@@ -767,335 +830,392 @@ impl Kubernetes {
                     .cloned()
                     .collect();
                 if !own.is_empty() {
-                    looks.push(self.probe_own(name, control, own, look.clone()));
+                    probes.push(self.probe_from_component(name, control, own, probe.clone()));
                 }
             }
         }
-        for evidence in try_join_all(looks).await?.into_iter().flatten() {
-            seen.entry(evidence.link.clone()).or_default().push(evidence);
+        for evidence in try_join_all(probes).await?.into_iter().flatten() {
+            by_link.entry(evidence.link.clone()).or_default().push(evidence);
         }
         let missing = |link: &LinkId| {
             let LinkId { from, to, port } = link;
-            trouble(
+            infra_error(
                 "infra/io",
-                "a link of the plan",
+                "a link that is in the plan",
                 format!("{from} -> {to} ({port}) was not reserved"),
             )
         };
         links
             .iter()
-            .map(|link| seen.get_mut(link).and_then(Vec::pop).ok_or_else(|| missing(link)))
+            .map(|link| by_link.get_mut(link).and_then(Vec::pop).ok_or_else(|| missing(link)))
             .collect()
     }
 
-    async fn do_filter(&self, shapes: &[PacketShape]) -> Result<(), Trouble> {
+    async fn do_filter(&self, shapes: &[PacketShape]) -> Result<(), InfraError> {
         self.shared.rules.set_filters(shapes);
         self.apply_packet_rules().await
     }
 
-    async fn apply_packet_rules(&self) -> Result<(), Trouble> {
+    async fn apply_packet_rules(&self) -> Result<(), InfraError> {
         let (filters, delays) = self.shared.rules.merged();
         match self.shared.packets.get() {
-            Some(packets) => packets.filter(&filters, &delays, PROMPT).await,
+            Some(packets) => packets.set_packet_rules(&filters, &delays, REQUEST_TIMEOUT).await,
             None if filters.is_empty() && delays.is_empty() => Ok(()),
-            None => Err(trialnet_engine::backend::no_packets()),
+            None => Err(trialnet_engine::backend::packets_unsupported()),
         }
     }
 
-    /// Asks the prober of a node's first component.
-    async fn prober_of(&self, node: &str, ask: Ask, limit: Duration) -> Result<Reply, Trouble> {
+    /// Sends a probe request to the supervisor of a node's first component.
+    async fn request_probe(
+        &self,
+        node: &str,
+        request: SupervisorRequest,
+        timeout: Duration,
+    ) -> Result<Reply, InfraError> {
         match self.shared.node(node)?.controls.first() {
-            Some(control) => control.ask(ask, limit).await,
-            None => Err(node_trouble("infra/io", node, "a component", "it has none")),
+            Some(control) => control.request(request, timeout).await,
+            None => Err(node_infra_error(
+                "infra/io",
+                node,
+                "at least one component",
+                "the node has none",
+            )),
         }
     }
 
-    async fn do_remove(&self, name: &str, how: Removal) -> Result<(), Trouble> {
-        let site = self.site().await?;
+    async fn do_remove(&self, name: &str, how: Removal) -> Result<(), InfraError> {
+        let handle = self.cluster_handle().await?;
         let node = self.shared.node(name)?;
         let pod = objects::pod_name(name);
         let Some(found) = self.shared.network()?.pods.get(&pod) else {
-            return Err(node_trouble(
+            return Err(node_infra_error(
                 "infra/io",
                 name,
                 "a pod to remove",
-                format!("there is no pod {pod} at the moment"),
+                format!("pod {pod} does not currently exist"),
             ));
         };
-        self.shared.disturb(name);
+        self.shared.expect_restart(name);
         for control in &node.controls {
-            control.doom();
+            control.expect_deletion();
         }
-        let remove = Box::pin(site.api.remove_pod(&self.shared.namespace, (&pod, &found.uid), how));
+        let remove = Box::pin(handle.api.remove_pod(&self.shared.namespace, (&pod, &found.uid), how));
         let done = match self.shared.deletions() {
             Some(deletions) => deletions.expect_while(&found.uid, remove).await,
             None => remove.await,
         };
         if done.is_err() {
             for control in &node.controls {
-                control.pardon();
+                control.clear_expected_deletion();
             }
-            lock(&self.shared.disturbed).remove(name);
+            lock(&self.shared.expected_restarts).remove(name);
         }
-        done.map_err(api::Failure::trouble)
+        done.map_err(api::Failure::into_infra_error)
     }
 
-    async fn do_strike_machines(&self, fault: &str, nodes: &[NodeName], how: MachineStrike) -> Result<(), Trouble> {
-        let site = self.site().await?;
+    async fn inject_kube_node_fault(
+        &self,
+        fault: &str,
+        nodes: &[NodeName],
+        how: KubeNodeDisruption,
+    ) -> Result<(), InfraError> {
+        let handle = self.cluster_handle().await?;
         let shared = &self.shared;
         let network = shared.network()?;
         let known: BTreeSet<&NodeName> = network.nodes.keys().collect();
-        let machines = network.pods.look(|view| machines::hosts(view, nodes, &known))?;
+        let kube_nodes = network
+            .pods
+            .with_view(|view| kube_nodes::target_kube_nodes(view, nodes, &known))?;
         let KubernetesOptions { exe, lease, .. } = &shared.options;
-        let spawn = || Holder::spawn(exe, (&site.cluster, &shared.namespace), *lease, shared.records.clone());
-        shared.holder.get_or_try_init(spawn).await?.renew().await;
-        // Remembered before it is done: an answer may be lost.
-        let struck = Struck {
-            how,
-            machines: machines.clone(),
+        let spawn = || {
+            LeaseHolder::spawn(
+                exe,
+                (&handle.cluster, &shared.namespace),
+                *lease,
+                shared.records.clone(),
+            )
+        };
+        shared.lease_holder.get_or_try_init(spawn).await?.renew().await;
+        // Record the fault before injecting it, because a response may be lost.
+        let entry = KubeNodeFault {
+            action: how,
+            kube_nodes: kube_nodes.clone(),
             nodes: nodes.to_vec(),
             restored: false,
         };
-        lock(&shared.struck).insert(fault.to_owned(), struck);
+        lock(&shared.kube_node_faults).insert(fault.to_owned(), entry);
         match how {
-            MachineStrike::Drain(_) | MachineStrike::Cordon => {
-                for machine in &machines {
-                    machines::cordon(&site.api, machine, &shared.namespace).await?;
+            KubeNodeDisruption::Drain(_) | KubeNodeDisruption::Cordon => {
+                for kube_node in &kube_nodes {
+                    kube_nodes::cordon(&handle.api, kube_node, &shared.namespace).await?;
                 }
                 match how {
-                    MachineStrike::Drain(limit) => self.evict_all(nodes, limit).await,
+                    KubeNodeDisruption::Drain(timeout) => self.evict_all(nodes, timeout).await,
                     _ => Ok(()),
                 }
             }
-            MachineStrike::Fail(outage) => {
+            KubeNodeDisruption::Fail(outage) => {
                 for node in nodes {
-                    shared.disturb(node);
+                    shared.expect_restart(node);
                     // The cluster evicts the pods of a cluster node that stays unreachable.
                     if let Some(deletions) = shared.deletions() {
                         deletions.expect_current(node);
                     }
                 }
-                let (api, namespace) = (&site.api, &shared.namespace);
-                let failing = machines.iter().map(|machine| {
-                    let cluster = site.cluster.name.as_str();
-                    machines::fail(api, machine, (namespace, cluster), outage)
+                let (api, namespace) = (&handle.api, &shared.namespace);
+                let failing = kube_nodes.iter().map(|kube_node| {
+                    let cluster = handle.cluster.name.as_str();
+                    kube_nodes::inject_outage(api, kube_node, (namespace, cluster), outage)
                 });
                 try_join_all(failing).await.map(drop)
             }
         }
     }
 
-    /// Evicts pods, one after the other.
-    async fn evict_all(&self, nodes: &[NodeName], limit: Ms) -> Result<(), Trouble> {
+    /// Evicts the nodes' pods one at a time.
+    async fn evict_all(&self, nodes: &[NodeName], timeout: Ms) -> Result<(), InfraError> {
         for node in nodes {
-            let deadline = Instant::now() + limit.duration();
+            let deadline = Instant::now() + timeout.duration();
             while let Err(refused) = self.do_remove(node, Removal::Evict).await {
-                // While another pod is on its way back, the budget may refuse what it allows a moment later.
-                if refused.code != Cause::EvictionRefused.code() || Instant::now() + EVICT_AGAIN > deadline {
+                // While another pod is restarting, the budget may refuse an eviction that it allows a moment later.
+                if refused.code != Cause::EvictionRefused.code() || Instant::now() + EVICT_RETRY_DELAY > deadline {
                     return Err(refused);
                 }
-                tokio::time::sleep(EVICT_AGAIN).await;
+                tokio::time::sleep(EVICT_RETRY_DELAY).await;
             }
         }
         Ok(())
     }
 
-    async fn do_struck_machines(&self, fault: &str) -> Result<String, Trouble> {
-        let site = self.site().await?;
+    async fn verify_kube_node_fault(&self, fault: &str) -> Result<String, InfraError> {
+        let handle = self.cluster_handle().await?;
         let network = self.shared.network()?;
-        let struck = lock(&self.shared.struck).get(fault).cloned();
-        let Some(Struck {
-            how,
-            machines,
+        let entry = lock(&self.shared.kube_node_faults).get(fault).cloned();
+        let Some(KubeNodeFault {
+            action: how,
+            kube_nodes,
             restored,
             ..
-        }) = struck
+        }) = entry
         else {
-            let seen = "none was struck for it";
-            return Err(trouble("infra/machine-none", format!("the machines of {fault}"), seen));
+            let observed = "the fault targeted no cluster node";
+            return Err(infra_error(
+                "infra/machine-none",
+                format!("the cluster nodes of fault {fault}"),
+                observed,
+            ));
         };
         let known: BTreeSet<&NodeName> = network.nodes.keys().collect();
-        let mut seen = Vec::new();
-        for machine in &machines {
-            if let MachineStrike::Fail(outage) = how {
-                seen.push(machines::is_off(machine, &site.cluster.name, outage).await?);
+        let mut observed = Vec::new();
+        for kube_node in &kube_nodes {
+            if let KubeNodeDisruption::Fail(outage) = how {
+                observed.push(kube_nodes::verify_outage(kube_node, &handle.cluster.name, outage).await?);
                 continue;
             }
             if restored {
-                machines::takes_some(&site.api, machine).await?;
-                seen.push(format!("{machine} takes pods again"));
+                kube_nodes::verify_schedulable(&handle.api, kube_node).await?;
+                observed.push(format!("{kube_node} is schedulable again"));
                 continue;
             }
-            machines::takes_none(&site.api, machine, &self.shared.namespace).await?;
-            if how == MachineStrike::Cordon {
-                seen.push(format!("{machine} takes no pods"));
+            kube_nodes::verify_cordoned(&handle.api, kube_node, &self.shared.namespace).await?;
+            if how == KubeNodeDisruption::Cordon {
+                observed.push(format!("{kube_node} is cordoned"));
                 continue;
             }
-            if let Some(node) = (network.pods).look(|view| machines::on(view, machine, &known).next().cloned()) {
-                return Err(node_trouble(
+            if let Some(node) =
+                (network.pods).with_view(|view| kube_nodes::nodes_on(view, kube_node, &known).next().cloned())
+            {
+                return Err(node_infra_error(
                     "infra/machine-held",
                     &node,
-                    format!("none of the network on {machine} while it is drained"),
-                    "it is there",
+                    format!("no pod of the network on {kube_node} while it is drained"),
+                    "the node's pod is still there",
                 ));
             }
-            seen.push(format!("{machine} takes no pods and has none of the network"));
+            observed.push(format!("{kube_node} is cordoned and runs no pod of the network"));
         }
-        Ok(seen.join(", "))
+        Ok(observed.join(", "))
     }
 
-    async fn do_restore_machines(&self, fault: &str) -> Result<(), Trouble> {
-        let struck = lock(&self.shared.struck).get(fault).cloned();
-        let Some(Struck {
-            how, machines, nodes, ..
-        }) = struck
+    async fn revert_kube_node_fault(&self, fault: &str) -> Result<(), InfraError> {
+        let entry = lock(&self.shared.kube_node_faults).get(fault).cloned();
+        let Some(KubeNodeFault {
+            action: how,
+            kube_nodes,
+            nodes,
+            ..
+        }) = entry
         else {
             return Ok(());
         };
-        let site = self.site().await?;
-        let (api, namespace) = (&site.api, self.shared.namespace.as_str());
-        let restoring = machines
+        let handle = self.cluster_handle().await?;
+        let (api, namespace) = (&handle.api, self.shared.namespace.as_str());
+        let restoring = kube_nodes
             .iter()
-            .map(|machine| machines::restore(api, machine, namespace));
+            .map(|kube_node| kube_nodes::restore(api, kube_node, namespace));
         try_join_all(restoring).await?;
-        match lock(&self.shared.struck).entry(fault.to_owned()) {
-            // It is asked whether they take pods again.
-            Entry::Occupied(mut struck) if how == MachineStrike::Cordon => struck.get_mut().restored = true,
-            Entry::Occupied(struck) => drop(struck.remove()),
+        match lock(&self.shared.kube_node_faults).entry(fault.to_owned()) {
+            // Keep the entry: a probe will check that the cluster nodes are schedulable again.
+            Entry::Occupied(mut entry) if how == KubeNodeDisruption::Cordon => entry.get_mut().restored = true,
+            Entry::Occupied(entry) => drop(entry.remove()),
             Entry::Vacant(_) => {}
         }
-        if how == MachineStrike::Fail(Outage::Pause) {
-            // Its containers are the same as before.
-            lock(&self.shared.disturbed).retain(|node, _| !nodes.contains(node));
+        if how == KubeNodeDisruption::Fail(Outage::Pause) {
+            // A pause does not restart the containers.
+            lock(&self.shared.expected_restarts).retain(|node, _| !nodes.contains(node));
         }
         Ok(())
     }
 
     async fn do_destroy(&self, how: Teardown) -> Vec<String> {
         let shared = &self.shared;
-        shared.over.store(true, std::sync::atomic::Ordering::Relaxed);
-        drop(lock(&shared.watching).take());
-        drop(lock(&shared.dumping).take());
+        shared.torn_down.store(true, std::sync::atomic::Ordering::Relaxed);
+        drop(lock(&shared.watch_task).take());
+        drop(lock(&shared.dump_task).take());
         if let Some(deletions) = shared.deletions() {
             deletions.stop();
         }
         lock(&shared.locked).clear();
-        if let Some(holder) = shared.holder.get() {
-            holder.network_goes();
+        if let Some(holder) = shared.lease_holder.get() {
+            holder.begin_teardown();
         }
-        let site = shared.site.get();
-        // Whoever asks a second time does not wait for that.
-        if let (Some(site), Some(_), true) = (site, shared.network.get(), how.grace > Ms(0)) {
-            let dump = logs::dump(&site.client, &shared.namespace, &shared.options.run_dir);
-            drop(tokio::time::timeout(LAST_WORDS, dump).await);
+        let handle = shared.cluster_handle.get();
+        // A repeated teardown request (no grace period) skips the dump.
+        if let (Some(handle), Some(_), true) = (handle, shared.network.get(), how.grace > Ms(0)) {
+            let dump = logs::dump(&handle.client, &shared.namespace, &shared.options.run_dir);
+            drop(tokio::time::timeout(FINAL_LOGS_TIMEOUT, dump).await);
         }
         if let Some(network) = shared.network.get()
             && let Some(logs) = &*network.logs.lock().await
         {
-            logs.network_goes();
+            logs.begin_teardown();
         }
-        let left = match (shared.guard.get(), site) {
-            (Some(guard), Some(_)) => guard.teardown(teardown::LIMIT).await,
-            // Before there is a site nothing is made, unless it is the cluster itself.
-            (Some(guard), None) if guard.creates() => guard.teardown(teardown::LIMIT).await,
-            (Some(guard), None) => {
-                if let Err(trouble) = guard.leave().await {
-                    tracing::debug!("{trouble}");
+        let left = match (shared.reaper.get(), handle) {
+            (Some(reaper), Some(_)) => reaper.teardown(teardown::DEFAULT_TIMEOUT).await,
+            // Without a cluster handle, only the cluster itself can have been created.
+            (Some(reaper), None) if reaper.creates_cluster() => reaper.teardown(teardown::DEFAULT_TIMEOUT).await,
+            (Some(reaper), None) => {
+                if let Err(error) = reaper.dismiss().await {
+                    tracing::debug!("{error}");
                 }
                 Vec::new()
             }
-            (None, Some(site)) => Box::pin(teardown::remove(&site.api, &shared.namespace, teardown::LIMIT)).await,
+            (None, Some(handle)) => {
+                Box::pin(teardown::remove(
+                    &handle.api,
+                    &shared.namespace,
+                    teardown::DEFAULT_TIMEOUT,
+                ))
+                .await
+            }
             (None, None) => return Vec::new(),
         };
-        if let Some(holder) = shared.holder.get() {
-            holder.end().await;
+        if let Some(holder) = shared.lease_holder.get() {
+            holder.kill().await;
         }
         if let Some(network) = shared.network.get()
             && let Some(logs) = network.logs.lock().await.take()
         {
-            for missing in logs.finish(LAST_WORDS).await {
+            for missing in logs.finish(FINAL_LOGS_TIMEOUT).await {
                 tracing::debug!("{missing}");
             }
         }
-        lock(&shared.tunnels).clear();
+        lock(&shared.port_forwards).clear();
         left
     }
 }
 
-impl Datagrams for Kubernetes {
-    async fn listen(&self, node: &str) -> Result<SocketAddr, Trouble> {
-        let port = match self.prober_of(node, Ask::Listen, LOOK).await? {
+impl UdpProber for Kubernetes {
+    async fn listen(&self, node: &str) -> Result<SocketAddr, InfraError> {
+        let port = match self
+            .request_probe(node, SupervisorRequest::Listen, QUERY_TIMEOUT)
+            .await?
+        {
             Reply::Listens { port } => port,
-            other => return Err(nonsense(node, &other)),
+            other => return Err(unexpected_reply(node, &other)),
         };
-        let ip = self.shared.network()?.pods.look(|view| view.pod_of(node)?.ip.clone());
-        datagrams::at(node, ip.as_deref(), port)
+        let ip = self
+            .shared
+            .network()?
+            .pods
+            .with_view(|view| view.pod_of(node)?.ip.clone());
+        udp_probe::pod_address(node, ip.as_deref(), port)
     }
 
-    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, volley: Volley) -> Result<Ms, Trouble> {
-        // They leave in no more than a few seconds.
-        match self.prober_of(node, Ask::Send { to, sender, volley }, PROMPT).await? {
+    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, volley: ProbeBurst) -> Result<Ms, InfraError> {
+        // Sending takes a few seconds at most.
+        match self
+            .request_probe(node, SupervisorRequest::Send { to, sender, volley }, REQUEST_TIMEOUT)
+            .await?
+        {
             Reply::Sent { took } => Ok(took),
-            other => Err(nonsense(node, &other)),
+            other => Err(unexpected_reply(node, &other)),
         }
     }
 
-    async fn heard(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), Trouble> {
-        match self.prober_of(node, Ask::Heard { port }, LOOK).await? {
+    async fn received(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), InfraError> {
+        match self
+            .request_probe(node, SupervisorRequest::Heard { port }, QUERY_TIMEOUT)
+            .await?
+        {
             Reply::Heard { counts, overrun } => Ok((counts, overrun)),
-            other => Err(nonsense(node, &other)),
+            other => Err(unexpected_reply(node, &other)),
         }
     }
 }
 
 impl Shared {
-    async fn find_site(&self) -> Result<Site, Trouble> {
+    async fn connect_cluster(&self) -> Result<ClusterHandle, InfraError> {
         let KubernetesOptions {
             exe, settings, flags, ..
         } = &self.options;
-        if self.over.load(std::sync::atomic::Ordering::Relaxed) {
-            return Err(trouble(
+        if self.torn_down.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err(infra_error(
                 "infra/guard-setup",
-                "a run that is not over",
-                "it was torn down already",
+                "a run that is in progress",
+                "the run was already torn down",
             ));
         }
         let cluster = provider::choose_async(settings, flags).await?;
         if self.options.outages {
-            machines::can_fail(&cluster)?;
+            kube_nodes::check_outage_supported(&cluster)?;
         }
         if cluster.provider == Provider::Existing {
-            // Every pod needs it, so it is missed before anything is made.
-            images::own_pulled(settings)?;
+            // Every pod needs this image, so check for it before creating anything.
+            images::registry_agent_image(settings)?;
         }
         if let Err(error) = std::fs::create_dir_all(self.logs()) {
-            return Err(trouble("infra/run-folder", "a folder for the logs", error.to_string()));
+            return Err(infra_error(
+                "infra/run-folder",
+                "the log directory can be created",
+                error.to_string(),
+            ));
         }
-        // The guard comes before everything that it has to remove, a cluster included.
-        let log = self.logs().join(GUARD_LOG);
-        let guard = Guard::spawn(exe, &log, self.guard_setup(&cluster)?, self.records.clone()).await?;
-        // The site is looked for once.
-        drop(self.guard.set(guard));
+        // Start the reaper before creating anything that it must delete, including the cluster.
+        let log = self.logs().join(REAPER_LOG);
+        let reaper = Reaper::spawn(exe, &log, self.reaper_setup(&cluster)?, self.records.clone()).await?;
+        // This function succeeds only once.
+        drop(self.reaper.set(reaper));
         if cluster.created {
-            cluster.make(&self.options.run_id).await?;
+            cluster.create(&self.options.run_id).await?;
         }
         let client = cluster.client().await?;
-        provider::answers(&client, provider::ANSWER_LIMIT).await?;
-        if self.beside {
-            access::require_beside(&client).await?;
+        provider::server_version(&client, provider::API_SERVER_TIMEOUT).await?;
+        if self.agents_only {
+            access::require_attach_agents(&client).await?;
         } else {
             access::require(&client, &self.namespace).await?;
         }
-        if self.options.duties.any() {
-            access::require_packets(&client).await?;
+        if self.options.agent_requirements.any() {
+            access::require_node_agents(&client).await?;
         }
-        if !self.options.alone.is_empty() || self.options.outages {
-            access::require_machines(&client).await?;
+        if !self.options.dedicated.is_empty() || self.options.outages {
+            access::require_kube_nodes(&client).await?;
         }
         let api = Api::new(client.clone()).in_context(&cluster.context);
         let credentials = Box::pin(credentials::read(&api, &settings.pull_secrets)).await?;
         let pin = Box::pin(self.find_pin(&api)).await?;
-        Ok(Site {
+        Ok(ClusterHandle {
             cluster,
             client,
             api,
@@ -1104,49 +1224,63 @@ impl Shared {
         })
     }
 
-    /// The cluster node to which the storage class restricts the pods; an error if the steps need more than that one.
-    async fn find_pin(&self, api: &Api) -> Result<Option<storage::Pin>, Trouble> {
-        if self.beside {
+    /// Returns the cluster node to which the storage class restricts the pods. Fails if the steps need more than one
+    /// cluster node.
+    async fn find_pin(&self, api: &Api) -> Result<Option<storage::Pin>, InfraError> {
+        if self.agents_only {
             return Ok(None);
         }
         let class = self.options.settings.storage_class.as_deref();
         match storage::Pin::find(api, self.options.persistence, class).await? {
-            Some(pin) if !self.options.alone.is_empty() => Err(pin.conflict()),
+            Some(pin) if !self.options.dedicated.is_empty() => Err(pin.conflict()),
             pin => Ok(pin),
         }
     }
 
-    /// Enters the run with the agents of the cluster, and makes them if there are none; for the sake of these pods in this namespace.
-    async fn agents(
+    /// Registers the run with the node agents for the given pods, deploying the agents if necessary.
+    async fn join_agents(
         &self,
-        site: &Site,
-        (namespace, pods): (&str, Pods),
+        handle: &ClusterHandle,
+        (namespace, pods): (&str, PodWatcher),
         options: &objects::Options,
-    ) -> Result<Packets, Trouble> {
+    ) -> Result<NodeAgents, InfraError> {
         let run = (options.run.as_str(), self.namespace.as_str());
-        let making = packets::Making {
-            own: options.own.clone(),
+        let deployment = node_agents::AgentConfig {
+            agent_command: options.agent_command.clone(),
             image: options.own_image.clone(),
-            secrets: objects::copies(options, packets::SYSTEM),
+            secrets: objects::pull_secret_copies(options, node_agents::SYSTEM),
         };
-        let key = packets::join(&site.api, run, &making).await?;
+        let key = node_agents::register(&handle.api, run, &deployment).await?;
         let tamper = env::var(tamper::VARIABLE).unwrap_or_default();
         let tamper = Tamper::parse(&tamper)
-            .map_err(|error| trouble("infra/guard-setup", "a known way to tamper", error.to_string()))?;
-        let ways = (options.lease, tamper);
-        Packets::of(&site.api, (run.0, namespace), &key, pods, ways, self.records.clone()).await
+            .map_err(|error| infra_error("infra/guard-setup", "a known tamper mode", error.to_string()))?;
+        let agent_options = (options.lease, tamper);
+        NodeAgents::new(
+            &handle.api,
+            (run.0, namespace),
+            &key,
+            pods,
+            agent_options,
+            self.records.clone(),
+        )
+        .await
     }
 
-    fn guard_setup(&self, cluster: &Cluster) -> Result<guard::Setup, Trouble> {
-        let failed =
-            |error: std::io::Error| trouble("infra/guard-setup", "a folder for the registry", error.to_string());
-        Ok(guard::Setup {
+    fn reaper_setup(&self, cluster: &Cluster) -> Result<reaper::Setup, InfraError> {
+        let failed = |error: std::io::Error| {
+            infra_error(
+                "infra/guard-setup",
+                "a directory for the run registry",
+                error.to_string(),
+            )
+        };
+        Ok(reaper::Setup {
             run: self.options.run_id.clone(),
             scenario: self.options.scenario.clone(),
             owner: std::process::id(),
             run_dir: self.options.run_dir.clone(),
             state_dir: state_dir().map_err(failed)?,
-            cluster: InCluster {
+            cluster: ClusterLocation {
                 kubeconfig: cluster.kubeconfig.clone(),
                 kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
                 context: cluster.context.clone(),
@@ -1154,17 +1288,18 @@ impl Shared {
                 created: cluster.created.then(|| cluster.name.clone()),
             },
             expiry: expiry()?,
-            renewal: Ms(expiry()?.0 / 4).min(guard::RENEWAL),
+            renewal: Ms(expiry()?.0 / 4).min(reaper::RENEWAL),
         })
     }
 
-    /// Makes the images that are missing, loads them, and says what the objects depend on; also those of what nodes may become later.
+    /// Builds and loads the missing images. Returns the options for the objects, and the images of each spec in
+    /// `later`.
     async fn object_options(
         &self,
-        site: &Site,
+        handle: &ClusterHandle,
         specs: &[NodeSpec],
         later: Vec<NodeSpec>,
-    ) -> Result<(objects::Options, Vec<(NodeSpec, Images)>), Trouble> {
+    ) -> Result<(objects::Options, Vec<(NodeSpec, Images)>), InfraError> {
         let KubernetesOptions {
             exe,
             run_id,
@@ -1174,29 +1309,29 @@ impl Shared {
             lease,
             voting,
             min_available,
-            alone,
+            dedicated: alone,
             ..
         } = &self.options;
-        let loads = site.cluster.provider != Provider::Existing;
-        let (exe, specs, asked) = (exe.clone(), specs.to_vec(), settings.clone());
-        let made = tokio::task::spawn_blocking(move || {
-            let mut made = images::Images::of(&specs, &asked, loads, &exe)?;
+        let loads = handle.cluster.provider != Provider::Existing;
+        let (exe, specs, owned_settings) = (exe.clone(), specs.to_vec(), settings.clone());
+        let built = tokio::task::spawn_blocking(move || {
+            let mut built = images::Images::resolve(&specs, &owned_settings, loads, &exe)?;
             let mut all = Vec::with_capacity(later.len());
             for spec in later {
-                let images = made.also(std::slice::from_ref(&spec), &asked, loads)?;
+                let images = built.add_nodes(std::slice::from_ref(&spec), &owned_settings, loads)?;
                 all.push((spec, images));
             }
-            Ok((made, all))
+            Ok((built, all))
         });
-        let (made, later) = made
+        let (built, later) = built
             .await
-            .unwrap_or_else(|error| Err(trouble("internal/task", "images made", error.to_string())))?;
+            .unwrap_or_else(|error| Err(infra_error("internal/task", "the images are built", error.to_string())))?;
         if loads {
-            let all: Vec<_> = std::iter::once(&made.own.made)
-                .chain(made.made.values())
+            let all: Vec<_> = std::iter::once(&built.own.image)
+                .chain(built.built.values())
                 .cloned()
                 .collect();
-            image::load(&site.cluster, &all).await?;
+            image::load(&handle.cluster, &all).await?;
         }
         let options = objects::Options {
             run: run_id.clone(),
@@ -1206,25 +1341,25 @@ impl Shared {
             settings: settings.clone(),
             persistence: *persistence,
             lease: *lease,
-            own: made.own.command.clone(),
-            own_image: made.own_image,
-            images: made.images,
-            credentials: site.credentials.clone(),
+            agent_command: built.own.command.clone(),
+            own_image: built.own_image,
+            images: built.images,
+            credentials: handle.credentials.clone(),
             voting: voting.clone(),
             min_available: *min_available,
-            alone: alone.clone(),
-            kept: Vec::new(),
-            pinned_to: site.pin.as_ref().map(|pin| pin.hostname.clone()),
+            dedicated: alone.clone(),
+            reserved_kube_nodes: Vec::new(),
+            pinned_to: handle.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),
             token_digest: token_digest(&self.control_token),
-            expires: Some(guard::expires_in(expiry()?)),
+            expires: Some(reaper::expires_in(expiry()?)),
         };
         Ok((options, later))
     }
 
-    fn watch_deletions(&self, site: &Site, pods: &Pods) {
+    fn watch_deletions(&self, handle: &ClusterHandle, pods: &PodWatcher) {
         self.deletions.get_or_init(|| {
-            let deletions = Arc::new(Deletions::new(site.api.clone(), pods.clone(), self.records.clone()));
+            let deletions = Arc::new(Deletions::new(handle.api.clone(), pods.clone(), self.records.clone()));
             let watched = Arc::clone(&deletions);
             let task = tokio::spawn(Box::pin(async move { watched.watch().await }));
             (deletions, AbortOnDropHandle::new(task))
@@ -1235,9 +1370,16 @@ impl Shared {
         self.deletions.get().map(|(deletions, _)| deletions)
     }
 
-    /// Opens the line to the supervisor of a component.
-    fn line(&self, site: &Site, pods: &Pods, spec: &NodeSpec, index: usize, component: &str) -> Control {
-        let (client, pods, namespace) = (site.client.clone(), pods.clone(), self.namespace.clone());
+    /// Opens the control connection to a component's supervisor.
+    fn open_control(
+        &self,
+        handle: &ClusterHandle,
+        pods: &PodWatcher,
+        spec: &NodeSpec,
+        index: usize,
+        component: &str,
+    ) -> Control {
+        let (client, pods, namespace) = (handle.client.clone(), pods.clone(), self.namespace.clone());
         let (pod, port) = (objects::pod_name(&spec.name), objects::control_port(index));
         let name = component.to_owned();
         let connect: Connect = Arc::new(move || {
@@ -1245,21 +1387,21 @@ impl Shared {
             let (pod, name) = (pod.clone(), name.clone());
             Box::pin(async move {
                 let uid = pods
-                    .until(Duration::from_secs(1), |view| match view.pods.get(&pod) {
-                        None => Err(format!("there is no pod {pod}")),
+                    .wait_until(Duration::from_secs(1), |view| match view.pods.get(&pod) {
+                        None => Err(format!("pod {pod} does not exist")),
                         Some(found) => match container(found, &name).map(|container| &container.state) {
                             Some(State::Running { .. }) => Ok(found.uid.clone()),
-                            other => Err(format!("the container {name} of {pod} does not run: {other:?}")),
+                            other => Err(format!("container {name} of pod {pod} is not running: {other:?}")),
                         },
                     })
                     .await
-                    .map_err(|why| (Silence::Refused, why))?;
-                let bytes = tunnel::connect(client, &namespace, &pod, port).await?;
-                // The way leads to whatever pod has the name.
+                    .map_err(|why| (RpcFailure::Refused, why))?;
+                let bytes = port_forward::connect(client, &namespace, &pod, port).await?;
+                // A port-forward addresses the pod by name, not by UID.
                 if pods.get(&pod).is_none_or(|found| found.uid != uid) {
-                    return Err((Silence::Opening, format!("{pod} was replaced meanwhile")));
+                    return Err((RpcFailure::Opening, format!("pod {pod} was replaced while connecting")));
                 }
-                Ok((uid, Box::new(bytes) as Box<dyn Bytes>))
+                Ok((uid, Box::new(bytes) as Box<dyn ByteStream>))
             })
         });
         let before_exit = self.deletions().cloned().map(|deletions| -> BeforeExit {
@@ -1283,35 +1425,31 @@ impl Shared {
         Control::open(peer, connect, self.records.clone())
     }
 
-    fn network(&self) -> Result<&Network, Trouble> {
+    fn network(&self) -> Result<&Network, InfraError> {
         self.network
             .get()
-            .ok_or_else(|| trouble("infra/io", "a network that was applied", "none was yet"))
+            .ok_or_else(|| infra_error("infra/io", "a deployed network", "no network has been deployed yet"))
     }
 
-    fn node(&self, name: &str) -> Result<&Node, Trouble> {
-        self.network()?.nodes.get(name).ok_or_else(|| {
-            node_trouble(
-                "infra/io",
-                name,
-                "a node that was applied",
-                "there is none of this name",
-            )
-        })
+    fn node(&self, name: &str) -> Result<&Node, InfraError> {
+        self.network()?
+            .nodes
+            .get(name)
+            .ok_or_else(|| node_infra_error("infra/io", name, "a deployed node", "no node has this name"))
     }
 
-    /// A component's container as the platform knows it, and whether it runs.
-    fn incarnation(&self, node: &str, component: &str) -> Option<(Incarnation, bool)> {
+    /// Returns the identity of a component's container, and whether it is running.
+    fn incarnation(&self, node: &str, component: &str) -> Option<(ContainerIdentity, bool)> {
         let pods = &self.network.get()?.pods;
-        pods.look(|view| {
+        pods.with_view(|view| {
             let pod = view.pod_of(node)?;
             let container = container(pod, component)?;
-            let place = Incarnation {
+            let identity = ContainerIdentity {
                 pod_uid: pod.uid.clone(),
                 container_id: container.id.clone(),
                 restarts: container.restarts,
             };
-            Some((place, matches!(container.state, State::Running { .. })))
+            Some((identity, matches!(container.state, State::Running { .. })))
         })
     }
 
@@ -1319,78 +1457,84 @@ impl Shared {
         self.incarnation(node, component).is_some_and(|(_, runs)| runs)
     }
 
-    fn incarnations(&self, node: &Node) -> Vec<Option<(Incarnation, bool)>> {
+    fn incarnations(&self, node: &Node) -> Vec<Option<(ContainerIdentity, bool)>> {
         (node.spec.components.iter())
             .map(|component| self.incarnation(&node.spec.name, &component.name))
             .collect()
     }
 
-    /// A step ends containers of this node: that is no trouble until the platform has them back.
-    fn disturb(&self, name: &str) {
+    /// Notes that a step terminates this node's containers, so that their downtime is not reported as an error.
+    fn expect_restart(&self, name: &str) {
         if let Ok(node) = self.node(name) {
-            let places = self
+            let containers = self
                 .incarnations(node)
                 .into_iter()
                 .flatten()
-                .map(|(place, _)| place)
+                .map(|(identity, _)| identity)
                 .collect();
-            lock(&self.disturbed).insert(name.to_owned(), places);
+            lock(&self.expected_restarts).insert(name.to_owned(), containers);
         }
     }
 
-    /// Forgets what steps did to nodes that run again, all components in another container or pod.
-    fn calm(&self, network: &Network) {
-        lock(&self.disturbed).retain(|name, before| {
+    /// Clears the expected restart of each node whose containers are all running again after a replacement.
+    fn clear_completed_restarts(&self, network: &Network) {
+        lock(&self.expected_restarts).retain(|name, before| {
             let Some(node) = network.nodes.get(name) else {
                 return false;
             };
             let now = self.incarnations(node);
-            let runs = now.iter().all(|place| matches!(place, Some((_, true))));
-            let changed = now.iter().flatten().any(|(place, _)| !before.contains(place));
+            let runs = now.iter().all(|identity| matches!(identity, Some((_, true))));
+            let changed = now.iter().flatten().any(|(identity, _)| !before.contains(identity));
             !(runs && changed)
         });
     }
 
-    /// Renews the leases of the supervisors; one that is not reached reverts by itself and says so.
+    /// Renews the supervisors' leases. A supervisor that is not reached reverts its faults and reports that.
     ///
-    /// A renewal goes the way of a poll, to a process that shares its processor time with the node and has next to nothing to do. So where its answer is
-    /// late, the way is slow or the container starved, and a silence of that time says nothing of the node.
+    /// A renewal takes the same path as a poll, to a nearly idle process that shares its CPU with the node. A late
+    /// response therefore means a slow path or a starved container, and RPC failures during that time are not the
+    /// node's fault.
     async fn renew_supervisors(&self) {
         let Some(network) = self.network.get() else { return };
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let mut renewals = Vec::new();
         for (name, node) in &network.nodes {
             for (component, control) in node.spec.components.iter().zip(&node.controls) {
-                if control.view().connected {
+                if control.status().connected {
                     renewals.push(self.renew_supervisor(name, &component.name, control));
                 }
             }
         }
         let last = join_all(renewals).await.into_iter().flatten().max();
-        let last = last.unwrap_or(asked);
-        let mut owed = lock(&self.owed);
-        let since = owed.filter(|_| last - asked > LATE).unwrap_or(asked);
-        *owed = (last - asked >= RENEW).then_some(since);
-        // An observer in the cluster has other ways.
-        if last - since > LATE && self.observer.get().is_none() {
+        let last = last.unwrap_or(sent_at);
+        let mut pending_since = lock(&self.renewal_pending_since);
+        let since = pending_since
+            .filter(|_| last - sent_at > SLOW_RENEWAL)
+            .unwrap_or(sent_at);
+        *pending_since = (last - sent_at >= RENEW_TIMEOUT).then_some(since);
+        // An in-cluster observer does not poll over this path.
+        if last - since > SLOW_RENEWAL && self.observer.get().is_none() {
             self.record(Record::Late {
                 by: Ms::from(last - since),
-                interval: Ms::from(RENEW),
+                interval: Ms::from(RENEW_TIMEOUT),
             });
         }
     }
 
-    /// Until when the answer was waited for; `None` where the container has gone or is struck, so that it owes none.
+    /// Renews one lease and returns when the wait ended. Returns `None` if the container is gone or expected to
+    /// restart.
     async fn renew_supervisor(&self, node: &str, component: &str, control: &Control) -> Option<Instant> {
-        let struck = || lock(&self.disturbed).contains_key(node);
-        let before = self.incarnation(node, component).filter(|(_, runs)| *runs && !struck());
-        drop(control.ask_now(Ask::Renew, RENEW).await);
-        let stayed = before.is_some() && before == self.incarnation(node, component);
-        (stayed && control.view().connected && !struck()).then(Instant::now)
+        let restart_expected = || lock(&self.expected_restarts).contains_key(node);
+        let before = self
+            .incarnation(node, component)
+            .filter(|(_, runs)| *runs && !restart_expected());
+        drop(control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await);
+        let unchanged = before.is_some() && before == self.incarnation(node, component);
+        (unchanged && control.status().connected && !restart_expected()).then(Instant::now)
     }
 
     fn record(&self, record: Record) {
-        // Nobody listens any more: the run is over.
+        // The receiver is closed once the run is over.
         drop(self.records.send(record));
     }
 
@@ -1398,28 +1542,33 @@ impl Shared {
         self.options.run_dir.join("logs")
     }
 
-    fn tunnel(&self, node: &str, port: &str) -> Result<Endpoint, Trouble> {
-        let mut tunnels = lock(&self.tunnels);
+    fn port_forward(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        let mut tunnels = lock(&self.port_forwards);
         let key = (node.to_owned(), port.to_owned());
         if let Some(forward) = tunnels.get(&key) {
             return Ok(forward.endpoint());
         }
         let unknown = || {
-            node_trouble(
+            node_infra_error(
                 "infra/io",
                 node,
-                "a port that was reserved",
-                format!("no port {port} of {node}"),
+                "a reserved port",
+                format!("{node} has no port {port}"),
             )
         };
-        let site = self.site.get().ok_or_else(unknown)?;
+        let handle = self.cluster_handle.get().ok_or_else(unknown)?;
         let (addresses, _) = self.reserved.get().ok_or_else(unknown)?;
         let number = addresses
             .nodes
             .get(node)
             .and_then(|node| node.ports.get(port))
             .ok_or_else(unknown)?;
-        let forward = tunnel::open(site.client.clone(), &self.namespace, &objects::pod_name(node), *number)?;
+        let forward = port_forward::open(
+            handle.client.clone(),
+            &self.namespace,
+            &objects::pod_name(node),
+            *number,
+        )?;
         let endpoint = forward.endpoint();
         tunnels.insert(key, forward);
         Ok(endpoint)
@@ -1427,16 +1576,16 @@ impl Shared {
 }
 
 impl Node {
-    /// The lines to all its supervisors, or to that of one component.
-    fn lines(&self, component: Option<&str>) -> Result<Vec<&Control>, Trouble> {
+    /// Returns the control connections of all components, or of the named one.
+    fn select_controls(&self, component: Option<&str>) -> Result<Vec<&Control>, InfraError> {
         let components = self.spec.components.iter().zip(&self.controls);
         let found: Vec<&Control> = components
             .filter(|(known, _)| component.is_none_or(|component| known.name == component))
             .map(|(_, control)| control)
             .collect();
         if found.is_empty() {
-            let seen = format!(
-                "it has {}",
+            let observed = format!(
+                "the node has {}",
                 self.spec
                     .components
                     .iter()
@@ -1444,20 +1593,20 @@ impl Node {
                     .collect::<Vec<_>>()
                     .join(", ")
             );
-            let expected = format!("a component {}", component.unwrap_or("at all"));
-            return Err(node_trouble("infra/io", &self.spec.name, expected, seen));
+            let expected = format!("a component {}", component.unwrap_or("of any name"));
+            return Err(node_infra_error("infra/io", &self.spec.name, expected, observed));
         }
         Ok(found)
     }
 }
 
-/// How far ahead the namespace expires.
-fn expiry() -> Result<Ms, Trouble> {
+/// Returns the namespace's time to live.
+fn expiry() -> Result<Ms, InfraError> {
     match env::expiry() {
-        Ok(told) => Ok(told.unwrap_or(guard::EXPIRY)),
-        Err(error) => Err(trouble(
+        Ok(configured) => Ok(configured.unwrap_or(reaper::EXPIRY)),
+        Err(error) => Err(infra_error(
             "infra/guard-setup",
-            "an expiry for the namespace",
+            "a valid namespace expiry",
             error.to_string(),
         )),
     }
@@ -1468,67 +1617,72 @@ impl Deployer for Kubernetes {
         capabilities()
     }
 
-    fn place(&self) -> BoxFuture<'_, Result<(), Trouble>> {
-        self.site().map_ok(drop).boxed()
+    fn prepare_environment(&self) -> BoxFuture<'_, Result<(), InfraError>> {
+        self.cluster_handle().map_ok(drop).boxed()
     }
 
-    fn reserve<'a>(&'a self, wanted: &'a [Wanted], links: &'a [LinkId]) -> BoxFuture<'a, Result<Addresses, Trouble>> {
+    fn reserve<'a>(
+        &'a self,
+        wanted: &'a [NodeRequest],
+        links: &'a [LinkId],
+    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
         async move {
             let addresses = objects::addresses(wanted, links)?;
-            // What is wrong with the cluster is found before anything is rendered.
-            self.site().await?;
+            // Detect cluster problems before rendering anything.
+            self.cluster_handle().await?;
             drop(self.shared.reserved.set((addresses.clone(), links.to_vec())));
             Ok(addresses)
         }
         .boxed()
     }
 
-    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, Trouble>> {
+    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
         self.do_run_job(job).boxed()
     }
 
-    fn provide<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
-        // Its images are made and loaded with all others.
-        drop(self.shared.provided.set(later.to_vec()));
+    fn prepare_replacements<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
+        // Their images are built and loaded together with the others.
+        drop(self.shared.replacement_specs.set(later.to_vec()));
         async { Ok(()) }.boxed()
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_apply(specs).boxed()
     }
 
-    fn with_observer(&self, observer: &Observer) -> Result<Dial, Trouble> {
-        // Whatever is wrong with it is said before anything of it is made.
+    fn with_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
+        // Validate the observer before creating any of its objects.
         let none = (Addresses::default(), Vec::new());
         let (addresses, _) = self.shared.reserved.get().unwrap_or(&none);
         objects::observer::file(observer, addresses)?;
         drop(self.shared.observer.set(observer.clone()));
         let shared = Arc::downgrade(&self.shared);
         Ok(Arc::new(move || {
-            let site = shared.upgrade().and_then(|shared| {
-                let client = shared.site.get()?.client.clone();
+            let handle = shared.upgrade().and_then(|shared| {
+                let client = shared.cluster_handle.get()?.client.clone();
                 Some((client, shared.namespace.clone()))
             });
             Box::pin(async move {
-                let (client, namespace) = site.ok_or("there is no cluster yet")?;
+                let (client, namespace) = handle.ok_or("not connected to a cluster yet")?;
                 let pod = objects::pod_name(objects::observer::NAME);
-                let opened = tunnel::connect(client, &namespace, &pod, objects::observer::PORT).await;
+                let opened = port_forward::connect(client, &namespace, &pod, objects::observer::PORT).await;
                 opened
-                    .map(|bytes| Box::new(bytes) as Box<dyn Bytes>)
+                    .map(|bytes| Box::new(bytes) as Box<dyn ByteStream>)
                     .map_err(|(_, why)| why)
             })
         }))
     }
 
-    fn waits_for(&self) -> String {
+    fn pending_reason(&self) -> String {
         match self.shared.network.get() {
-            Some(network) => network.pods.look(watch::waits_for),
-            None => "images are still being made and loaded".to_owned(),
+            Some(network) => network.pods.with_view(watch::describe_pending),
+            None => "images are still being built and loaded".to_owned(),
         }
     }
 
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
-        let evicted = (self.shared.network.get()).and_then(|network| network.pods.look(watch::View::eviction));
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
+        let evicted =
+            (self.shared.network.get()).and_then(|network| network.pods.with_view(watch::NamespaceView::eviction));
         let directories = vec![self.shared.options.run_dir.clone()];
         async { trialnet_agent::host::check(directories, None).await.or(evicted) }.boxed()
     }
@@ -1543,163 +1697,183 @@ impl Deployer for Kubernetes {
 }
 
 impl NodeOps for Kubernetes {
-    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.do_end(node, component, Ask::Kill).boxed()
+    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.terminate(node, component, SupervisorRequest::Kill).boxed()
     }
 
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.shared.disturb(node);
-        self.do_end(node, component, Ask::Crash).boxed()
+    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.shared.expect_restart(node);
+        self.terminate(node, component, SupervisorRequest::Crash).boxed()
     }
 
-    fn remove<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         match how {
-            // Also where the budget allows it, it may refuse it for a moment.
-            Removal::Evict => async move { self.evict_all(&[node.to_owned()], REFUSED).await }.boxed(),
+            // The budget may briefly refuse an eviction that it normally allows.
+            Removal::Evict => async move { self.evict_all(&[node.to_owned()], BLOCKED_DRAIN_TIME).await }.boxed(),
             how => self.do_remove(node, how).boxed(),
         }
     }
 
-    fn strike_machines<'a>(
+    fn disrupt_kube_nodes<'a>(
         &'a self,
         fault: &'a str,
         nodes: &'a [NodeName],
-        how: MachineStrike,
-    ) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.do_strike_machines(fault, nodes, how).boxed()
+        how: KubeNodeDisruption,
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.inject_kube_node_fault(fault, nodes, how).boxed()
     }
 
-    fn struck_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
-        self.do_struck_machines(fault).boxed()
+    fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+        self.verify_kube_node_fault(fault).boxed()
     }
 
-    fn restore_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.do_restore_machines(fault).boxed()
+    fn restore_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.revert_kube_node_fault(fault).boxed()
     }
 
-    fn api_outage(&self, time: Ms) -> BoxFuture<'_, Result<(), Trouble>> {
+    fn api_outage(&self, time: Ms) -> BoxFuture<'_, Result<(), InfraError>> {
         async move {
-            let site = self.site().await?;
-            let run = (self.shared.namespace.as_str(), site.cluster.name.as_str());
-            outage::hold(&site.api, &site.client, run, time).await
+            let handle = self.cluster_handle().await?;
+            let run = (self.shared.namespace.as_str(), handle.cluster.name.as_str());
+            api_outage::pause_api_server(&handle.api, &handle.client, run, time).await
         }
         .boxed()
     }
 
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(node, None, Ask::Wipe, PROMPT).boxed()
+    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(node, None, SupervisorRequest::Wipe, REQUEST_TIMEOUT)
+            .boxed()
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.ask_first(node, Ask::Corrupt(damages.to_vec()))
+    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.request_first(node, SupervisorRequest::Corrupt(damages.to_vec()))
             .map_ok(drop)
             .boxed()
     }
 
-    fn copy<'a>(&'a self, node: &'a str, copying: &'a Copying) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.ask_first(node, Ask::Copy(copying.clone())).map_ok(drop).boxed()
-    }
-
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
-        async move {
-            match self.ask_first(node, Ask::Read(file.to_owned())).await? {
-                Reply::Text(text) => Ok(text),
-                other => Err(nonsense(node, &other)),
-            }
-        }
-        .boxed()
-    }
-
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, Trouble>> {
-        async move {
-            match self.ask_first(node, Ask::Digests(pattern.to_owned())).await? {
-                Reply::Digests(digests) => Ok(digests),
-                other => Err(nonsense(node, &other)),
-            }
-        }
-        .boxed()
-    }
-
-    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(node, None, Ask::Stop(grace), grace.duration() + PROMPT)
+    fn copy<'a>(&'a self, node: &'a str, copying: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.request_first(node, SupervisorRequest::Copy(copying.clone()))
+            .map_ok(drop)
             .boxed()
     }
 
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+        async move {
+            match self
+                .request_first(node, SupervisorRequest::Read(file.to_owned()))
+                .await?
+            {
+                Reply::Text(text) => Ok(text),
+                other => Err(unexpected_reply(node, &other)),
+            }
+        }
+        .boxed()
+    }
+
+    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
+        async move {
+            match self
+                .request_first(node, SupervisorRequest::Digests(pattern.to_owned()))
+                .await?
+            {
+                Reply::Digests(digests) => Ok(digests),
+                other => Err(unexpected_reply(node, &other)),
+            }
+        }
+        .boxed()
+    }
+
+    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(
+            node,
+            None,
+            SupervisorRequest::Stop(grace),
+            grace.duration() + REQUEST_TIMEOUT,
+        )
+        .boxed()
+    }
+
+    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_start(node).boxed()
     }
 
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_replace(spec).boxed()
     }
 
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(node, None, Ask::Pause, PROMPT).boxed()
+    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(node, None, SupervisorRequest::Pause, REQUEST_TIMEOUT)
+            .boxed()
     }
 
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(node, None, Ask::Resume, PROMPT).boxed()
+    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(node, None, SupervisorRequest::Resume, REQUEST_TIMEOUT)
+            .boxed()
     }
 
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_shape(shapes).boxed()
     }
 
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_filter(shapes).boxed()
     }
 
     fn probe_packets<'a>(
         &'a self,
         pairs: &'a [(NodeName, NodeName)],
-        volley: Volley,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, Trouble>> {
-        datagrams::probe(self, pairs, volley).boxed()
+        volley: ProbeBurst,
+    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
+        udp_probe::probe(self, pairs, volley).boxed()
     }
 
-    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_stress(node, all).boxed()
     }
 
-    fn stressed<'a>(&'a self, node: &'a str, fault: &'a str) -> BoxFuture<'a, Result<Vec<StressEvidence>, Trouble>> {
-        self.do_stressed(node, fault).boxed()
+    fn probe_stress<'a>(
+        &'a self,
+        node: &'a str,
+        fault: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
+        self.do_probe_stress(node, fault).boxed()
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, Trouble>> {
+    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         self.do_state(node).boxed()
     }
 
-    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_lock_volume(node, on).boxed()
     }
 
-    fn volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, Trouble>> {
-        self.do_volume(node).boxed()
+    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
+        self.do_probe_volume(node).boxed()
     }
 
-    fn another<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
-        self.do_another(node).boxed()
+    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+        self.do_wait_for_replacement(node).boxed()
     }
 
     fn probe_links<'a>(
         &'a self,
         links: &'a [LinkId],
-        look: LinkLook,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, Trouble>> {
-        self.do_probe(links, look).boxed()
+        probe: LinkProbeOptions,
+    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
+        self.do_probe(links, probe).boxed()
     }
 
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
         self.do_traffic(nodes).boxed()
     }
 
-    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, Trouble> {
-        self.shared.tunnel(node, port)
+    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, InfraError> {
+        self.shared.port_forward(node, port)
     }
 
     fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
         async move {
-            let network = self.shared.network().map_err(|trouble| trouble.to_string())?;
+            let network = self.shared.network().map_err(|error| error.to_string())?;
             let syncing = network.logs.lock().await.as_ref().map(|logs| logs.sync(node));
             syncing.ok_or("the logs are not being streamed")?.await
         }
@@ -1710,15 +1884,15 @@ impl NodeOps for Kubernetes {
         self.shared.logs().join(format!("{node}.{component}.log"))
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), Trouble>> {
+    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
         async {
             let agents = async {
                 match self.shared.packets.get() {
-                    Some(packets) => packets.renew(RENEW).await,
+                    Some(packets) => packets.renew(RENEW_TIMEOUT).await,
                     None => Ok(()),
                 }
             };
-            if let Some(holder) = self.shared.holder.get() {
+            if let Some(holder) = self.shared.lease_holder.get() {
                 holder.renew().await;
             }
             tokio::join!(agents, self.shared.renew_supervisors()).0
@@ -1727,18 +1901,21 @@ impl NodeOps for Kubernetes {
     }
 }
 
-/// That a container, of which also is known whether it runs, is not the one that there was.
-fn replaced(before: Option<&(Incarnation, bool)>, now: Option<&(Incarnation, bool)>) -> Option<String> {
+/// Describes how a container changed, or returns `None` if it did not. The flags tell whether it is running.
+fn describe_replacement(
+    before: Option<&(ContainerIdentity, bool)>,
+    now: Option<&(ContainerIdentity, bool)>,
+) -> Option<String> {
     match (before, now) {
-        (Some((before, _)), None) => Some(format!("pod {} is gone", before.pod_uid)),
+        (Some((before, _)), None) => Some(format!("pod {} was deleted", before.pod_uid)),
         (Some((before, _)), Some((now, _))) if before.pod_uid != now.pod_uid => {
-            Some(format!("pod {} instead of {}", now.pod_uid, before.pod_uid))
+            Some(format!("pod {} replaced {}", now.pod_uid, before.pod_uid))
         }
         (Some((before, _)), Some((now, _))) if before.container_id != now.container_id => {
-            Some(format!("its container started again (restart {})", now.restarts))
+            Some(format!("its container restarted (restart {})", now.restarts))
         }
-        (Some((_, true)), Some((_, false))) => Some("its container has ended".to_owned()),
-        (None, Some((now, true))) => Some(format!("pod {} is there", now.pod_uid)),
+        (Some((_, true)), Some((_, false))) => Some("its container exited".to_owned()),
+        (None, Some((now, true))) => Some(format!("pod {} was created", now.pod_uid)),
         _ => None,
     }
 }
@@ -1749,19 +1926,19 @@ fn container<'a>(pod: &'a watch::Pod, name: &str) -> Option<&'a watch::Container
         .find(|container| !container.init && container.name == name)
 }
 
-/// Who runs it, for people who look at the cluster: `user@host pid`.
+/// Returns the run's owner as `user@host pid`, for people who inspect the cluster.
 fn owner() -> String {
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
-    let user = user.map_or_else(|| "somebody".to_owned(), |user| user.name);
+    let user = user.map_or_else(|| "unknown".to_owned(), |user| user.name);
     let host = std::fs::read_to_string("/etc/hostname").unwrap_or_default();
     format!("{user}@{} {}", host.trim(), std::process::id())
 }
 
-fn nonsense(node: &str, reply: &Reply) -> Trouble {
-    node_trouble(
+fn unexpected_reply(node: &str, reply: &Reply) -> InfraError {
+    node_infra_error(
         "infra/supervisor-silent",
         node,
-        "an answer to what was asked",
+        "a response that matches the request",
         format!("{reply:?}"),
     )
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use serde_json::Value;
 use trialnet_model::{Provider, env};
 
-use super::command::Call;
+use super::command::Invocation;
 use super::kubeconfig::{Context, host_and_port};
 use super::provider::CONFIG;
 
-/// For one call of the container engine or of minikube.
+/// Timeout for one call to the container engine or minikube.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The container labels whose value is the name of the cluster.
 const KIND_LABEL: &str = "io.x-k8s.kind.cluster";
@@ -41,7 +41,7 @@ pub(super) fn verify(context: &Context) -> Result<LocalCluster, String> {
     if host.contains('.') && host.parse::<IpAddr>().is_err() {
         return Err("that is the DNS name of another host".to_owned());
     }
-    // On a thread of its own, because the caller may or may not be inside a runtime.
+    // Uses a separate thread, because the caller may or may not be inside a runtime.
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
@@ -77,7 +77,7 @@ async fn search(host: &str, port: u16, may_be_minikube: bool) -> Result<LocalClu
 }
 
 async fn run(binary: &str, args: &[&str]) -> Result<String, String> {
-    let output = Call::new(CONFIG, binary, args, TIMEOUT).output().await;
+    let output = Invocation::new(CONFIG, binary, args, TIMEOUT).output().await;
     output.map_err(|error| error.seen)
 }
 

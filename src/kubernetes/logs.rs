@@ -1,9 +1,9 @@
-//! The logs of all containers, streamed into the run folder; events and object dumps.
+//! Streams container logs and events into the run directory, and dumps objects.
 //!
-//! One task for each file `logs/<node>.<component>.log` reads the containers of that component one after the other, each from its
-//! start to its end, across restarts and pods. A stream that breaks is taken up again some seconds before the last line, and what is
-//! known already is left out: lines carry the runtime's timestamps of nanoseconds. What cannot be read any more: the last lines of a
-//! container whose pod is gone, those that the kubelet rotated away, and a container that was there and gone between two looks.
+//! One task per file `logs/<node>.<component>.log` reads that component's containers in order, across restarts and pod
+//! replacements. An interrupted stream is resumed a few seconds before its last line; duplicates are recognized by the
+//! runtime's nanosecond timestamps and dropped. Three things cannot be recovered: the last lines of a deleted pod,
+//! lines that the kubelet rotated away, and a container that started and exited between two watch updates.
 
 mod sync;
 
@@ -32,73 +32,74 @@ use trialnet_model::crash::ExitLog;
 use trialnet_model::sync::lock;
 
 use self::sync::{Followers, Progress};
-use super::watch::{Container, Crashed, Event, Pods, State};
+use super::watch::{Container, CrashedContainer, Event, PodWatcher, State};
 
-/// The folder of the objects, below the run's.
+/// The subdirectory of the run directory for object dumps.
 const OBJECTS: &str = "objects";
-/// How long the API server may take to open a stream.
-const OPEN: Duration = Duration::from_secs(5);
-/// How long a log that is read to its present end may bring nothing.
-const QUIET: Duration = Duration::from_secs(5);
-/// Between two attempts to open a stream, and how long the view may take to know that a container has ended.
-const AGAIN: Duration = Duration::from_millis(250);
-/// How long a stream may go on when its container is no longer the one of the pod: what was force-deleted still lives for a while.
-const FORMER: Duration = Duration::from_secs(2);
-/// How long streams go on when the end was asked for.
-const LAST: Duration = Duration::from_millis(200);
-/// A stream is taken up again this much before its last line.
-const BACK_SECS: i64 = 2;
-/// Lines younger than this are known by heart.
-const KEPT_SECS: i64 = 10;
-/// A line that is longer is written in pieces.
-const LONGEST: usize = 1024 * 1024;
-/// A line is recognised by this many bytes, which include its timestamp.
-const IDENTIFYING: usize = 128;
-/// Attempts to read the rest of a container that has ended.
+/// Timeout for the API server to open a log stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Idle timeout when reading a log without `follow`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay between attempts to open a stream. Also the time allowed for the watch to report that a container exited.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a stream continues after its container was replaced. A force-deleted container keeps running for a while.
+const REPLACED_GRACE: Duration = Duration::from_secs(2);
+/// How long streams continue after a stop is requested.
+const STOP_GRACE: Duration = Duration::from_millis(200);
+/// A stream is resumed this many seconds before its last line.
+const RESUME_OVERLAP_SECS: i64 = 2;
+/// Lines from this many recent seconds are remembered for deduplication.
+const DEDUP_WINDOW_SECS: i64 = 10;
+/// Longer lines are written in chunks.
+const MAX_LINE_BYTES: usize = 1024 * 1024;
+/// The length of the prefix that identifies a line, including its timestamp.
+const HASHED_PREFIX_BYTES: usize = 128;
+/// Attempts to read the remaining log of an exited container.
 const ATTEMPTS: usize = 4;
-/// How long a list of objects may take.
-const LIST: Duration = Duration::from_secs(10);
+/// Timeout for listing objects.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Streams the logs of a namespace into a run folder. Dropping it ends the streams at once.
+/// Streams the logs of a namespace into a run directory. Dropping it aborts the streams.
 #[derive(Debug)]
-#[must_use = "logs end when they are dropped"]
+#[must_use = "dropping this stops the log streams"]
 pub struct Logs {
     stop: CancellationToken,
-    going: CancellationToken,
+    teardown: CancellationToken,
     task: AbortOnDropHandle<Vec<String>>,
     followers: Followers,
 }
 
 impl Logs {
-    /// Follows every container of every pod of the view into `logs/<node>.<component>.log` below `folder`, from its start, and writes
-    /// the events to `events.jsonl` as they become known; each pod that is seen to go, as it was last, into `objects`. A pod without the label
-    /// of a node is called by its own name. Containers that prepare a pod get a file only when they fail. Of pods that somebody else made
-    /// only what is written from now on counts.
+    /// Starts streaming every container of the watched pods into `logs/<node>.<component>.log` under `dir`. Also writes
+    /// events to `events.jsonl`, and the last state of each deleted pod to `objects`.
+    ///
+    /// A pod without a node label uses its own name. Init containers get a file only if they fail. Logs are read from
+    /// the start, except for attached pods, which are read from now on.
     ///
     /// # Errors
-    /// When the folder or a file cannot be made.
-    pub fn spawn(client: Client, namespace: &str, pods: Pods, folder: &Path) -> io::Result<Self> {
-        let (logs, objects) = (folder.join("logs"), folder.join(OBJECTS));
+    /// If a directory or file cannot be created.
+    pub fn spawn(client: Client, namespace: &str, pods: PodWatcher, dir: &Path) -> io::Result<Self> {
+        let (logs, objects) = (dir.join("logs"), dir.join(OBJECTS));
         fs_err::create_dir_all(&logs)?;
         fs_err::create_dir_all(&objects)?;
-        let events = append(&folder.join("events.jsonl"))?;
-        let (stop, going) = (CancellationToken::new(), CancellationToken::new());
-        let found = pods.look(|view| view.seats.is_some());
+        let events = append(&dir.join("events.jsonl"))?;
+        let (stop, teardown) = (CancellationToken::new(), CancellationToken::new());
+        let attached = pods.with_view(|view| view.seats.is_some());
         let followers = Followers::default();
-        let files = Files {
+        let files = LogCollector {
             followers: followers.clone(),
             api: Api::namespaced(client, namespace),
             pods,
             logs,
             objects,
             stop: stop.clone(),
-            going: going.clone(),
-            from: found.then(Timestamp::now),
+            teardown: teardown.clone(),
+            from: attached.then(Timestamp::now),
         };
         let task = AbortOnDropHandle::new(tokio::spawn(Box::pin(files.run(events))));
         Ok(Self {
             stop,
-            going,
+            teardown,
             task,
             followers,
         })
@@ -112,21 +113,21 @@ impl Logs {
         self.followers.clone().sync(node.to_owned())
     }
 
-    /// The network is being removed: pods that go from now on say nothing of the run.
-    pub fn network_goes(&self) {
-        self.going.cancel();
+    /// Signals that teardown has begun, so pods deleted from now on are not dumped.
+    pub fn begin_teardown(&self) {
+        self.teardown.cancel();
     }
 
-    /// Reads what was written last and ends; call it before the pods are removed if everything is wanted. The result names in words
-    /// what is incomplete.
+    /// Reads the remaining lines and stops. Call it before the pods are deleted to get complete logs. Returns a message
+    /// for each incomplete log.
     pub async fn finish(self, limit: Duration) -> Vec<String> {
         let Self { stop, task, .. } = self;
         stop.cancel();
         match timeout(limit, task).await {
             Ok(Ok(missing)) => missing,
-            Ok(Err(error)) => vec![format!("the streams of the logs: {error}")],
+            Ok(Err(error)) => vec![format!("log streaming failed: {error}")],
             Err(_) => vec![format!(
-                "the ends of the logs were not read within {} s",
+                "timed out after {} s reading the remaining logs",
                 limit.as_secs()
             )],
         }
@@ -134,12 +135,16 @@ impl Logs {
 }
 
 /// The end of a terminated container's output; empty if it cannot be fetched.
-pub async fn exit_log(client: &Client, namespace: &str, crashed: &Crashed) -> ExitLog {
+pub async fn exit_log(client: &Client, namespace: &str, crashed: &CrashedContainer) -> ExitLog {
     /// Enough to reach the cause of a crash behind a dump of thousands of goroutines.
     const LINES: i64 = 100_000;
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let Crashed { pod, container, again } = crashed;
-    // What ended may have been started again just now.
+    let CrashedContainer {
+        pod,
+        container,
+        restarted: again,
+    } = crashed;
+    // The container may have just been restarted.
     for previous in [*again, !*again] {
         let params = LogParams {
             container: Some(container.clone()),
@@ -147,7 +152,7 @@ pub async fn exit_log(client: &Client, namespace: &str, crashed: &Crashed) -> Ex
             tail_lines: Some(LINES),
             ..LogParams::default()
         };
-        if let Ok(Ok(text)) = timeout(OPEN, Box::pin(api.logs(pod, &params))).await
+        if let Ok(Ok(text)) = timeout(OPEN_TIMEOUT, Box::pin(api.logs(pod, &params))).await
             && !text.is_empty()
         {
             return ExitLog::from_bytes(text.as_bytes());
@@ -156,11 +161,11 @@ pub async fn exit_log(client: &Client, namespace: &str, crashed: &Crashed) -> Ex
     ExitLog::default()
 }
 
-/// Writes every object of a namespace that says something of a run into `objects/<kind>.<name>.yaml` below `folder`; of Secrets only
-/// the names of what they hold. The result names in words what could not be had.
-pub async fn dump(client: &Client, namespace: &str, folder: &Path) -> Vec<String> {
-    let folder = folder.join(OBJECTS);
-    if let Err(error) = fs_err::create_dir_all(&folder) {
+/// Writes the run's objects in a namespace to `objects/<kind>.<name>.yaml` under `dir`, with Secret values redacted.
+/// Returns a message for each object that could not be dumped.
+pub async fn dump(client: &Client, namespace: &str, dir: &Path) -> Vec<String> {
+    let dir = dir.join(OBJECTS);
+    if let Err(error) = fs_err::create_dir_all(&dir) {
         return vec![error.to_string()];
     }
     let mut missing = Vec::new();
@@ -176,27 +181,27 @@ pub async fn dump(client: &Client, namespace: &str, folder: &Path) -> Vec<String
     );
     for listed in [pods, sets, claims, services, maps, secrets, quotas] {
         match listed {
-            Ok(objects) => missing.extend(objects.iter().filter_map(|object| object.write(&folder).err())),
+            Ok(objects) => missing.extend(objects.iter().filter_map(|object| object.write(&dir).err())),
             Err(why) => missing.push(why),
         }
     }
     let spaces: Api<Namespace> = Api::all(client());
-    match timeout(LIST, spaces.get(namespace)).await {
-        Ok(Ok(space)) => missing.extend(Dumped::of(&space).and_then(|object| object.write(&folder)).err()),
-        Ok(Err(error)) => missing.push(format!("the namespace {namespace}: {error}")),
-        Err(_) => missing.push(format!("the namespace {namespace}: no answer in time")),
+    match timeout(LIST_TIMEOUT, spaces.get(namespace)).await {
+        Ok(Ok(space)) => missing.extend(ObjectDump::new(&space).and_then(|object| object.write(&dir)).err()),
+        Ok(Err(error)) => missing.push(format!("namespace {namespace}: {error}")),
+        Err(_) => missing.push(format!("namespace {namespace}: request timed out")),
     }
     missing
 }
 
-struct Dumped {
+struct ObjectDump {
     kind: String,
     name: String,
     value: serde_json::Value,
 }
 
-impl Dumped {
-    fn of<K>(object: &K) -> Result<Self, String>
+impl ObjectDump {
+    fn new<K>(object: &K) -> Result<Self, String>
     where
         K: Resource<DynamicType = ()> + serde::Serialize,
     {
@@ -205,15 +210,15 @@ impl Dumped {
         let mut value = serde_json::to_value(object).map_err(|error| format!("{kind} {name}: {error}"))?;
         if let Some(metadata) = value.get_mut("metadata").and_then(serde_json::Value::as_object_mut) {
             metadata.remove("managedFields");
-            // It repeats the whole object, keys included, where kubectl made it.
+            // kubectl copies the whole object into this annotation, including secret data.
             if let Some(annotations) = metadata.get_mut("annotations").and_then(|it| it.as_object_mut()) {
                 annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
             }
         }
         if kind == "Secret" {
             for part in ["data", "stringData"] {
-                if let Some(held) = value.get_mut(part).and_then(serde_json::Value::as_object_mut) {
-                    held.values_mut().for_each(|value| *value = json!("not shown"));
+                if let Some(entries) = value.get_mut(part).and_then(serde_json::Value::as_object_mut) {
+                    entries.values_mut().for_each(|value| *value = json!("not shown"));
                 }
             }
         }
@@ -224,23 +229,23 @@ impl Dumped {
         Ok(Self { kind, name, value })
     }
 
-    fn write(&self, folder: &Path) -> Result<(), String> {
+    fn write(&self, dir: &Path) -> Result<(), String> {
         let Self { kind, name, value } = self;
         let text = serde_saphyr::to_string(value).map_err(|error| format!("{kind} {name}: {error}"))?;
-        let path = folder.join(format!("{}.{name}.yaml", kind.to_lowercase()));
+        let path = dir.join(format!("{}.{name}.yaml", kind.to_lowercase()));
         fs_err::write(path, text).map_err(|error| error.to_string())
     }
 }
 
-async fn list<K>(api: Api<K>) -> Result<Vec<Dumped>, String>
+async fn list<K>(api: Api<K>) -> Result<Vec<ObjectDump>, String>
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + serde::Serialize,
 {
     let kind = K::kind(&());
-    match timeout(LIST, Box::pin(api.list(&ListParams::default()))).await {
-        Ok(Ok(objects)) => objects.items.iter().map(Dumped::of).collect(),
+    match timeout(LIST_TIMEOUT, Box::pin(api.list(&ListParams::default()))).await {
+        Ok(Ok(objects)) => objects.items.iter().map(ObjectDump::new).collect(),
         Ok(Err(error)) => Err(format!("{kind}: {error}")),
-        Err(_) => Err(format!("{kind}: no answer in time")),
+        Err(_) => Err(format!("{kind}: request timed out")),
     }
 }
 
@@ -248,20 +253,20 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// The task that starts the others.
-struct Files {
+/// The task that spawns a follower for each container and writes the events.
+struct LogCollector {
     followers: Followers,
     api: Api<Pod>,
-    pods: Pods,
+    pods: PodWatcher,
     logs: PathBuf,
     objects: PathBuf,
     stop: CancellationToken,
-    going: CancellationToken,
-    /// From when on lines are wanted; `None`: all.
+    teardown: CancellationToken,
+    /// The earliest time of lines to read; `None` reads all.
     from: Option<Timestamp>,
 }
 
-impl Files {
+impl LogCollector {
     async fn run(self, mut events: File) -> Vec<String> {
         let mut pods = self.pods.clone();
         let mut written = 0;
@@ -272,11 +277,11 @@ impl Files {
         let mut missing = Vec::new();
         loop {
             let stopped = self.stop.is_cancelled();
-            let (found, new_events, gone) = pods.look(|view| {
-                let mut found = Vec::new();
-                for pod in view.ours() {
+            let (containers, new_events, gone) = pods.with_view(|view| {
+                let mut containers = Vec::new();
+                for pod in view.run_pods() {
                     let node = pod.node.as_ref().unwrap_or(&pod.name);
-                    found.extend(
+                    containers.extend(
                         pod.containers
                             .iter()
                             .map(|c| (node.clone(), pod.name.clone(), c.clone())),
@@ -285,28 +290,28 @@ impl Files {
                 let first = usize::try_from(written - view.dropped.min(written)).unwrap_or(0);
                 let new: Vec<Event> = view.events.iter().skip(first).cloned().collect();
                 written = view.dropped + view.events.len() as u64;
-                (found, new, view.gone[dumped..].to_vec())
+                (containers, new, view.deleted_pods[dumped..].to_vec())
             });
             dumped += gone.len();
-            if !self.going.is_cancelled() {
-                missing.extend(gone.iter().filter_map(|pod| self.gone(pod).err()));
+            if !self.teardown.is_cancelled() {
+                missing.extend(gone.iter().filter_map(|pod| self.dump_deleted_pod(pod).err()));
             }
             for event in &new_events {
                 if let Err(error) = writeln!(events, "{}", event_line(event)) {
                     missing.push(error.to_string());
                 }
             }
-            for (node, pod, container) in found {
+            for (node, pod, container) in containers {
                 let follower = self.follower(&node, &pod, &container.name);
                 if container.init {
-                    if failed(&container) && failed_inits.insert(container.id.clone()) {
-                        tasks.spawn(follower.once());
+                    if has_failed(&container) && failed_inits.insert(container.id.clone()) {
+                        tasks.spawn(follower.read_failed_init());
                     }
                 } else if followed.insert((pod, container.name)) {
                     self.followers.add(follower.clone());
                     tasks.spawn(async move {
                         let followed = Box::pin(follower.run()).await;
-                        followed.inspect_err(|error| lock(&follower.progress).lose(error))
+                        followed.inspect_err(|error| lock(&follower.progress).record_gap(error))
                     });
                 }
             }
@@ -322,16 +327,16 @@ impl Files {
             match ended {
                 Ok(Ok(())) => {}
                 Ok(Err(why)) => missing.push(why),
-                Err(error) => missing.push(format!("the stream of a log: {error}")),
+                Err(error) => missing.push(format!("log stream task failed: {error}")),
             }
         }
         missing
     }
 
-    /// Keeps what was known last of a pod that is gone: nobody can ask for it any more.
-    fn gone(&self, pod: &Pod) -> Result<(), String> {
+    /// Saves the last known state of a deleted pod, which the API server no longer has.
+    fn dump_deleted_pod(&self, pod: &Pod) -> Result<(), String> {
         let uid = pod.uid().unwrap_or_default();
-        let mut last = Dumped::of(pod)?;
+        let mut last = ObjectDump::new(pod)?;
         last.name = format!("{}.{}", last.name, uid.split('-').next().unwrap_or_default());
         last.write(&self.objects)
     }
@@ -351,7 +356,7 @@ impl Files {
     }
 }
 
-fn failed(container: &Container) -> bool {
+fn has_failed(container: &Container) -> bool {
     match &container.state {
         State::Terminated(ended) => ended.code != 0,
         State::Waiting { .. } | State::Running { .. } => container.last.as_ref().is_some_and(|last| last.code != 0),
@@ -360,8 +365,8 @@ fn failed(container: &Container) -> bool {
 
 fn event_line(event: &Event) -> serde_json::Value {
     let Event {
-        known: _,
-        past: _,
+        received: _,
+        predates_run: _,
         time,
         warning,
         kind,
@@ -383,11 +388,11 @@ fn event_line(event: &Event) -> serde_json::Value {
     })
 }
 
-/// Reads the containers of one component, one after the other, into one file.
+/// Reads the successive containers of one component into one file.
 #[derive(Clone, Debug)]
 struct Follower {
     api: Api<Pod>,
-    pods: Pods,
+    pods: PodWatcher,
     node: String,
     pod: String,
     container: String,
@@ -397,27 +402,27 @@ struct Follower {
     progress: Arc<Mutex<Progress>>,
 }
 
-/// Where a container is now.
+/// The state of a container relative to its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Where {
-    /// It is the pod's, and runs.
-    Live,
-    /// It is the pod's, and has ended.
-    Over,
-    /// The pod has a newer one; its log is still there.
-    Former,
-    /// Its log cannot be had any more.
+enum ContainerPhase {
+    /// The pod's current container, running.
+    Running,
+    /// The pod's current container, exited.
+    Exited,
+    /// Replaced by a newer container; its log is still available.
+    Previous,
+    /// Its log is no longer available.
     Lost,
 }
 
-/// How reading a stream ended.
-enum End {
-    /// The stream is at its end.
-    Ended,
-    /// It broke, or could not be opened.
+/// The outcome of reading a log stream.
+enum StreamEnd {
+    /// The stream reached its end.
+    Eof,
+    /// The stream failed or could not be opened.
     Broken(String),
-    /// Somebody here had enough.
-    Enough,
+    /// The follower stopped reading.
+    Cancelled,
 }
 
 impl Follower {
@@ -426,36 +431,36 @@ impl Follower {
         log.progress = Arc::clone(&self.progress);
         let mut done = String::new();
         let mut missing = None;
-        while let Some(container) = self.next(&done).await {
+        while let Some(container) = self.next_container(&done).await {
             let former = container.last.as_ref().map(|last| last.id.clone());
-            // One that came and went, or of which the end is missing.
+            // The previous container was missed, or was not read to its end.
             if let Some(former) = former.filter(|former| !former.is_empty() && *former != done) {
                 missing = missing.or(self.read(&former, &mut log).await?);
             }
             done = container.id;
             missing = missing.or(self.read(&done, &mut log).await?);
             if let Some(reason) = &missing {
-                lock(&self.progress).lose(reason);
+                lock(&self.progress).record_gap(reason);
             }
         }
-        let lacks = |why| Err(format!("{} may lack lines: {why}", self.path.display()));
-        missing.map_or(Ok(()), lacks)
+        let incomplete = |why| Err(format!("{} may be missing lines: {why}", self.path.display()));
+        missing.map_or(Ok(()), incomplete)
     }
 
-    /// The log of a container that failed to prepare its pod, as it is now.
-    async fn once(self) -> Result<(), String> {
+    /// Reads the current log of a failed init container.
+    async fn read_failed_init(self) -> Result<(), String> {
         let mut log = Log::open(&self.path).map_err(|error| error.to_string())?;
         for _ in 0..ATTEMPTS {
-            if let End::Ended = self.stream(&mut log, Where::Over, false).await? {
+            if let StreamEnd::Eof = self.stream(&mut log, ContainerPhase::Exited, false).await? {
                 break;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 
-    /// The next container that was started; `None` when it should end and there is none.
-    async fn next(&self, done: &str) -> Option<Container> {
+    /// Waits for the next container to start. Returns `None` if a stop was requested and there is no new container.
+    async fn next_container(&self, done: &str) -> Option<Container> {
         let mut pods = self.pods.clone();
         loop {
             let stopped = self.stop.is_cancelled();
@@ -473,108 +478,110 @@ impl Follower {
     }
 
     fn current(&self) -> Option<Container> {
-        self.pods.look(|view| {
+        self.pods.with_view(|view| {
             let pod = view.pods.get(&self.pod).or_else(|| view.pod_of(&self.node))?;
             pod.container(&self.container).cloned()
         })
     }
 
-    fn place(&self, id: &str) -> Where {
+    fn phase(&self, id: &str) -> ContainerPhase {
         match self.current() {
             Some(current) if current.id == id => match current.state {
-                State::Running { .. } => Where::Live,
-                State::Terminated(_) | State::Waiting { .. } => Where::Over,
+                State::Running { .. } => ContainerPhase::Running,
+                State::Terminated(_) | State::Waiting { .. } => ContainerPhase::Exited,
             },
-            Some(current) if current.last.as_ref().is_some_and(|last| last.id == id) => Where::Former,
-            _ => Where::Lost,
+            Some(current) if current.last.as_ref().is_some_and(|last| last.id == id) => ContainerPhase::Previous,
+            _ => ContainerPhase::Lost,
         }
     }
 
-    /// Reads a container to its end; gives the reason if its last lines may be missing. Errors are those of the file.
+    /// Reads a container's log to its end. Returns `Some(reason)` if the last lines may be missing. Fails only on file
+    /// errors.
     async fn read(&self, id: &str, log: &mut Log) -> Result<Option<String>, String> {
         let mut attempts = 0;
         let mut ended = false;
-        log.own = false;
+        log.has_current_lines = false;
         loop {
-            let place = self.place(id);
-            if place == Where::Lost {
+            let phase = self.phase(id);
+            if phase == ContainerPhase::Lost {
                 if !ended {
                     lock(&self.progress).cut_off();
                 }
                 return Ok(None);
             }
             let stopped = self.stop.is_cancelled();
-            let follow = place == Where::Live && !stopped;
-            let stream = self.stream(log, place, follow);
+            let follow = phase == ContainerPhase::Running && !stopped;
+            let stream = self.stream(log, phase, follow);
             let end = if follow {
                 tokio::select! {
                     end = stream => end?,
-                    () = self.former(id) => End::Enough,
-                    () = self.stopping() => End::Enough,
+                    () = self.wait_until_replaced(id) => StreamEnd::Cancelled,
+                    () = self.wait_for_stop() => StreamEnd::Cancelled,
                 }
             } else {
                 stream.await?
             };
             match end {
-                // Only what was read when it was over is all of it.
-                End::Ended if !follow => return Ok(None),
-                End::Ended => ended = true,
-                End::Enough => ended = false,
-                End::Broken(why) if !follow => {
+                // Only a read after the container exited is known to be complete.
+                StreamEnd::Eof if !follow => return Ok(None),
+                StreamEnd::Eof => ended = true,
+                StreamEnd::Cancelled => ended = false,
+                StreamEnd::Broken(why) if !follow => {
                     attempts += 1;
                     if attempts >= ATTEMPTS {
-                        // The kubelet removes old containers; what was followed to its end is whole anyway.
+                        // The kubelet removes old containers, but a log that was followed to its end is complete
+                        // anyway.
                         return Ok(Some(why).filter(|_| !ended));
                     }
                 }
-                End::Broken(_) => ended = false,
+                StreamEnd::Broken(_) => ended = false,
             }
             if !stopped {
-                self.moved(id, place).await;
+                self.wait_for_phase_change(id, phase).await;
             }
         }
     }
 
-    /// Waits a little for the view to know more of this container.
-    async fn moved(&self, id: &str, from: Where) {
+    /// Waits briefly for the watch to report a new phase of this container.
+    async fn wait_for_phase_change(&self, id: &str, from: ContainerPhase) {
         let mut pods = self.pods.clone();
         let moved = async {
-            while self.place(id) == from {
+            while self.phase(id) == from {
                 pods.changed().await;
             }
         };
-        drop(timeout(AGAIN, moved).await);
+        drop(timeout(RETRY_DELAY, moved).await);
     }
 
-    /// Ends when the container has not been the pod's for a while.
-    async fn former(&self, id: &str) {
+    /// Resolves a grace period after the container is replaced.
+    async fn wait_until_replaced(&self, id: &str) {
         let mut pods = self.pods.clone();
-        while matches!(self.place(id), Where::Live | Where::Over) {
+        while matches!(self.phase(id), ContainerPhase::Running | ContainerPhase::Exited) {
             pods.changed().await;
         }
-        sleep(FORMER).await;
+        sleep(REPLACED_GRACE).await;
     }
 
-    async fn stopping(&self) {
+    async fn wait_for_stop(&self) {
         self.stop.cancelled().await;
-        sleep(LAST).await;
+        sleep(STOP_GRACE).await;
     }
 
-    /// Opens a stream and writes what is new of it. Errors are those of the file.
-    async fn stream(&self, log: &mut Log, place: Where, follow: bool) -> Result<End, String> {
+    /// Opens a stream and writes its new lines. Fails only on file errors.
+    async fn stream(&self, log: &mut Log, phase: ContainerPhase, follow: bool) -> Result<StreamEnd, String> {
         let params = LogParams {
             container: Some(self.container.clone()),
             follow,
-            previous: place == Where::Former,
+            previous: phase == ContainerPhase::Previous,
             since_time: log.since().or(self.from),
             timestamps: true,
             ..LogParams::default()
         };
-        let opened = timeout(OPEN, Box::pin(self.api.log_stream(&self.pod, &params))).await;
+        let opened = timeout(OPEN_TIMEOUT, Box::pin(self.api.log_stream(&self.pod, &params))).await;
         let stream = match opened {
             Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Ok(End::Broken(error.to_string())),
-            Err(_) => return Ok(End::Broken("the API server opens no stream in time".to_owned())),
+            Ok(Err(error)) => return Ok(StreamEnd::Broken(error.to_string())),
+            Err(_) => return Ok(StreamEnd::Broken("timed out opening the log stream".to_owned())),
         };
         copy(std::pin::pin!(stream), log, follow)
             .await
@@ -582,51 +589,51 @@ impl Follower {
     }
 }
 
-/// Writes what a stream brings, as it comes. Errors are those of the file.
+/// Copies a stream into the log as data arrives. Fails only on file errors.
 async fn copy(
     mut stream: std::pin::Pin<&mut (impl AsyncBufRead + Send)>,
     log: &mut Log<impl Write + Send>,
     follow: bool,
-) -> io::Result<End> {
+) -> io::Result<StreamEnd> {
     log.begin();
-    let quiet = if follow { Duration::MAX } else { QUIET };
+    let quiet = if follow { Duration::MAX } else { IDLE_TIMEOUT };
     loop {
         let bytes = match timeout(quiet, stream.fill_buf()).await {
             Ok(Ok(bytes)) => bytes,
-            Ok(Err(error)) => return Ok(End::Broken(error.to_string())),
-            Err(_) => return Ok(End::Broken("the stream brought nothing for too long".to_owned())),
+            Ok(Err(error)) => return Ok(StreamEnd::Broken(error.to_string())),
+            Err(_) => return Ok(StreamEnd::Broken("timed out reading the log stream".to_owned())),
         };
         if bytes.is_empty() {
-            // A line without an end may have been cut off where the API server closed the stream.
+            // When following, an unterminated line may have been cut off by the API server closing the stream.
             if !follow {
                 log.end()?;
             }
-            return Ok(log.complaint.take().map_or(End::Ended, End::Broken));
+            return Ok(log.kubelet_error.take().map_or(StreamEnd::Eof, StreamEnd::Broken));
         }
         let read = bytes.len();
         log.feed(bytes)?;
         stream.as_mut().consume(read);
-        if let Some(why) = log.complaint.take() {
-            return Ok(End::Broken(why));
+        if let Some(why) = log.kubelet_error.take() {
+            return Ok(StreamEnd::Broken(why));
         }
     }
 }
 
-/// A file, and what has to be known of its last lines so that none stands there twice.
+/// A log file, with the state needed to drop duplicate lines.
 struct Log<W = File> {
     file: W,
-    /// The lines of the last seconds, by the second of their timestamp: how often each was written.
-    seen: BTreeMap<i64, HashMap<u64, u32>>,
-    /// Lines that the stream may bring again.
+    /// Write counts of recent lines, by the second of their timestamp and by hash.
+    recent: BTreeMap<i64, HashMap<u64, u32>>,
+    /// Lines that the current stream may repeat, with their counts.
     skip: HashMap<u64, u32>,
-    /// The beginning of a line, with its timestamp.
+    /// The start of an incomplete line, with its timestamp.
     partial: Vec<u8>,
-    /// Whether the line was too long, and its beginning is written.
-    long: bool,
-    /// Whether lines of the present container were written.
-    own: bool,
-    /// What the kubelet said in place of lines.
-    complaint: Option<String>,
+    /// Whether the start of an overlong line has been written and its rest is pending.
+    in_long_line: bool,
+    /// Whether any line of the current container has been written.
+    has_current_lines: bool,
+    /// An error message that the kubelet sent instead of log lines.
+    kubelet_error: Option<String>,
     /// Whether a resumed stream has yet to deliver its first line, which must be one that is known.
     resuming: bool,
     /// The latest timestamp of a line.
@@ -644,34 +651,35 @@ impl<W: Write> Log<W> {
     fn new(file: W) -> Self {
         Self {
             file,
-            seen: BTreeMap::new(),
+            recent: BTreeMap::new(),
             skip: HashMap::new(),
             partial: Vec::new(),
-            long: false,
-            own: false,
-            complaint: None,
+            in_long_line: false,
+            has_current_lines: false,
+            kubelet_error: None,
             resuming: false,
             newest: None,
             progress: Arc::default(),
         }
     }
 
-    /// From when on a stream of the present container is wanted; `None`: from its start. The API rounds to seconds.
+    /// Returns the time at which to resume the current container's stream, or `None` to read from its start. The API
+    /// rounds to seconds.
     fn since(&self) -> Option<Timestamp> {
-        let (newest, _) = self.seen.last_key_value().filter(|_| self.own)?;
-        Timestamp::from_second(newest - BACK_SECS).ok()
+        let (newest, _) = self.recent.last_key_value().filter(|_| self.has_current_lines)?;
+        Timestamp::from_second(newest - RESUME_OVERLAP_SECS).ok()
     }
 
-    /// A stream begins.
+    /// Resets the per-stream state for a new stream.
     fn begin(&mut self) {
         self.skip.clear();
-        for (line, count) in self.seen.values().flatten() {
+        for (line, count) in self.recent.values().flatten() {
             *self.skip.entry(*line).or_default() += count;
         }
         self.partial.clear();
-        self.long = false;
-        self.complaint = None;
-        self.resuming = self.own;
+        self.in_long_line = false;
+        self.kubelet_error = None;
+        self.resuming = self.has_current_lines;
         lock(&self.progress).begin();
     }
 
@@ -682,71 +690,75 @@ impl<W: Write> Log<W> {
             let (line, rest) = bytes.split_at(end + 1);
             bytes = rest;
             if self.partial.is_empty() {
-                self.line(line, &mut out);
+                self.process_line(line, &mut out);
             } else {
                 let mut whole = std::mem::take(&mut self.partial);
                 whole.extend_from_slice(line);
-                self.line(&whole, &mut out);
+                self.process_line(&whole, &mut out);
             }
         }
         self.partial.extend_from_slice(bytes);
-        if self.partial.len() > LONGEST {
+        if self.partial.len() > MAX_LINE_BYTES {
             let piece = std::mem::take(&mut self.partial);
-            self.line(&piece, &mut out);
-            self.long = true;
+            self.process_line(&piece, &mut out);
+            self.in_long_line = true;
         }
         self.file.write_all(&out)?;
         lock(&self.progress).advance(received, self.newest, Timestamp::now());
         Ok(())
     }
 
-    /// The stream is complete.
+    /// Flushes the last line of a complete stream.
     fn end(&mut self) -> io::Result<()> {
-        if self.partial.is_empty() && !self.long {
+        if self.partial.is_empty() && !self.in_long_line {
             return Ok(());
         }
         self.feed(b"\n")
     }
 
-    /// A line with its timestamp, or a piece of one.
-    fn line(&mut self, line: &[u8], out: &mut Vec<u8>) {
-        if self.long {
-            self.long = line.last() != Some(&b'\n');
+    /// Appends a timestamped line, or a chunk of one, to `out` unless it is a duplicate.
+    fn process_line(&mut self, line: &[u8], out: &mut Vec<u8>) {
+        if self.in_long_line {
+            self.in_long_line = line.last() != Some(&b'\n');
             out.extend_from_slice(line.strip_suffix(CONTINUED).unwrap_or(line));
             return;
         }
         let mut hasher = DefaultHasher::new();
-        line[..line.len().min(IDENTIFYING)].hash(&mut hasher);
+        line[..line.len().min(HASHED_PREFIX_BYTES)].hash(&mut hasher);
         let hash = hasher.finish();
         if let Some(left) = self.skip.get_mut(&hash).filter(|left| **left > 0) {
             *left -= 1;
             self.resuming = false;
             return;
         }
-        let Some((time, text)) = stamped(line) else {
-            // The kubelet speaks for itself: "unable to retrieve container logs for …", with status 200.
-            self.complaint
+        let Some((time, text)) = split_timestamp(line) else {
+            // A message from the kubelet itself, sent with status 200: "unable to retrieve container logs for …".
+            self.kubelet_error
                 .get_or_insert(String::from_utf8_lossy(line).trim().to_owned());
             return;
         };
         if std::mem::take(&mut self.resuming) {
-            lock(&self.progress).lose("the kubelet rotated the log while its stream was interrupted");
+            lock(&self.progress).record_gap("the kubelet rotated the log while its stream was interrupted");
         }
         self.newest = self.newest.max(Some(time));
-        let newest = self.seen.last_key_value().map_or(i64::MIN, |(second, _)| *second);
+        let newest = self.recent.last_key_value().map_or(i64::MIN, |(second, _)| *second);
         let second = time.as_second();
-        *self.seen.entry(second).or_default().entry(hash).or_default() += 1;
-        let oldest = newest.max(second).saturating_sub(KEPT_SECS);
-        while self.seen.first_key_value().is_some_and(|(second, _)| *second < oldest) {
-            self.seen.pop_first();
+        *self.recent.entry(second).or_default().entry(hash).or_default() += 1;
+        let oldest = newest.max(second).saturating_sub(DEDUP_WINDOW_SECS);
+        while self
+            .recent
+            .first_key_value()
+            .is_some_and(|(second, _)| *second < oldest)
+        {
+            self.recent.pop_first();
         }
-        self.own = true;
+        self.has_current_lines = true;
         out.extend_from_slice(text.strip_suffix(CONTINUED).unwrap_or(text));
     }
 }
 
-/// The timestamp that the kubelet puts before a line, and the line itself.
-fn stamped(line: &[u8]) -> Option<(Timestamp, &[u8])> {
+/// Splits a line into the kubelet's timestamp prefix and the text.
+fn split_timestamp(line: &[u8]) -> Option<(Timestamp, &[u8])> {
     let space = line.iter().position(|byte| *byte == b' ')?;
     let time = std::str::from_utf8(&line[..space]).ok()?.parse().ok()?;
     Some((time, &line[space + 1..]))
@@ -768,7 +780,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_are_taken_off() {
+    fn timestamps_are_stripped() {
         let mut log = Log::new(Vec::new());
         log.begin();
         log.feed(b"2026-01-01T00:00:00.123456789Z one\n2026-01-01T01:00:00.1+01:00 two\n2026-01-01T00:")
@@ -782,13 +794,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_container_read_before_do_not_tell_where_to_begin_the_next() {
+    fn a_new_container_is_read_from_its_start() {
         let mut log = Log::new(Vec::new());
         assert_eq!(log.since(), None);
         log.begin();
         log.feed(line(30, "a").as_bytes()).unwrap();
         assert_eq!(log.since().unwrap().to_string(), "2026-01-01T00:00:28Z");
-        log.own = false;
+        log.has_current_lines = false;
         assert_eq!(log.since(), None);
     }
 
@@ -834,47 +846,47 @@ mod tests {
     fn long_lines_are_written_in_pieces_and_memory_is_bounded() {
         let mut log = Log::new(Vec::new());
         log.begin();
-        let long = "y".repeat(3 * LONGEST);
+        let long = "y".repeat(3 * MAX_LINE_BYTES);
         for piece in line(1, &long).as_bytes().chunks(100_000) {
             log.feed(piece).unwrap();
-            assert!(log.partial.len() <= LONGEST + 100_000);
+            assert!(log.partial.len() <= MAX_LINE_BYTES + 100_000);
         }
         log.feed(line(2, "next").as_bytes()).unwrap();
         assert_eq!(text(&log), format!("{long}\nnext\n"));
         for second in 3..600 {
             log.feed(line(second, "z").as_bytes()).unwrap();
         }
-        assert!(log.seen.len() <= usize::try_from(KEPT_SECS).unwrap() + 1);
+        assert!(log.recent.len() <= usize::try_from(DEDUP_WINDOW_SECS).unwrap() + 1);
     }
 
     #[tokio::test]
-    async fn a_stream_that_breaks_is_told_from_one_that_ends() {
+    async fn a_broken_stream_is_distinguished_from_eof() {
         let mut log = Log::new(Vec::new());
         let whole = [line(1, "a"), line(2, "b")].concat();
         let cut = &whole.as_bytes()[..whole.len() - 2];
-        // The API server ends a stream that it lost as if it were complete.
+        // The API server closes a lost stream as if it were complete.
         let end = copy(std::pin::pin!(Cursor::new(cut)), &mut log, true).await;
-        assert!(matches!(end, Ok(End::Ended)));
+        assert!(matches!(end, Ok(StreamEnd::Eof)));
         assert_eq!(text(&log), "a\n");
         let failing = Cursor::new(cut).chain(Failing);
         let end = copy(std::pin::pin!(failing), &mut log, true).await;
-        assert!(matches!(end, Ok(End::Broken(_))));
+        assert!(matches!(end, Ok(StreamEnd::Broken(_))));
         let end = copy(std::pin::pin!(Cursor::new(whole.as_bytes())), &mut log, false).await;
-        assert!(matches!(end, Ok(End::Ended)));
+        assert!(matches!(end, Ok(StreamEnd::Eof)));
         assert_eq!(text(&log), "a\nb\n");
     }
 
     #[tokio::test]
-    async fn what_the_kubelet_says_of_itself_is_no_line_of_the_log() {
+    async fn kubelet_errors_are_not_written_to_the_log() {
         for end in ["", "\n"] {
             let mut log = Log::new(Vec::new());
-            let words = "unable to retrieve container logs for containerd://1";
-            let stream = format!("{}{words}{end}", line(1, "a"));
+            let message = "unable to retrieve container logs for containerd://1";
+            let stream = format!("{}{message}{end}", line(1, "a"));
             let end = copy(std::pin::pin!(Cursor::new(stream.as_bytes())), &mut log, false).await;
-            assert!(matches!(end, Ok(End::Broken(why)) if why == words));
+            assert!(matches!(end, Ok(StreamEnd::Broken(why)) if why == message));
             assert_eq!(text(&log), "a\n");
             let end = copy(std::pin::pin!(Cursor::new(line(2, "b"))), &mut log, false).await;
-            assert!(matches!(end, Ok(End::Ended)));
+            assert!(matches!(end, Ok(StreamEnd::Eof)));
             assert_eq!(text(&log), "a\nb\n");
         }
     }
@@ -903,8 +915,8 @@ mod tests {
     }
 
     proptest! {
-        /// A log that grows, read in streams that break anywhere and begin again at `since`, with lines of two writers a little out
-        /// of order: the file holds every line once.
+        /// The file contains every line exactly once, even if streams break at arbitrary points and resume at `since`,
+        /// and two writers produce lines slightly out of order.
         #[test]
         fn breaks_lose_and_repeat_nothing(
             steps in proptest::collection::vec((0_u32..3, 0_u8..4), 1..60),
@@ -914,7 +926,7 @@ mod tests {
             let mut lines = Vec::new();
             for (passed, what) in steps {
                 second += passed;
-                // One of two streams is written a moment later than it was stamped.
+                // One of the two output streams is written slightly after its timestamp.
                 lines.push((second.saturating_sub(u32::from(what == 3)), format!("{what}")));
             }
             let mut log = Log::new(Vec::new());
@@ -945,16 +957,16 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_not_shown() {
+    fn secret_values_are_redacted() {
         let secret: Secret = serde_json::from_value(json!({
             "metadata": { "name": "keys", "managedFields": [{}], "annotations": {
                 "kubectl.kubernetes.io/last-applied-configuration": "c2VjcmV0", "other": "kept" } },
             "data": { "f0": "c2VjcmV0" },
         }))
         .unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        Dumped::of(&secret).unwrap().write(folder.path()).unwrap();
-        let text = std::fs::read_to_string(folder.path().join("secret.keys.yaml")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        ObjectDump::new(&secret).unwrap().write(dir.path()).unwrap();
+        let text = std::fs::read_to_string(dir.path().join("secret.keys.yaml")).unwrap();
         assert!(!text.contains("c2VjcmV0") && !text.contains("managedFields"), "{text}");
         assert!(
             text.contains("kind: Secret") && text.contains("f0: not shown") && text.contains("other: kept"),

@@ -1,8 +1,8 @@
-//! What a run consists of in a cluster, as typed objects. Nothing here talks to a cluster: the same specs give the same bytes.
+//! Builds the Kubernetes objects of a run. This module never contacts a cluster, and its output is deterministic.
 //!
-//! Each node is a StatefulSet of one pod, a Service, a ConfigMap and, if it has keys, a Secret. All nodes listen at `0.0.0.0` at the
-//! chain's own ports; a node reaches another one at a loopback address of its own pod, where its supervisor has a proxy that dials the
-//! other node's Service.
+//! Each node has a single-replica StatefulSet, a Service, a ConfigMap and, if it has keys, a Secret. All nodes listen
+//! on `0.0.0.0` at the chain's default ports. A node reaches a peer through a loopback address in its own pod, where
+//! its supervisor proxies to the peer's Service.
 
 pub mod images;
 pub mod job;
@@ -27,14 +27,14 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::core::ApiResource;
-use trialnet_model::error::{Trouble, node_trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
 use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeSpec, Program, Wanted};
+use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Program};
 use trialnet_model::{Kubernetes, Ms, NodeName, Persistence, PullPolicy, PullSecret};
 
 use super::credentials::{self, Credentials};
 
-/// The field manager of everything that is applied.
+/// The field manager for server-side apply.
 pub const MANAGER: &str = "trialnet";
 /// The label that every object carries, with the value [`MANAGER`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -42,80 +42,82 @@ pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 pub const RUN: &str = "trialnet.dev/run";
 /// The label with the scenario's name.
 pub const SCENARIO: &str = "trialnet.dev/scenario";
-/// The label with the node's name, on all that belongs to one node.
+/// The label with the node's name, on all objects of that node.
 pub const NODE: &str = "trialnet.dev/node";
 /// The label, with the value `true`, of the pods that the disruption budget counts.
 pub const VOTING: &str = "trialnet.dev/voting";
-/// The annotation of a namespace that says who runs it; also a label, of the user alone.
+/// The namespace annotation that identifies the run's owner. Also a label, with only the user name.
 pub const OWNER: &str = "trialnet.dev/owner";
-/// The annotation of a namespace with the moment from which it may be removed, RFC 3339 in UTC.
+/// The namespace annotation with the time after which it may be deleted, RFC 3339 in UTC.
 pub const EXPIRES: &str = "trialnet.dev/expires";
 
-/// The first of the ports at which the supervisors of a pod listen.
-const CONTROL: u16 = 20_000;
-/// Added to a port's number where a link to it is reached, so that the proxy is not in the way of a node that listens at `0.0.0.0`.
-const LINK_PORT: u16 = 10_000;
-/// What a component asks for that says nothing itself: (cpu, memory). So little that ten networks find room on a machine of two processors,
-/// half of which kind's own pods ask for; a request is a share, no bound.
-pub const REQUESTS: (&str, &str) = ("20m", "64Mi");
-/// The size of a volume when nothing is said.
-const STORAGE: &str = "1Gi";
+/// The first control port of a pod's supervisors.
+const CONTROL_PORT_BASE: u16 = 20_000;
+/// Added to a peer's port to get the link proxy's port, so that the proxy does not conflict with a node that listens on
+/// `0.0.0.0`.
+const LINK_PORT_OFFSET: u16 = 10_000;
+/// A component's default resource requests: (cpu, memory). They are small enough for ten networks to fit on a host with
+/// two CPUs, half of which kind's own pods request. A request does not limit usage.
+pub const DEFAULT_REQUESTS: (&str, &str) = ("20m", "64Mi");
+/// The default volume size.
+const DEFAULT_STORAGE: &str = "1Gi";
 
-/// What the objects of a run depend on, besides its nodes.
+/// The inputs, other than node specs, for building a run's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The id of the run.
     pub run: String,
     /// The scenario's name.
     pub scenario: String,
-    /// Who runs it, for people; `None`: the namespace does not say.
+    /// The run's owner, for display; `None` omits the annotation.
     pub owner: Option<String>,
     /// The namespace; see [`namespace_name`].
     pub namespace: String,
-    /// What the file says of the backend.
+    /// The scenario's `[backend.kubernetes]` settings.
     pub settings: Kubernetes,
-    /// Whether volumes are claims, which outlive the pod, or go with it.
+    /// Whether volumes are PersistentVolumeClaims or are deleted with the pod.
     pub persistence: Persistence,
-    /// How long faults stay without a renewal.
+    /// How long faults stay active without a renewal.
     pub lease: Ms,
-    /// The command that runs trialnet itself in any container, up to its arguments.
-    pub own: Vec<String>,
-    /// Trialnet's own image.
+    /// The command prefix that runs trialnet in any container.
+    pub agent_command: Vec<String>,
+    /// The image that contains trialnet itself.
     pub own_image: Image,
     /// The image of each component that is not trialnet itself.
     pub images: BTreeMap<(NodeName, String), Image>,
-    /// What the Secrets hold that the settings name as `pull_secrets`; where one is not read (in `render`), its copy has a stand-in.
+    /// The contents of the Secrets listed in `pull_secrets`. A Secret that was not read (in `render`) is copied with a
+    /// placeholder.
     pub credentials: Credentials,
     /// The nodes whose pods the disruption budget counts.
     pub voting: Vec<NodeName>,
-    /// How many of those have to stay; `None`: no budget.
+    /// The disruption budget's `minAvailable`; `None` creates no budget.
     pub min_available: Option<u32>,
-    /// The nodes that have a machine on which no other node of the network is.
-    pub alone: BTreeSet<NodeName>,
-    /// The machines that are kept for these, by the label `kubernetes.io/hostname`; empty: not known yet.
-    pub kept: Vec<String>,
-    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`super::storage`].
+    /// The nodes that need a dedicated cluster node.
+    pub dedicated: BTreeSet<NodeName>,
+    /// The `kubernetes.io/hostname` labels of the cluster nodes reserved for dedicated use; empty if not chosen yet.
+    pub reserved_kube_nodes: Vec<String>,
+    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`super::check_storage_class`].
     pub pinned_to: Option<String>,
-    /// What links suffer in new pods until their supervisors are told.
+    /// The link faults that apply in new pods until their supervisors receive an update.
     pub shapes: Vec<LinkShape>,
     /// The digest of the token that the supervisors require; empty where no run will connect to them.
     pub token_digest: String,
-    /// When the namespace may be removed, RFC 3339 in UTC; `None`: never without being asked.
+    /// The time after which the namespace may be deleted, RFC 3339 in UTC; `None` if it never expires.
     pub expires: Option<String>,
 }
 
-/// An image, and the program in it.
+/// An image and the binary to run in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
-    /// As a pod names it.
+    /// The image reference in the pod spec.
     pub name: String,
-    /// The program's path in the image, or its name on the image's PATH; `None`: trialnet itself.
+    /// The binary's path in the image, or its name on the image's PATH; `None` for trialnet itself.
     pub program: Option<String>,
-    /// When it is pulled.
+    /// The image pull policy.
     pub pull: PullPolicy,
 }
 
-/// An object of the cluster.
+/// A Kubernetes object of a run.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "each is the Kubernetes kind of that name")]
 #[expect(clippy::large_enum_variant, reason = "a run has a few hundred of them")]
@@ -130,7 +132,7 @@ pub enum Object {
     StatefulSet(StatefulSet),
 }
 
-/// The same expression for whatever kind it is.
+/// Evaluates an expression on the inner object, whatever its kind.
 macro_rules! each {
     ($object:expr, $inner:ident => $value:expr) => {
         match $object {
@@ -147,7 +149,7 @@ macro_rules! each {
 }
 
 impl Object {
-    /// For example `StatefulSet`.
+    /// Returns the kind, for example `StatefulSet`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         fn kind<K: k8s_openapi::Resource>(_: &K) -> &'static str {
@@ -156,19 +158,19 @@ impl Object {
         each!(self, object => kind(object))
     }
 
-    /// Its name.
+    /// Returns the object's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.metadata().name.as_deref().unwrap_or_default()
     }
 
-    /// The namespace that it is in; `None` for a namespace itself.
+    /// Returns the object's namespace, or `None` for a Namespace.
     #[must_use]
     pub fn namespace(&self) -> Option<&str> {
         self.metadata().namespace.as_deref()
     }
 
-    /// How the API calls its kind.
+    /// Returns the API resource of the object's kind.
     #[must_use]
     pub fn resource(&self) -> ApiResource {
         fn resource<K: kube::Resource<DynamicType = ()>>(_: &K) -> ApiResource {
@@ -177,24 +179,25 @@ impl Object {
         each!(self, object => resource(object))
     }
 
-    /// As the API takes it, `apiVersion` and `kind` included.
+    /// Serializes the object to JSON, including `apiVersion` and `kind`.
     ///
     /// # Panics
-    /// Never: these types have only text keys.
+    /// Never: these types have only string keys.
     #[must_use]
     pub fn value(&self) -> serde_json::Value {
-        each!(self, object => serde_json::to_value(object)).expect("an object has only text keys")
+        each!(self, object => serde_json::to_value(object)).expect("objects have only string keys")
     }
 
-    /// As a document of a YAML stream, its `---` included.
+    /// Serializes the object as a YAML document that starts with `---`.
     ///
     /// # Errors
-    /// When the object cannot be written as YAML, which would be a bug.
-    pub fn yaml(&self) -> Result<String, Trouble> {
+    /// If serialization fails, which would be a bug.
+    pub fn yaml(&self) -> Result<String, InfraError> {
         yaml(&self.value())
     }
 
-    /// The same object; of a Secret, with the word `REDACTED` in place of each value, or what the API server takes in its place.
+    /// Replaces each value of a Secret with `REDACTED`, or, in a pull secret, with a placeholder that the API server
+    /// accepts. Other kinds are unchanged.
     #[must_use]
     pub fn redacted(mut self) -> Self {
         if let Self::Secret(Secret {
@@ -205,7 +208,7 @@ impl Object {
         {
             let credentials = type_.as_deref() == Some(credentials::TYPE);
             let instead = if credentials {
-                credentials::STAND_IN
+                credentials::PLACEHOLDER
             } else {
                 b"REDACTED"
             };
@@ -221,50 +224,55 @@ impl Object {
     }
 }
 
-/// An object as a document of a YAML stream.
-pub(super) fn yaml(object: &serde_json::Value) -> Result<String, Trouble> {
+/// Serializes an object as a YAML document that starts with `---`.
+pub(super) fn yaml(object: &serde_json::Value) -> Result<String, InfraError> {
     let options = serde_saphyr::ser_options! {
-        // No line is folded: a program may give each a meaning.
+        // Never fold lines: line breaks may be significant in embedded files.
         folded_wrap_chars: 1 << 24,
     };
-    let text = serde_saphyr::to_string_with_options(object, options)
-        .map_err(|error| trouble("infra/internal", "an object as YAML", error.to_string()))?;
+    let text = serde_saphyr::to_string_with_options(object, options).map_err(|error| {
+        infra_error(
+            "infra/internal",
+            "an object that can be serialized as YAML",
+            error.to_string(),
+        )
+    })?;
     Ok(format!("---\n{text}"))
 }
 
-/// The name of a run's namespace: `trialnet-<scenario>-<run>`, at most 63 characters.
+/// Returns the name of a run's namespace: `trialnet-<scenario>-<run>`, at most 63 characters.
 #[must_use]
 pub fn namespace_name(scenario: &str, run: &str) -> String {
     let run = label_value(&run.to_ascii_lowercase()).replace(['.', '_'], "-");
-    let room = 63 - "trialnet--".len();
+    let available = 63 - "trialnet--".len();
     let run = &run[..run.len().min(20)];
-    let scenario: String = scenario.chars().take(room - run.len()).collect();
+    let scenario: String = scenario.chars().take(available - run.len()).collect();
     let scenario = label_value(&scenario.to_ascii_lowercase()).replace(['.', '_'], "-");
     format!("trialnet-{scenario}-{run}").trim_end_matches('-').to_owned()
 }
 
-/// The name of a node's pod.
+/// Returns the name of a node's pod.
 #[must_use]
 pub fn pod_name(node: &str) -> String {
     format!("{node}-0")
 }
 
-/// Where the supervisor of a component listens, at 127.0.0.1 of the pod.
+/// Returns the port on which a component's supervisor listens, on the pod's 127.0.0.1.
 ///
 /// # Panics
 /// With more than 45,000 components.
 #[must_use]
 pub fn control_port(component_index: usize) -> u16 {
     let index = u16::try_from(component_index).expect("a pod has few components");
-    CONTROL + index
+    CONTROL_PORT_BASE + index
 }
 
-/// Where each node listens, and where it reaches the others.
+/// Assigns each node's listen addresses and the addresses of its links.
 ///
 /// # Errors
-/// When a node listens at a port that one of its own links needs, or at one so high that a link to it has no port.
-pub fn addresses(wanted: &[Wanted], links: &[LinkId]) -> Result<Addresses, Trouble> {
-    let nodes = wanted.iter().map(|node| {
+/// If a node's port conflicts with one of its link proxies, or is too high for the link port offset.
+pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+    let nodes = node_requests.iter().map(|node| {
         let of = NodeAddresses {
             ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             ports: (node.ports.iter())
@@ -277,55 +285,55 @@ pub fn addresses(wanted: &[Wanted], links: &[LinkId]) -> Result<Addresses, Troub
         (node.node.clone(), of)
     });
     let nodes: BTreeMap<NodeName, NodeAddresses> = nodes.collect();
-    let index: BTreeMap<&str, usize> = (wanted.iter().enumerate())
+    let index: BTreeMap<&str, usize> = (node_requests.iter().enumerate())
         .map(|(index, node)| (node.node.as_str(), index))
         .collect();
     let reserved = links.iter().map(|link| {
         let address = link_address(link, &index, &nodes)?;
         Ok((link.clone(), address))
     });
-    let links = reserved.collect::<Result<_, Trouble>>()?;
+    let links = reserved.collect::<Result<_, InfraError>>()?;
     Ok(Addresses { nodes, links })
 }
 
-/// The loopback address of the dialling node's pod at which it reaches the other one.
+/// Returns the loopback address, in the dialing node's pod, of the link's proxy.
 fn link_address(
     link: &LinkId,
     index: &BTreeMap<&str, usize>,
     nodes: &BTreeMap<NodeName, NodeAddresses>,
-) -> Result<SocketAddr, Trouble> {
+) -> Result<SocketAddr, InfraError> {
     let LinkId { from, to, port } = link;
-    let refused = |expected: &str, seen: String| Err(node_trouble("infra/render", from, expected, seen));
+    let reject = |expected: &str, observed: String| Err(node_infra_error("infra/render", from, expected, observed));
     let known = index
         .get(to.as_str())
         .zip(nodes.get(to).and_then(|to| to.ports.get(port)));
     let (Some((&at, &number)), Some(dialling)) = (known, nodes.get(from)) else {
-        return refused(
-            "links between the nodes of the plan, to one of their ports",
+        return reject(
+            "a link between nodes of the plan, to a port that the target has",
             format!("{from} -> {to} ({port})"),
         );
     };
-    let Some(listen) = number.checked_add(LINK_PORT) else {
-        return refused(
-            "ports up to 55535 where links lead, since a link is reached 10000 above",
-            format!("the port `{port}` of {to} is {number}"),
+    let Some(listen) = number.checked_add(LINK_PORT_OFFSET) else {
+        return reject(
+            "a linked port of at most 55535, since its link proxy listens on that port plus 10000",
+            format!("port `{port}` of {to} is {number}"),
         );
     };
     if let Some((name, _)) = dialling.ports.iter().find(|(_, number)| **number == listen) {
-        return refused(
-            "ports of a node that are not 10000 above those that it dials",
-            format!("its own port `{name}` is {listen}, where its link to {to} would be"),
+        return reject(
+            "no conflict between a node's ports and its link proxies, which listen on the peer's port plus 10000",
+            format!("port `{name}` is {listen}, which the link to {to} needs"),
         );
     }
     let third = u8::try_from(at / 250);
     let fourth = u8::try_from(1 + at % 250).expect("at most 250");
     match third {
         Ok(third) => Ok(SocketAddr::from(([127, 77, third, fourth], listen))),
-        Err(_) => refused("at most 64000 nodes", format!("{} nodes", index.len())),
+        Err(_) => reject("at most 64000 nodes", format!("{} nodes", index.len())),
     }
 }
 
-/// The namespace of a run and what belongs to the whole of it, in the order of applying; [`quota`] comes after these.
+/// Builds the run's Namespace and namespace-wide objects, in apply order. Apply [`quota`] after them.
 #[must_use]
 pub fn namespace(options: &Options) -> Vec<Object> {
     let metadata = ObjectMeta {
@@ -351,16 +359,16 @@ pub fn namespace(options: &Options) -> Vec<Object> {
             metadata,
             ..Namespace::default()
         }),
-        // For pods that say nothing of what they need, so that the quota does not refuse them. No limits: they would be under the
-        // requests of a node that asks for much.
+        // Default requests, so that the quota does not reject pods that declare none. There are no default limits,
+        // since they could be lower than a node's requests.
         Object::LimitRange(LimitRange {
             metadata: meta("defaults", options),
             spec: Some(LimitRangeSpec {
                 limits: vec![LimitRangeItem {
                     type_: "Container".into(),
                     default_request: Some(quantities([
-                        ("cpu", REQUESTS.0.to_owned()),
-                        ("memory", REQUESTS.1.to_owned()),
+                        ("cpu", DEFAULT_REQUESTS.0.to_owned()),
+                        ("memory", DEFAULT_REQUESTS.1.to_owned()),
                     ])),
                     ..LimitRangeItem::default()
                 }],
@@ -381,61 +389,68 @@ pub fn namespace(options: &Options) -> Vec<Object> {
             ..PodDisruptionBudget::default()
         }));
     }
-    objects.extend(options.settings.pull_secrets.iter().map(|secret| copy(secret, options)));
+    objects.extend(
+        options
+            .settings
+            .pull_secrets
+            .iter()
+            .map(|secret| copy_pull_secret(secret, options)),
+    );
     objects
 }
 
-/// The name of the copy of a Secret with registry credentials; no node is called so, for a node's name has no dots.
+/// Returns the name of a pull secret's copy. It cannot collide with a node's Secret, because node names have no dots.
 #[must_use]
-pub fn copy_name(secret: &PullSecret) -> String {
+pub fn pull_secret_name(secret: &PullSecret) -> String {
     format!("pull.{}", secret.name)
 }
 
-/// The copies for another namespace than that of the run.
+/// Builds copies of the pull secrets for a namespace other than the run's.
 #[must_use]
-pub fn copies(options: &Options, namespace: &str) -> Vec<Object> {
+pub fn pull_secret_copies(options: &Options, namespace: &str) -> Vec<Object> {
     let there = Options {
         namespace: namespace.to_owned(),
         ..options.clone()
     };
     let secrets = there.settings.pull_secrets.iter();
-    secrets.map(|secret| copy(secret, &there)).collect()
+    secrets.map(|secret| copy_pull_secret(secret, &there)).collect()
 }
 
-fn copy(secret: &PullSecret, options: &Options) -> Object {
+fn copy_pull_secret(secret: &PullSecret, options: &Options) -> Object {
     let value = options.credentials.get(secret).cloned();
-    let value = value.unwrap_or_else(|| ByteString(credentials::STAND_IN.to_vec()));
+    let value = value.unwrap_or_else(|| ByteString(credentials::PLACEHOLDER.to_vec()));
     Object::Secret(Secret {
-        metadata: meta(&copy_name(secret), options),
+        metadata: meta(&pull_secret_name(secret), options),
         type_: Some(credentials::TYPE.to_owned()),
         data: Some(BTreeMap::from([(credentials::KEY.to_owned(), value)])),
         ..Secret::default()
     })
 }
 
-/// What the namespace may use: exactly what the nodes need, and one small pod more for a job or the observer. What the file says goes
-/// before.
+/// Builds the namespace's ResourceQuota: exactly the nodes' requests, plus one small pod for a job or the observer. The
+/// scenario's `quota` settings take precedence.
 ///
 /// # Errors
-/// When a node asks for something that is no quantity.
-pub fn quota(specs: &[NodeSpec], options: &Options) -> Result<Object, Trouble> {
-    let [mut cpu, mut memory] = [REQUESTS.0, REQUESTS.1].map(|spare| quantity::parse(spare).unwrap_or(0));
+/// If a resource request is not a valid quantity.
+pub fn quota(specs: &[NodeSpec], options: &Options) -> Result<Object, InfraError> {
+    let [mut cpu, mut memory] =
+        [DEFAULT_REQUESTS.0, DEFAULT_REQUESTS.1].map(|spare| quantity::parse(spare).unwrap_or(0));
     for spec in specs {
         let mut sum = (0, 0);
         for component in &spec.components {
             let requests = requests(spec, component)?;
             sum = (sum.0 + requests.0, sum.1 + requests.1);
         }
-        // The init container runs before the others, so that the greater of both counts.
-        cpu += sum.0.max(quantity::parse(REQUESTS.0).unwrap_or(0));
-        memory += sum.1.max(quantity::parse(REQUESTS.1).unwrap_or(0));
+        // The init container runs before the others, so the larger request counts.
+        cpu += sum.0.max(quantity::parse(DEFAULT_REQUESTS.0).unwrap_or(0));
+        memory += sum.1.max(quantity::parse(DEFAULT_REQUESTS.1).unwrap_or(0));
     }
     let claims: usize = match options.persistence {
         Persistence::Volume => specs.iter().map(|spec| spec.volumes.len()).sum(),
         Persistence::Memory | Persistence::Ephemeral => 0,
     };
-    let size = options.settings.storage.as_deref().unwrap_or(STORAGE);
-    let storage = quantity::parse(size).ok_or_else(|| no_quantity(None, "storage", size))?;
+    let size = options.settings.storage.as_deref().unwrap_or(DEFAULT_STORAGE);
+    let storage = quantity::parse(size).ok_or_else(|| invalid_quantity(None, "storage", size))?;
     let mut hard = quantities([
         ("pods", (specs.len() + 1).to_string()),
         ("requests.cpu", quantity::cpu(cpu)),
@@ -456,20 +471,21 @@ pub fn quota(specs: &[NodeSpec], options: &Options) -> Result<Object, Trouble> {
     }))
 }
 
-/// What the nodes are, node by node, each in the order of applying.
+/// Builds the objects of each node, in apply order.
 ///
 /// # Errors
-/// When a spec cannot be a pod: names that are no DNS labels, root, files that are too much for one object, an image that is missing.
+/// If a spec cannot become a pod: a name is not a DNS label, the user is root, the files exceed the object size limit,
+/// or an image is missing.
 pub fn nodes(
     specs: &[NodeSpec],
     addresses: &Addresses,
     links: &[LinkId],
     options: &Options,
-) -> Result<Vec<Object>, Trouble> {
+) -> Result<Vec<Object>, InfraError> {
     let mut objects = Vec::new();
     for spec in specs {
-        check(spec, addresses)?;
-        let mounted = files::Mounted::of(spec, addresses, links, options)?;
+        validate_spec(spec, addresses)?;
+        let mounted = files::MountedFiles::new(spec, addresses, links, options)?;
         let set = pod::stateful_set(spec, addresses, &mounted, options)?;
         let metadata = || node_meta(spec, options);
         objects.push(Object::ConfigMap(mounted.config_map(metadata())));
@@ -480,7 +496,7 @@ pub fn nodes(
     Ok(objects)
 }
 
-/// All objects of a run, in the order of applying.
+/// Builds all objects of a run, in apply order.
 ///
 /// # Errors
 /// As [`quota`] and [`nodes`].
@@ -489,19 +505,20 @@ pub fn network(
     addresses: &Addresses,
     links: &[LinkId],
     options: &Options,
-) -> Result<Vec<Object>, Trouble> {
+) -> Result<Vec<Object>, InfraError> {
     let mut objects = namespace(options);
     objects.push(quota(specs, options)?);
     objects.extend(nodes(specs, addresses, links, options)?);
     Ok(objects)
 }
 
-/// A stable address for a node. It leads to the pod also before the node answers, since nodes find each other by it.
+/// Builds the Service that gives a node a stable address. It also routes to a pod that is not ready, since peers
+/// discover each other through it.
 fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options, metadata: ObjectMeta) -> Option<Service> {
     let ports: BTreeMap<&str, u16> = (spec.components.iter())
         .flat_map(|component| ports(spec, component, addresses))
         .collect();
-    // The API refuses a Service without ports; nobody dials such a node.
+    // The API rejects a Service without ports, and such a node has no inbound connections.
     if ports.is_empty() {
         return None;
     }
@@ -534,7 +551,7 @@ fn service(spec: &NodeSpec, addresses: &Addresses, options: &Options, metadata: 
     })
 }
 
-/// The ports of a component by name.
+/// Returns the name and number of each of a component's ports.
 fn ports<'a>(
     spec: &NodeSpec,
     component: &'a Component,
@@ -544,30 +561,30 @@ fn ports<'a>(
     (component.ports.iter()).filter_map(move |name| Some((name.as_str(), *numbers?.get(name)?)))
 }
 
-/// What a component asks for, in thousandths: (cpu, memory). A limit that is lower than the usual request lowers that.
-fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), Trouble> {
-    let of = |what: &str, given: &Option<String>, limit: &Option<String>, usual: &str| {
-        let parsed = |text: &str| quantity::parse(text).ok_or_else(|| no_quantity(Some(&spec.name), what, text));
+/// Returns a component's (cpu, memory) requests in thousandths. A limit below the default request lowers the request.
+fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), InfraError> {
+    let of = |what: &str, given: &Option<String>, limit: &Option<String>, default: &str| {
+        let parsed = |text: &str| quantity::parse(text).ok_or_else(|| invalid_quantity(Some(&spec.name), what, text));
         match (given, limit) {
             (Some(given), _) => parsed(given),
-            (None, Some(limit)) => Ok(parsed(limit)?.min(parsed(usual)?)),
-            (None, None) => parsed(usual),
+            (None, Some(limit)) => Ok(parsed(limit)?.min(parsed(default)?)),
+            (None, None) => parsed(default),
         }
     };
     let resources = &component.resources;
     Ok((
-        of("cpu", &resources.cpu, &resources.cpu_limit, REQUESTS.0)?,
-        of("memory", &resources.memory, &resources.memory_limit, REQUESTS.1)?,
+        of("cpu", &resources.cpu, &resources.cpu_limit, DEFAULT_REQUESTS.0)?,
+        of("memory", &resources.memory, &resources.memory_limit, DEFAULT_REQUESTS.1)?,
     ))
 }
 
-fn no_quantity(node: Option<&str>, what: &str, seen: &str) -> Trouble {
-    Trouble {
+fn invalid_quantity(node: Option<&str>, what: &str, observed: &str) -> InfraError {
+    InfraError {
         node: node.map(str::to_owned),
-        ..trouble(
+        ..infra_error(
             "infra/render",
-            format!("{what} as Kubernetes writes quantities, for example 500m, 64Mi or 2"),
-            format!("\"{seen}\""),
+            format!("{what} as a Kubernetes quantity, for example 500m, 64Mi or 2"),
+            format!("\"{observed}\""),
         )
     }
 }
@@ -576,44 +593,44 @@ fn quantities<const N: usize>(of: [(&str, String); N]) -> BTreeMap<String, Quant
     of.map(|(name, value)| (name.to_owned(), Quantity(value))).into()
 }
 
-/// What can be said of a spec before anything is made of it.
-fn check(spec: &NodeSpec, addresses: &Addresses) -> Result<(), Trouble> {
+/// Validates a node spec before its objects are built.
+fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraError> {
     let name = &spec.name;
-    let refused = |expected: &str, seen: String| Err(node_trouble("infra/render", name, expected, seen));
-    // The pod's label `controller-revision-hash` is the name and eleven characters more.
-    if !is_label(name, 52) {
-        return refused("a node's name of at most 52 letters, digits and dashes", name.clone());
+    let reject = |expected: &str, observed: String| Err(node_infra_error("infra/render", name, expected, observed));
+    // The pod's `controller-revision-hash` label is the name plus eleven characters.
+    if !is_dns_label(name, 52) {
+        return reject("a node name of at most 52 letters, digits and dashes", name.clone());
     }
     let Some(reserved) = addresses.nodes.get(name) else {
-        return refused("addresses for the node", "none were reserved".into());
+        return reject("addresses for the node", "none were reserved".into());
     };
     if spec.components.is_empty() {
-        return refused("a node has a component", "none".into());
+        return reject("at least one component in the node", "none".into());
     }
     let mut names = BTreeSet::from([pod::INSTALL]);
     for component in &spec.components {
-        if !is_label(&component.name, 63) || !names.insert(&component.name) {
-            return refused(
-                "components with names of their own, of letters, digits and dashes",
+        if !is_dns_label(&component.name, 63) || !names.insert(&component.name) {
+            return reject(
+                "unique component names of letters, digits and dashes",
                 component.name.clone(),
             );
         }
         if component.user == Some(0) {
-            return refused(
-                "a user who is not root: the namespace's pods are restricted",
+            return reject(
+                "a non-root user, as the `restricted` Pod Security Standard requires",
                 format!("{} runs as user 0", component.name),
             );
         }
         if let Some(port) = component.ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
-            return refused(
-                "components listen at ports that were reserved",
+            return reject(
+                "components use only reserved ports",
                 format!("{} lists `{port}`", component.name),
             );
         }
     }
-    let control = CONTROL..CONTROL + 1000;
+    let control = CONTROL_PORT_BASE..CONTROL_PORT_BASE + 1000;
     if let Some((port, number)) = reserved.ports.iter().find(|(_, number)| control.contains(number)) {
-        return refused(
+        return reject(
             "ports outside 20000 to 20999, where the supervisors listen",
             format!("`{port}` is {number}"),
         );
@@ -621,17 +638,17 @@ fn check(spec: &NodeSpec, addresses: &Addresses) -> Result<(), Trouble> {
     if let Some(volume) = spec
         .volumes
         .iter()
-        .find(|volume| !is_label(volume, 30) || volume.starts_with("trialnet"))
+        .find(|volume| !is_dns_label(volume, 30) || volume.starts_with("trialnet"))
     {
-        return refused(
-            "volumes with names of letters, digits and dashes that do not begin with `trialnet`",
+        return reject(
+            "volume names of letters, digits and dashes that do not start with `trialnet`",
             volume.clone(),
         );
     }
     Ok(())
 }
 
-/// What every object of a run carries.
+/// Returns the labels common to all objects of a run.
 fn labels(options: &Options) -> BTreeMap<String, String> {
     BTreeMap::from([
         (MANAGED_BY.to_owned(), MANAGER.to_owned()),
@@ -659,13 +676,13 @@ fn node_meta(spec: &NodeSpec, options: &Options) -> ObjectMeta {
     meta
 }
 
-/// The image of a component.
-fn image_of<'a>(spec: &NodeSpec, component: &Component, options: &'a Options) -> Result<&'a Image, Trouble> {
+/// Returns the image of a component.
+fn image_of<'a>(spec: &NodeSpec, component: &Component, options: &'a Options) -> Result<&'a Image, InfraError> {
     let key = (spec.name.clone(), component.name.clone());
     match (options.images.get(&key), &component.program) {
         (Some(image), _) => Ok(image),
         (None, Program::Trialnet) => Ok(&options.own_image),
-        (None, Program::Chain { .. } | Program::Found) => Err(node_trouble(
+        (None, Program::Chain { .. } | Program::Attached) => Err(node_infra_error(
             "infra/render",
             &spec.name,
             format!("an image for the component {}", component.name),
@@ -674,41 +691,41 @@ fn image_of<'a>(spec: &NodeSpec, component: &Component, options: &'a Options) ->
     }
 }
 
-/// A DNS label as RFC 1035 has it, which also Services take.
-fn is_label(text: &str, longest: usize) -> bool {
-    let word = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit() || char == '-';
+/// Returns whether `text` is an RFC 1035 DNS label, as Service names must be.
+fn is_dns_label(text: &str, longest: usize) -> bool {
+    let is_allowed = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit() || char == '-';
     text.len() <= longest
         && text.starts_with(|first: char| first.is_ascii_lowercase())
         && !text.ends_with('-')
-        && text.chars().all(word)
+        && text.chars().all(is_allowed)
 }
 
-/// A port's name as pods take it: at most 15 letters, digits and dashes.
+/// Converts `name` to a valid container port name: at most 15 letters, digits and dashes.
 fn port_name(name: &str) -> String {
-    let word = |char: char| if char.is_ascii_alphanumeric() { char } else { '-' };
-    let name: String = name.to_ascii_lowercase().chars().map(word).take(15).collect();
+    let map_char = |char: char| if char.is_ascii_alphanumeric() { char } else { '-' };
+    let name: String = name.to_ascii_lowercase().chars().map(map_char).take(15).collect();
     name.trim_matches('-').to_owned()
 }
 
-/// The nearest text that a label's value may be: at most 63 letters, digits, dashes, underscores and dots, not one of the last three at
-/// either end.
+/// Converts `text` to a valid label value: at most 63 letters, digits, dashes, underscores and dots, starting and
+/// ending with a letter or digit.
 fn label_value(text: &str) -> String {
-    let word = |char: char| {
+    let map_char = |char: char| {
         if char.is_ascii_alphanumeric() || "-_.".contains(char) {
             char
         } else {
             '-'
         }
     };
-    let value: String = text.chars().map(word).collect();
+    let value: String = text.chars().map(map_char).collect();
     let value = value.trim_start_matches(['-', '_', '.']);
     value[..value.len().min(63)]
         .trim_end_matches(['-', '_', '.'])
         .to_owned()
 }
 
-/// Where volumes are, as the containers see them.
-fn in_pod(parts: &[&str]) -> PathBuf {
+/// Joins `parts` into an absolute path inside a container.
+fn container_path(parts: &[&str]) -> PathBuf {
     parts.iter().fold(PathBuf::from("/"), |path, part| path.join(part))
 }
 

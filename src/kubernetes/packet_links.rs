@@ -1,24 +1,24 @@
 //! Link faults that the node agents inject into packets: for attached pods, and with `link_faults = "packets"`.
 //!
-//! A cut drops all packets between two pods in both directions, and a delay queues them. Both act on any protocol and on
-//! any route between the pods.
+//! A cut drops all packets between two pods in both directions, and a delay queues them. Both act on any protocol and
+//! on any route between the pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Mutex;
 
 use futures::future::try_join_all;
-use trialnet_agent::packets::protocol::{Ask, Open, Reply};
-use trialnet_model::error::{Trouble, node_trouble};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, PacketShape};
+use trialnet_agent::node_agent::protocol::{AgentRequest, OpenConnection, Reply};
+use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-use super::packets::{Packets, odd};
-use super::watch::Pods;
-use super::{PROMPT, datagrams};
+use super::node_agents::{NodeAgents, unexpected_reply};
+use super::watch::PodWatcher;
+use super::{REQUEST_TIMEOUT, udp_probe};
 
-/// The link shapes and packet filters in force. The engine sets them separately, but the agents take them together.
+/// The active link shapes and packet filters. The engine sets them separately, but the agents take them together.
 #[derive(Default)]
 pub(super) struct PacketRules(Mutex<(Vec<LinkShape>, Vec<PacketShape>)>);
 
@@ -33,7 +33,7 @@ impl PacketRules {
         lock(&self.0).1 = filters.to_vec();
     }
 
-    /// The arguments of [`Packets::filter`]: the filters, cuts included, and the delayed links.
+    /// Returns the arguments of [`NodeAgents::set_packet_rules`]: the filters, cuts included, and the delayed links.
     pub(super) fn merged(&self) -> (Vec<PacketShape>, Vec<LinkShape>) {
         let (mut shapes, filters) = lock(&self.0).clone();
         let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
@@ -52,35 +52,43 @@ impl PacketRules {
 
 /// Probes links from inside the network namespaces of pods, through the node agents.
 pub(super) struct AgentProbe<'a> {
-    pub(super) agents: &'a Packets,
-    pub(super) pods: &'a Pods,
+    pub(super) agents: &'a NodeAgents,
+    pub(super) pods: &'a PodWatcher,
 }
 
 impl AgentProbe<'_> {
     /// Sends a request about a node's pod, given by its UID, to the agent of that pod's cluster node.
-    pub(super) async fn request(&self, node: &str, request: impl FnOnce(String) -> Ask) -> Result<Reply, Trouble> {
-        let place = self.pods.look(|view| {
+    pub(super) async fn request(
+        &self,
+        node: &str,
+        request: impl FnOnce(String) -> AgentRequest,
+    ) -> Result<Reply, InfraError> {
+        let location = self.pods.with_view(|view| {
             let pod = view.pod_of(node)?;
             Some((pod.host.clone()?, pod.uid.clone()))
         });
-        let none = || node_trouble("infra/io", node, "a pod to probe from", "there is none at the moment");
-        let (host, pod) = place.ok_or_else(none)?;
-        self.agents.ask(&host, &request(pod), PROMPT).await
+        let none = || node_infra_error("infra/io", node, "a pod to probe from", "the node has no scheduled pod");
+        let (host, pod) = location.ok_or_else(none)?;
+        self.agents.request(&host, &request(pod), REQUEST_TIMEOUT).await
     }
 
     /// Listens in a node's pod. Returns the addresses at which datagrams are counted and connections are accepted.
-    pub(super) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), Trouble> {
-        let (datagrams, connections) = match self.request(node, |pod| Ask::Listen { pod }).await? {
+    pub(super) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), InfraError> {
+        let (datagrams, connections) = match self.request(node, |pod| AgentRequest::Listen { pod }).await? {
             Reply::Listens { datagrams, connections } => (datagrams, connections),
-            other => return Err(odd(node, &other)),
+            other => return Err(unexpected_reply(node, &other)),
         };
-        let ip = self.pods.look(|view| view.pod_of(node)?.ip.clone());
-        let at = |port| datagrams::at(node, ip.as_deref(), port);
+        let ip = self.pods.with_view(|view| view.pod_of(node)?.ip.clone());
+        let at = |port| udp_probe::pod_address(node, ip.as_deref(), port);
         Ok((at(datagrams)?, at(connections)?))
     }
 
     /// Probes links. All connections between two pods count for their link, whichever side dialled.
-    pub(super) async fn links(&self, links: &[LinkId], look: &LinkLook) -> Result<Vec<LinkEvidence>, Trouble> {
+    pub(super) async fn links(
+        &self,
+        links: &[LinkId],
+        options: &LinkProbeOptions,
+    ) -> Result<Vec<LinkEvidence>, InfraError> {
         let dialled: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
         let listening = try_join_all(dialled.iter().map(|node| self.listen(node))).await?;
         let listening: BTreeMap<&NodeName, SocketAddr> = dialled
@@ -88,17 +96,17 @@ impl AgentProbe<'_> {
             .zip(listening.into_iter().map(|(_, to)| to))
             .collect();
         let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
-        let (listening, limit) = (&listening, look.limit);
+        let (listening, limit) = (&listening, options.limit);
         let reached = try_join_all(ends.iter().map(|node| async move {
             let own: Vec<&LinkId> = links.iter().filter(|link| link.from == **node).collect();
             let to = own.iter().map(|link| listening[&link.to]).collect();
-            match self.request(node, |pod| Ask::Reach { pod, to, limit }).await? {
+            match self.request(node, |pod| AgentRequest::Reach { pod, to, limit }).await? {
                 Reply::Reached { answers, itself, open } => {
                     let answers: BTreeMap<&NodeName, Option<Ms>> =
                         own.into_iter().map(|link| &link.to).zip(answers).collect();
                     Ok((answers, itself, open))
                 }
-                other => Err(odd(node, &other)),
+                other => Err(unexpected_reply(node, &other)),
             }
         }))
         .await?;
@@ -109,20 +117,20 @@ impl AgentProbe<'_> {
             Ok(LinkEvidence {
                 link: link.clone(),
                 first_byte: answers.get(&link.to).copied().flatten(),
-                past: itself.filter(|_| look.past),
-                open: received(open.as_deref(), &self.agents.addresses(&link.to)?),
-                accepted: received(accepted.as_deref(), &self.agents.addresses(&link.from)?),
+                past: itself.filter(|_| options.past),
+                open: bytes_received(open.as_deref(), &self.agents.addresses(&link.to)?),
+                accepted: bytes_received(accepted.as_deref(), &self.agents.addresses(&link.from)?),
             })
         };
         links.iter().map(evidence).collect()
     }
 }
 
-/// What connections have received whose other end is at one of these addresses, each by the higher of its ports: the lower may be that of a listener, which
-/// many have.
-fn received(open: Option<&[Open]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
+/// Returns the bytes received on connections from these addresses, keyed by each connection's higher port. The lower
+/// one may be a listening port, which many connections share.
+fn bytes_received(open: Option<&[OpenConnection]>, from: &[Ipv4Addr]) -> Option<BTreeMap<u16, u64>> {
     let mut received = BTreeMap::new();
-    for Open {
+    for OpenConnection {
         port,
         peer,
         received: bytes,
@@ -141,7 +149,7 @@ mod tests {
 
     #[test]
     fn connections_belong_to_the_node_at_the_other_end() {
-        let open = |port, peer: &str, received| Open {
+        let open = |port, peer: &str, received| OpenConnection {
             port,
             peer: peer.parse().unwrap(),
             received,
@@ -151,9 +159,9 @@ mod tests {
             open(26_656, "10.0.0.1:50000", 7),
             open(26_656, "10.0.0.2:50001", 9),
         ];
-        let of = |ip: &str| received(Some(&all), &[ip.parse().unwrap()]).unwrap();
+        let of = |ip: &str| bytes_received(Some(&all), &[ip.parse().unwrap()]).unwrap();
         assert_eq!(of("10.0.0.1"), BTreeMap::from([(40_000, 5), (50_000, 7)]));
         assert_eq!(of("10.0.0.3"), BTreeMap::new());
-        assert_eq!(received(None, &[]), None);
+        assert_eq!(bytes_received(None, &[]), None);
     }
 }

@@ -1,7 +1,8 @@
-//! Clusters: which one a run uses, whether it is local, and making one.
+//! Chooses the cluster of a run, checks that it is local, and creates and deletes kind clusters.
 //!
-//! A cluster that trialnet makes (`--create`) is called `trialnet-run-<when>-<random>`: a kind cluster carries no labels of its own, so its name says whose it
-//! is and when it was made. Its kubeconfig is a file of the registry folder, never the user's own. See [`is_abandoned`] for what becomes of one whose trialnet is gone.
+//! A cluster that trialnet creates (`--create`) is named `trialnet-run-<when>-<random>`. kind clusters have no labels,
+//! so the name records the owner and the creation time. Its kubeconfig is a file in the registry directory, never the
+//! user's own. See [`is_abandoned`] for the cleanup of a cluster whose trialnet process has died.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -13,107 +14,108 @@ use kube::Client;
 use kube::api::ListParams;
 use kube::config::Kubeconfig;
 use tokio::time::Instant;
-use trialnet_agent::registry::InCluster;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_agent::registry::ClusterLocation;
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Kubernetes, Ms, Provider, env};
 
-use super::command::Call;
+use super::command::Invocation;
 use super::kubeconfig::{self, Context};
 use super::local_cluster::{self, LocalCluster};
 
-/// What the names of clusters begin with that trialnet has made.
+/// The name prefix of clusters that trialnet creates.
 pub const CREATED_PREFIX: &str = "trialnet-run-";
-/// How long an API server has to answer when a run begins.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(8);
+/// Timeout for the API server to respond at the start of a run.
+pub const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// kind's own limit for the control plane, as its command line wants it, and the whole of it.
+/// kind's `--wait` timeout for the control plane.
 const CREATE_WAIT: &str = "180s";
-const CREATE_LIMIT: Duration = Duration::from_secs(360);
-const DELETE_LIMIT: Duration = Duration::from_secs(60);
-const ASK_LIMIT: Duration = Duration::from_secs(10);
-/// How long after kind was ended docker may still make what kind had asked for, which on a busy machine takes its time; and between two looks whether it did.
-const SETTLES: Duration = Duration::from_secs(25);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two questions to an API server that is busy.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// A cluster that is younger may be one whose namespace does not exist yet.
-const YOUNG: Duration = Duration::from_secs(600);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(360);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after kind was killed docker may still create containers that kind requested. This can be slow on a busy
+/// host.
+const SETTLE_TIME: Duration = Duration::from_secs(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay before retrying a request to a busy API server.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A younger cluster is never abandoned, since its run may not have created a namespace yet.
+const MIN_ABANDONED_AGE: Duration = Duration::from_secs(600);
 
-/// The API server does not answer.
+/// The error code for an API server that does not respond.
 const UNREACHABLE: &str = "infra/cluster-unreachable";
-/// No or bad settings of clusters.
+/// The error code for missing or invalid cluster settings.
 pub(super) const CONFIG: &str = "infra/cluster-config";
-/// Making or removing a cluster.
+/// The error code for a failure to create or delete a cluster.
 const CREATE: &str = "infra/cluster-create";
 
-/// What the command line says of the cluster. It goes before what the file says.
+/// The cluster options from the command line. They override the scenario's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// The context of the kubeconfig.
+    /// The kubeconfig context.
     pub context: Option<String>,
     /// The name of the kind cluster or minikube profile.
     pub cluster: Option<String>,
-    /// What kind of cluster it is.
+    /// The cluster provider.
     pub provider: Option<Provider>,
-    /// The kubeconfig; `None`: those that `KUBECONFIG` names, else `~/.kube/config`.
+    /// The kubeconfig; `None`: the files in `KUBECONFIG`, or else `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
-    /// Whether the context that is named here may be that of a cluster elsewhere.
+    /// Whether `context` may refer to a remote cluster.
     pub allow_remote: bool,
-    /// Make a kind cluster for this run.
+    /// Whether to create a kind cluster for this run.
     pub create: bool,
 }
 
 /// The cluster of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// How images get into it.
+    /// The provider, which determines how images are loaded.
     pub provider: Provider,
     /// Its context in the kubeconfig.
     pub context: String,
-    /// The name of the kind cluster or minikube profile; of any other cluster, what the kubeconfig calls it.
+    /// The name of the kind cluster or minikube profile, or else the cluster's name in the kubeconfig.
     pub name: String,
-    /// The address of its API server and its proxy, for display; empty for a cluster that is yet to be made.
+    /// The address of its API server and its proxy, for display; empty for a cluster that is not created yet.
     pub server: String,
-    /// The kubeconfig that was named; `None`: the usual ones.
+    /// The kubeconfig, if one was given; `None`: the default files.
     pub kubeconfig: Option<PathBuf>,
-    /// Whether trialnet makes it, and therefore removes it.
+    /// Whether trialnet creates it, and therefore deletes it.
     pub created: bool,
-    /// The node image for making it; `None`: kind's own choice.
+    /// The kind node image to create it with; `None`: kind's default.
     pub node_image: Option<String>,
 }
 
-/// Chooses the cluster of a run, without a request to it. A cluster that is to be made for the run has its name
-/// afterwards, so that a guard can own it before [`Cluster::make`] makes it.
+/// Chooses the cluster of a run, without sending a request to it. A cluster to be created gets its name here, so that
+/// the reaper can own it before [`Cluster::create`] creates it.
 ///
-/// It blocks while the container engine or minikube verifies the cluster; in a runtime, use [`choose_async`].
+/// Blocks while the container engine or minikube verifies the cluster; in a runtime, use [`choose_async`].
 ///
 /// # Errors
-/// `infra/cluster-config` when there is no such context, or what was asked contradicts itself; `infra/cluster-remote` when the cluster is not local and
-/// was not named by `--context` together with `--allow-remote`.
-pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> {
+/// `infra/cluster-config` if the context does not exist or the options conflict; `infra/cluster-remote` if the cluster
+/// is not local and was not selected with both `--context` and `--allow-remote`.
+pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
     choose_with(settings, flags, local_cluster::verify)
 }
 
-/// [`choose`] on the blocking thread pool.
+/// Runs [`choose`] on the blocking thread pool.
 ///
 /// # Errors
 /// As [`choose`].
-pub async fn choose_async(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> {
+pub async fn choose_async(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
     let (settings, flags) = (settings.clone(), flags.clone());
     let chosen = tokio::task::spawn_blocking(move || choose(&settings, &flags)).await;
-    chosen.unwrap_or_else(|error| Err(trouble("internal/task", "a cluster is chosen", error.to_string())))
+    chosen.unwrap_or_else(|error| Err(infra_error("internal/task", "a cluster is chosen", error.to_string())))
 }
 
 /// [`local_cluster::verify`], or its replacement in a test.
 type Verify = fn(&Context) -> Result<LocalCluster, String>;
 
-fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<Cluster, Trouble> {
+fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<Cluster, InfraError> {
     if flags.create {
-        return to_be_made(settings, flags);
+        return plan_new_cluster(settings, flags);
     }
     let kubeconfig = kubeconfig::load(&kubeconfig::files(flags.kubeconfig.as_deref()))?;
     let provider = flags.provider.or(settings.provider);
-    // Whoever names one on the command line means that one, whatever the file says of the other.
+    // A cluster or context on the command line overrides both settings in the scenario.
     let (cluster, named) = if flags.cluster.is_some() || flags.context.is_some() {
         (flags.cluster.as_ref(), flags.context.clone())
     } else {
@@ -129,11 +131,11 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     };
     let current = || kubeconfig.current_context.clone();
     let context = named.or_else(of_cluster).or_else(current).ok_or_else(|| {
-        trouble(
+        infra_error(
             CONFIG,
             "the kubeconfig has a current context",
             format!(
-                "it has none; name one with --context{}, or let trialnet make a kind cluster with --create",
+                "it has none; select one with --context{}, or let trialnet create a kind cluster with --create",
                 kubeconfig::list_contexts(&kubeconfig)
             ),
         )
@@ -144,7 +146,7 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
         Ok(local) => Some(local),
         Err(_) if flags.allow_remote && flags.context.is_some() => None,
         Err(reason) => {
-            return Err(trouble(
+            return Err(infra_error(
                 "infra/cluster-remote",
                 format!("the context {context} is a kind cluster or minikube profile on this host"),
                 format!(
@@ -176,7 +178,7 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     })
 }
 
-/// The provider that the kubeconfig suggests. It decides how images are loaded, never whether the cluster is local.
+/// Guesses the provider from the kubeconfig. This decides how images are loaded, never whether the cluster is local.
 fn guess_provider(name: &str, context: &Context) -> Provider {
     if name.starts_with("kind-") {
         Provider::Kind
@@ -187,19 +189,20 @@ fn guess_provider(name: &str, context: &Context) -> Provider {
     }
 }
 
-/// Whether this is the name of a profile of minikube, and of no cluster of kind.
+/// Returns whether `name` is a minikube profile and not also a kind cluster.
 fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
     Context::resolve(kubeconfig, &format!("kind-{name}")).is_err()
         && Context::resolve(kubeconfig, name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube)
 }
 
-/// Why the cluster of a registered run may be changed only with `--allow-remote`; blocks like [`choose`]. `None` if it
-/// is verified to be local, or if its context no longer resolves, in which case [`connect_registered`] fails.
-pub(super) fn why_remote(cluster: &InCluster) -> Option<String> {
+/// Returns why the cluster of a registered run may be changed only with `--allow-remote`; blocks like [`choose`].
+/// `None` if it is verified to be local, or if its context no longer resolves, in which case [`connect_registered`]
+/// fails.
+pub(super) fn why_remote(cluster: &ClusterLocation) -> Option<String> {
     local_cluster::verify(&resolve_registered(cluster).ok()?).err()
 }
 
-fn resolve_registered(cluster: &InCluster) -> Result<Context, Trouble> {
+fn resolve_registered(cluster: &ClusterLocation) -> Result<Context, InfraError> {
     let files = match cluster.kubeconfig_files.as_slice() {
         [] => kubeconfig::files(cluster.kubeconfig.as_deref()),
         files => files.to_vec(),
@@ -207,55 +210,56 @@ fn resolve_registered(cluster: &InCluster) -> Result<Context, Trouble> {
     Context::resolve(&kubeconfig::load(&files)?, &cluster.context)
 }
 
-/// What has to be added to a command so that it finds this cluster, from whatever folder, or may `change` something there; nothing for the one that it finds by
-/// itself.
+/// Returns the flags that a command needs to select this cluster from any directory, and, with `change`, to modify it.
+/// Empty for the default cluster.
 #[must_use]
-pub fn way(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
-    way_with(kubeconfig, context, change, local_cluster::verify)
+pub fn cluster_args(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
+    cluster_args_with(kubeconfig, context, change, local_cluster::verify)
 }
 
-fn way_with(kubeconfig: Option<&Path>, context: &str, change: bool, verify: Verify) -> String {
+fn cluster_args_with(kubeconfig: Option<&Path>, context: &str, change: bool, verify: Verify) -> String {
     let flags = Flags {
         kubeconfig: kubeconfig.map(Path::to_owned),
         ..Flags::default()
     };
-    let mut way = Vec::new();
+    let mut args = Vec::new();
     if let Some(path) = kubeconfig {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        way.push(format!(" --kubeconfig '{}'", path.display()));
+        args.push(format!(" --kubeconfig '{}'", path.display()));
     }
-    let usual = choose_with(&Kubernetes::default(), &flags, verify).is_ok_and(|cluster| cluster.context == context);
-    if !usual {
-        way.push(format!(" --context {context}"));
+    let is_default =
+        choose_with(&Kubernetes::default(), &flags, verify).is_ok_and(|cluster| cluster.context == context);
+    if !is_default {
+        args.push(format!(" --context {context}"));
         let named = Flags {
             context: Some(context.to_owned()),
             ..flags
         };
         if change && choose_with(&Kubernetes::default(), &named, verify).is_err() {
-            way.push(" --allow-remote".to_owned());
+            args.push(" --allow-remote".to_owned());
         }
     }
-    way.concat()
+    args.concat()
 }
 
-fn to_be_made(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> {
-    let expected = "with --create trialnet makes a kind cluster of its own";
+fn plan_new_cluster(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
+    let expected = "with --create, trialnet creates its own kind cluster";
     let provider = flags.provider.or(settings.provider).unwrap_or(Provider::Kind);
     if provider != Provider::Kind {
-        return Err(trouble(
+        return Err(infra_error(
             CONFIG,
             expected,
-            "another provider is asked for; leave out one of both",
+            "a different provider is also set; remove one of the two",
         ));
     }
     if flags.context.is_some() || flags.cluster.is_some() {
-        return Err(trouble(
+        return Err(infra_error(
             CONFIG,
             expected,
-            "a context or cluster is named as well; leave out one of both",
+            "a context or cluster is also set; remove one of the two",
         ));
     }
-    let state = crate::state_dir().map_err(|error| trouble(CONFIG, expected, error.to_string()))?;
+    let state = crate::state_dir().map_err(|error| infra_error(CONFIG, expected, error.to_string()))?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let name = format!("{CREATED_PREFIX}{:08x}-{:08x}", since.as_secs(), rand::random::<u32>());
     Ok(Cluster {
@@ -270,12 +274,12 @@ fn to_be_made(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Trouble> 
 }
 
 impl Cluster {
-    /// Makes the cluster, if it is one that trialnet makes; returns when its control plane is ready. kind is a process of the run `run`, so that
-    /// the guard ends it when trialnet is gone.
+    /// Creates the cluster if trialnet owns it, and waits until its control plane is ready. kind runs as a process of
+    /// the run `run`, so that the reaper kills it if trialnet dies.
     ///
     /// # Errors
-    /// `infra/cluster-create` with kind's words. What was made of it is for [`Cluster::delete`] to remove.
-    pub async fn make(&self, run: &str) -> Result<(), Trouble> {
+    /// `infra/cluster-create` with kind's output. [`Cluster::delete`] removes a partially created cluster.
+    pub async fn create(&self, run: &str) -> Result<(), InfraError> {
         if !self.created {
             return Ok(());
         }
@@ -294,18 +298,18 @@ impl Cluster {
         if let Some(image) = &self.node_image {
             args.extend(["--image", image]);
         }
-        Call::new(CREATE, "kind", &args, CREATE_LIMIT)
-            .of_run(run)
+        Invocation::new(CREATE, "kind", &args, CREATE_TIMEOUT)
+            .for_run(run)
             .output()
             .await
             .map(|_| ())
     }
 
-    /// Removes the cluster, if it is one that trialnet makes. Idempotent; also of one that is half made.
+    /// Deletes the cluster if trialnet owns it, even if it is only partially created. Idempotent.
     ///
     /// # Errors
-    /// `infra/cluster-create` with kind's words.
-    pub async fn delete(&self) -> Result<(), Trouble> {
+    /// `infra/cluster-create` with kind's output.
+    pub async fn delete(&self) -> Result<(), InfraError> {
         if self.created {
             delete_created(&self.name).await
         } else {
@@ -313,194 +317,212 @@ impl Cluster {
         }
     }
 
-    /// A client for it. Nothing is asked of the server yet: see [`answers`].
+    /// Returns a client for the cluster without contacting it; see [`server_version`].
     ///
     /// # Errors
-    /// `infra/cluster-config` when the kubeconfig cannot be used.
-    pub async fn client(&self) -> Result<Client, Trouble> {
+    /// `infra/cluster-config` if the kubeconfig cannot be used.
+    pub async fn client(&self) -> Result<Client, InfraError> {
         connect(self.kubeconfig.as_deref(), &self.context).await
     }
 }
 
-/// A client for a context. It tries nothing again by itself, waits for no answer longer than its caller does, and never takes a cluster
-/// that it runs inside of.
+/// Returns a client for a context. The client has no retries or timeouts of its own, and never falls back to the
+/// in-cluster configuration.
 ///
 /// # Errors
-/// `infra/cluster-config` when the kubeconfig cannot be used.
-pub async fn connect(kubeconfig: Option<&Path>, context: &str) -> Result<Client, Trouble> {
+/// `infra/cluster-config` if the kubeconfig cannot be used.
+pub async fn connect(kubeconfig: Option<&Path>, context: &str) -> Result<Client, InfraError> {
     let config = kubeconfig::load(&kubeconfig::files(kubeconfig))?;
     Box::pin(Context::resolve(&config, context)?.connect()).await
 }
 
 /// [`connect`] for the cluster of a registered run, with the kubeconfig files that the run used.
-pub(super) async fn connect_registered(cluster: &InCluster) -> Result<Client, Trouble> {
+pub(super) async fn connect_registered(cluster: &ClusterLocation) -> Result<Client, InfraError> {
     Box::pin(resolve_registered(cluster)?.connect()).await
 }
 
-/// Whether the API server answers, and what it is. One that is busy is asked again.
+/// Checks that the API server responds, and returns its version. Retries while it is busy.
 ///
 /// # Errors
 /// `infra/cluster-unreachable` with the cause.
-pub async fn answers(client: &Client, limit: Duration) -> Result<Info, Trouble> {
-    let answer = patiently(limit, || client.apiserver_version()).await;
+pub async fn server_version(client: &Client, limit: Duration) -> Result<Info, InfraError> {
+    let answer = with_retries(limit, || client.apiserver_version()).await;
     answer.map_err(|why| {
-        let seen = why.to_string();
-        trouble(
+        let observed = why.to_string();
+        infra_error(
             UNREACHABLE,
-            "the API server of the cluster answers",
-            format!("{seen}; does the cluster run? `trialnet doctor --backend kubernetes` looks closer"),
+            "the cluster's API server responds",
+            format!("{observed}; is the cluster running? Run `trialnet doctor --backend kubernetes` for details"),
         )
     })
 }
 
-/// Ends when the API server has not answered for so long, nor the last few questions: time in which this machine stood still is none of its.
-pub async fn lost(client: &Client, away: Duration) -> Trouble {
+/// Resolves when the API server has not responded for `threshold` and has also failed several consecutive probes, so
+/// that a suspended host does not count as an outage.
+pub async fn wait_until_unreachable(client: &Client, threshold: Duration) -> InfraError {
     let (mut answered, mut unanswered) = (Instant::now(), 0);
-    let mut seen = String::new();
-    while answered.elapsed() < away || unanswered < 3 {
-        match answers(client, away / 4).await {
+    let mut observed = String::new();
+    while answered.elapsed() < threshold || unanswered < 3 {
+        match server_version(client, threshold / 4).await {
             Ok(_) => (answered, unanswered) = (Instant::now(), 0),
-            Err(trouble) => {
-                seen = trouble.seen;
+            Err(error) => {
+                observed = error.seen;
                 unanswered += 1;
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    trouble(
+    infra_error(
         UNREACHABLE,
-        "an API server that answers as long as the run",
-        format!("the API server has not answered for {}: {seen}", Ms::from(away)),
+        "the API server responds throughout the run",
+        format!(
+            "the API server has not responded for {}: {observed}",
+            Ms::from(threshold)
+        ),
     )
 }
 
-/// Why the API server gave nothing.
+/// The reason why a request to the API server failed.
 #[derive(Debug)]
-pub(super) enum Unanswered {
-    /// What it, or the connection, said.
+pub(super) enum RequestError {
+    /// A permanent error from the server or the connection.
     Error(Box<kube::Error>),
-    /// Nothing, or nothing that lasts, within the limit; with the last of it.
-    Late(Duration, Option<String>),
+    /// The timeout elapsed; includes the last transient error, if any.
+    TimedOut(Duration, Option<String>),
 }
 
-impl Display for Unanswered {
+impl Display for RequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Error(error) => f.write_str(&causes(error.as_ref())),
-            Self::Late(limit, last) => {
-                write!(f, "no answer within {}", Ms::from(*limit))?;
-                last.iter().try_for_each(|last| write!(f, ", the last time: {last}"))
+            Self::Error(error) => f.write_str(&error_chain(error.as_ref())),
+            Self::TimedOut(limit, last) => {
+                write!(f, "no response within {}", Ms::from(*limit))?;
+                last.iter().try_for_each(|last| write!(f, ", last error: {last}"))
             }
         }
     }
 }
 
-/// Asks the API server within `limit`, again while it is busy or the connection breaks. That nobody listens, and what it refuses, is an answer.
-pub(super) async fn patiently<T, F>(limit: Duration, mut ask: impl FnMut() -> F) -> Result<T, Unanswered>
+/// Sends a request, retrying for up to `limit` while the API server is busy or the connection breaks. Refused
+/// connections and rejected requests are not retried.
+pub(super) async fn with_retries<T, F>(limit: Duration, mut request: impl FnMut() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = kube::Result<T>>,
 {
     let deadline = Instant::now() + limit;
     let mut last = None;
     loop {
-        match tokio::time::timeout_at(deadline, ask()).await {
+        match tokio::time::timeout_at(deadline, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) if may_pass(&error) => last = Some(causes(&error)),
-            Ok(Err(error)) => return Err(Unanswered::Error(Box::new(error))),
-            Err(_) => return Err(Unanswered::Late(limit, last)),
+            Ok(Err(error)) if is_transient(&error) => last = Some(error_chain(&error)),
+            Ok(Err(error)) => return Err(RequestError::Error(Box::new(error))),
+            Err(_) => return Err(RequestError::TimedOut(limit, last)),
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-fn may_pass(error: &kube::Error) -> bool {
+fn is_transient(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code == 429 || status.code >= 500,
         kube::Error::Auth(_) => false,
-        other => !causes(other).to_ascii_lowercase().contains("connection refused"),
+        other => !error_chain(other).to_ascii_lowercase().contains("connection refused"),
     }
 }
 
-/// What an error says with all its causes, nothing twice.
+/// Formats an error and its chain of sources, without repetitions.
 #[must_use]
-pub fn causes(error: &dyn std::error::Error) -> String {
-    let mut words: Vec<String> = Vec::new();
+pub fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut messages: Vec<String> = Vec::new();
     let mut next = Some(error);
     while let Some(error) = next {
         let text = error.to_string();
-        // Some errors repeat their cause in their own words; the cause alone is enough then.
-        if let Some(last) = words
+        // Some errors include their source in their own message; remove that copy.
+        if let Some(last) = messages
             .last_mut()
             .filter(|last| last.len() > text.len() && last.contains(&text))
         {
             let cut = last.replace(&text, "");
             cut.trim_end_matches([' ', ':', '(', ')']).clone_into(last);
         }
-        if !text.is_empty() && words.last() != Some(&text) {
-            words.push(text);
+        if !text.is_empty() && messages.last() != Some(&text) {
+            messages.push(text);
         }
         next = error.source();
     }
-    words.retain(|text| !text.is_empty());
-    words.join(": ")
+    messages.retain(|text| !text.is_empty());
+    messages.join(": ")
 }
 
-/// The clusters of kind that trialnet has made, with the moment of each; none where kind is not there.
-pub async fn created() -> Vec<(String, SystemTime)> {
-    let listed = Call::new(CREATE, "kind", &["get", "clusters"], ASK_LIMIT)
+/// Lists the kind clusters that trialnet created, with their creation times. Empty if kind is not installed.
+pub async fn list_created() -> Vec<(String, SystemTime)> {
+    let listed = Invocation::new(CREATE, "kind", &["get", "clusters"], QUERY_TIMEOUT)
         .output()
         .await;
     let listed = listed.unwrap_or_default();
     listed
         .lines()
-        .filter_map(|name| Some((name.to_owned(), made_at(name)?)))
+        .filter_map(|name| Some((name.to_owned(), created_at(name)?)))
         .collect()
 }
 
-/// Whether nobody uses a cluster any more that trialnet has made: it is older than ten minutes, and holds no namespace of a run that has not expired, or none of
-/// its machines runs. `selector` selects namespaces of ours by label; `expired` says whether one is over, from its annotations.
-pub async fn is_abandoned(name: &str, made: SystemTime, selector: &str, expired: impl Fn(&Namespace) -> bool) -> bool {
-    let age = SystemTime::now().duration_since(made).unwrap_or_default();
-    age > YOUNG && !in_use(name, selector, expired).await
+/// Returns whether a cluster that trialnet created is no longer used: it is older than ten minutes, and has either no
+/// unexpired run namespace or no running cluster node. `selector` selects trialnet's namespaces by label; `expired`
+/// checks a namespace's annotations.
+pub async fn is_abandoned(
+    name: &str,
+    created: SystemTime,
+    selector: &str,
+    expired: impl Fn(&Namespace) -> bool,
+) -> bool {
+    let age = SystemTime::now().duration_since(created).unwrap_or_default();
+    age > MIN_ABANDONED_AGE && !in_use(name, selector, expired).await
 }
 
 async fn in_use(name: &str, selector: &str, expired: impl Fn(&Namespace) -> bool) -> bool {
     let args = ["get", "kubeconfig", "--name", name];
-    let asked = async {
-        let text = Call::new(CREATE, "kind", &args, ASK_LIMIT).output().await.ok()?;
+    let request = async {
+        let text = Invocation::new(CREATE, "kind", &args, QUERY_TIMEOUT)
+            .output()
+            .await
+            .ok()?;
         let kubeconfig = Kubeconfig::from_yaml(&text).ok()?;
         let context = Context::resolve(&kubeconfig, kubeconfig.current_context.as_ref()?).ok()?;
         let namespaces = kube::Api::<Namespace>::all(Box::pin(context.connect()).await.ok()?);
         namespaces.list(&ListParams::default().labels(selector)).await.ok()
     };
-    match tokio::time::timeout(ASK_LIMIT, asked).await.ok().flatten() {
+    match tokio::time::timeout(QUERY_TIMEOUT, request).await.ok().flatten() {
         Some(namespaces) => namespaces.items.iter().any(|namespace| !expired(namespace)),
-        // No answer may be no more than a busy machine.
-        None => runs(name).await,
+        // A timeout may only mean that the host is busy.
+        None => has_running_nodes(name).await,
     }
 }
 
-/// Whether any machine of a kind cluster runs, or nobody says.
-async fn runs(name: &str) -> bool {
+/// Returns whether any node of a kind cluster is running; `true` if that cannot be determined.
+async fn has_running_nodes(name: &str) -> bool {
     let label = format!("label=io.x-k8s.kind.cluster={name}");
     let docker = env::kind_provider();
-    let listed = Call::new(CREATE, &docker, &["ps", "--quiet", "--filter", &label], ASK_LIMIT);
+    let listed = Invocation::new(CREATE, &docker, &["ps", "--quiet", "--filter", &label], QUERY_TIMEOUT);
     listed.output().await.map_or(true, |running| !running.trim().is_empty())
 }
 
-/// Removes a cluster that trialnet has made, by its name, and its kubeconfig.
+/// Deletes a cluster that trialnet created, and its kubeconfig.
 ///
 /// # Errors
-/// `infra/cluster-create` with kind's words; for any other cluster it does nothing but say so.
-pub async fn delete_created(name: &str) -> Result<(), Trouble> {
-    let expected = format!("the cluster {name} can be removed");
-    if made_at(name).is_none() {
-        return Err(trouble(CREATE, expected, "trialnet has not made it"));
+/// `infra/cluster-create` if kind fails, or if trialnet did not create the cluster, which is then left unchanged.
+pub async fn delete_created(name: &str) -> Result<(), InfraError> {
+    let expected = format!("cluster {name} can be deleted");
+    if created_at(name).is_none() {
+        return Err(infra_error(CREATE, expected, "it was not created by trialnet"));
     }
-    let state = crate::state_dir().map_err(|error| trouble(CREATE, expected, error.to_string()))?;
+    let state = crate::state_dir().map_err(|error| infra_error(CREATE, expected, error.to_string()))?;
     let kubeconfig = kubeconfig_of(&state, name);
-    // kind writes it when all machines are there. Without it one may still come: docker goes on with what it was asked to do.
-    let settles = if kubeconfig.exists() { Duration::ZERO } else { SETTLES };
+    // kind writes the kubeconfig once all cluster nodes exist. Without it, docker may still be creating one.
+    let settles = if kubeconfig.exists() {
+        Duration::ZERO
+    } else {
+        SETTLE_TIME
+    };
     let deleted = Box::pin(delete_until(name, &kubeconfig, Instant::now() + settles)).await;
     for path in [kubeconfig.clone(), kubeconfig.with_extension("kubeconfig.lock")] {
         fs_err::remove_file(path).ok();
@@ -508,28 +530,30 @@ pub async fn delete_created(name: &str) -> Result<(), Trouble> {
     deleted
 }
 
-/// Removes a cluster, and what of it appears until then.
-async fn delete_until(name: &str, kubeconfig: &Path, settled: Instant) -> Result<(), Trouble> {
-    // Named, so that kind leaves the user's own kubeconfig alone.
+/// Deletes a cluster, and again whenever one of its nodes appears before `settled`.
+async fn delete_until(name: &str, kubeconfig: &Path, settled: Instant) -> Result<(), InfraError> {
+    // An explicit kubeconfig keeps kind from modifying the user's own.
     let shown = kubeconfig.to_string_lossy();
     let delete = ["delete", "cluster", "--name", name, "--kubeconfig", &shown];
     loop {
-        Call::new(CREATE, "kind", &delete, DELETE_LIMIT).output().await?;
+        Invocation::new(CREATE, "kind", &delete, DELETE_TIMEOUT)
+            .output()
+            .await?;
         loop {
             if Instant::now() >= settled {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
-            let machines = Call::new(CREATE, "kind", &["get", "nodes", "--name", name], ASK_LIMIT);
-            if !machines.output().await?.trim().is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let kube_nodes = Invocation::new(CREATE, "kind", &["get", "nodes", "--name", name], QUERY_TIMEOUT);
+            if !kube_nodes.output().await?.trim().is_empty() {
                 break;
             }
         }
     }
 }
 
-/// When a cluster was made, from its name; `None`: not by trialnet.
-fn made_at(name: &str) -> Option<SystemTime> {
+/// Parses a cluster's creation time from its name; `None` if trialnet did not create it.
+fn created_at(name: &str) -> Option<SystemTime> {
     let (when, random) = name.strip_prefix(CREATED_PREFIX)?.split_once('-')?;
     u32::from_str_radix(random, 16).ok()?;
     let seconds = u64::from_str_radix(when, 16).ok()?;
@@ -557,8 +581,8 @@ mod tests {
 
     use super::*;
 
-    /// A kubeconfig with these contexts and servers; the first is the current one.
-    fn kubeconfig(folder: &Path, contexts: &[(&str, &str)]) -> PathBuf {
+    /// Writes a kubeconfig with these contexts and servers; the first is the current one.
+    fn kubeconfig(dir: &Path, contexts: &[(&str, &str)]) -> PathBuf {
         let clusters: Vec<_> = contexts
             .iter()
             .map(|(name, server)| {
@@ -577,26 +601,26 @@ mod tests {
             "apiVersion": "v1", "kind": "Config", "clusters": clusters, "contexts": named, "users": [],
             "current-context": contexts.first().map_or("", |(name, _)| *name),
         });
-        let path = folder.join("config");
+        let path = dir.join("config");
         std::fs::write(&path, text.to_string()).unwrap();
         path
     }
 
     #[test]
-    fn a_command_is_told_what_it_does_not_find_by_itself() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = kubeconfig(folder.path(), ALL);
+    fn cluster_args_include_only_non_default_flags() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = kubeconfig(dir.path(), ALL);
         let named = format!(" --kubeconfig '{}'", file.display());
-        let way = |context: &str, change: bool| way_with(Some(&file), context, change, verify);
-        assert_eq!(way(ALL[0].0, true), named, "the current one");
+        let args = |context: &str, change: bool| cluster_args_with(Some(&file), context, change, verify);
+        assert_eq!(args(ALL[0].0, true), named, "the current one");
         for (context, allowed) in [("minikube", ""), ("forwarded", " --allow-remote")] {
             let elsewhere = format!("{named} --context {context}");
-            assert_eq!(way(context, false), elsewhere);
-            assert_eq!(way(context, true), format!("{elsewhere}{allowed}"));
+            assert_eq!(args(context, false), elsewhere);
+            assert_eq!(args(context, true), format!("{elsewhere}{allowed}"));
         }
     }
 
-    /// The clusters that run on the host of these tests.
+    /// Mocks the clusters that run on the host.
     fn verify(context: &Context) -> Result<LocalCluster, String> {
         let (provider, name) = match context.server.authority().unwrap().as_str() {
             "127.0.0.1:40001" => (Provider::Kind, "work"),
@@ -619,9 +643,9 @@ mod tests {
         ("renamed", "https://127.0.0.1:40001"),
     ];
 
-    fn chosen(settings: Kubernetes, flags: Flags) -> Result<Cluster, Trouble> {
-        let folder = tempfile::tempdir().unwrap();
-        let kubeconfig = Some(kubeconfig(folder.path(), ALL));
+    fn chosen(settings: Kubernetes, flags: Flags) -> Result<Cluster, InfraError> {
+        let dir = tempfile::tempdir().unwrap();
+        let kubeconfig = Some(kubeconfig(dir.path(), ALL));
         choose_with(&settings, &Flags { kubeconfig, ..flags }, verify)
     }
 
@@ -640,9 +664,9 @@ mod tests {
             ("profile-two", Provider::Minikube, "profile-two"),
             ("renamed", Provider::Kind, "work"),
         ] {
-            let seen = chosen(Kubernetes::default(), context(name)).unwrap();
+            let observed = chosen(Kubernetes::default(), context(name)).unwrap();
             assert_eq!(
-                (seen.provider, seen.name.as_str(), seen.created),
+                (observed.provider, observed.name.as_str(), observed.created),
                 (provider, cluster, false),
                 "{name}"
             );
@@ -653,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_elsewhere_is_taken_only_when_the_command_line_names_it() {
+    fn a_remote_cluster_requires_command_line_flags() {
         for name in ["company", "kind-elsewhere", "forwarded", "kind-tunnel"] {
             let refused = [
                 (Kubernetes::default(), context(name)),
@@ -667,7 +691,7 @@ mod tests {
                         ..Flags::default()
                     },
                 ),
-                // That somebody calls it kind's does not make it local.
+                // Setting the provider to kind does not make it local.
                 (
                     Kubernetes::default(),
                     Flags {
@@ -677,11 +701,11 @@ mod tests {
                 ),
             ];
             for (settings, flags) in refused {
-                let trouble = chosen(settings, flags).unwrap_err();
-                assert_eq!(trouble.code, "infra/cluster-remote");
+                let error = chosen(settings, flags).unwrap_err();
+                assert_eq!(error.code, "infra/cluster-remote");
                 assert!(
-                    trouble.seen.contains("--allow-remote") && trouble.seen.contains("https://"),
-                    "{trouble}"
+                    error.seen.contains("--allow-remote") && error.seen.contains("https://"),
+                    "{error}"
                 );
             }
             let flags = Flags {
@@ -693,7 +717,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_goes_before_the_file() {
+    fn the_command_line_overrides_the_scenario() {
         let file = Kubernetes {
             context: Some("minikube".into()),
             provider: Some(Provider::Minikube),
@@ -704,8 +728,11 @@ mod tests {
             provider: Some(Provider::Existing),
             ..context("renamed")
         };
-        let seen = chosen(file, flags).unwrap();
-        assert_eq!((seen.context.as_str(), seen.provider), ("renamed", Provider::Existing));
+        let observed = chosen(file, flags).unwrap();
+        assert_eq!(
+            (observed.context.as_str(), observed.provider),
+            ("renamed", Provider::Existing)
+        );
         let by_cluster = Flags {
             cluster: Some("work".into()),
             ..Flags::default()
@@ -730,11 +757,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_told_with_the_way_out() {
-        let trouble = chosen(Kubernetes::default(), context("gone")).unwrap_err();
-        assert_eq!(trouble.code, "infra/cluster-config");
-        assert!(trouble.seen.contains("kind-work, minikube"), "{trouble}");
-        let folder = tempfile::tempdir().unwrap();
+    fn configuration_errors_include_the_remedy() {
+        let error = chosen(Kubernetes::default(), context("gone")).unwrap_err();
+        assert_eq!(error.code, "infra/cluster-config");
+        assert!(error.seen.contains("kind-work, minikube"), "{error}");
+        let dir = tempfile::tempdir().unwrap();
         let of = |kubeconfig: PathBuf| {
             let flags = Flags {
                 kubeconfig: Some(kubeconfig),
@@ -742,20 +769,20 @@ mod tests {
             };
             choose(&Kubernetes::default(), &flags).unwrap_err()
         };
-        let none = of(folder.path().join("none"));
+        let none = of(dir.path().join("none"));
         assert!(
             none.seen.contains("--create") && none.seen.contains("No such file"),
             "{none}"
         );
-        let empty = of(kubeconfig(folder.path(), &[]));
+        let empty = of(kubeconfig(dir.path(), &[]));
         assert!(empty.seen.contains("--context"), "{empty}");
-        let text = folder.path().join("text");
+        let text = dir.path().join("text");
         std::fs::write(&text, "contexts: 7").unwrap();
         assert_eq!(of(text).code, "infra/cluster-config");
     }
 
     #[test]
-    fn a_cluster_to_be_made_has_a_name_that_says_so() {
+    fn a_new_cluster_has_a_unique_name_with_its_creation_time() {
         let flags = Flags {
             create: true,
             ..Flags::default()
@@ -768,11 +795,11 @@ mod tests {
         let made = choose(&settings, &flags).unwrap();
         assert!(made.created && made.provider == Provider::Kind && made.node_image.as_deref() == Some("node:1"));
         assert_eq!(made.context, format!("kind-{}", made.name));
-        // The longest container name of kind is a host name.
+        // kind's longest container name must be a valid hostname.
         assert!(made.name.len() + "-external-load-balancer".len() <= 63, "{}", made.name);
         // The name has the time in whole seconds.
         let meanwhile = before - Duration::from_secs(1)..=SystemTime::now();
-        assert!(meanwhile.contains(&made_at(&made.name).unwrap()), "{}", made.name);
+        assert!(meanwhile.contains(&created_at(&made.name).unwrap()), "{}", made.name);
         assert_ne!(choose(&settings, &flags).unwrap().name, made.name);
         for flags in [
             context("kind-work"),
@@ -781,13 +808,13 @@ mod tests {
                 ..Flags::default()
             },
         ] {
-            let trouble = choose(&settings, &Flags { create: true, ..flags }).unwrap_err();
-            assert_eq!(trouble.code, "infra/cluster-config");
+            let error = choose(&settings, &Flags { create: true, ..flags }).unwrap_err();
+            assert_eq!(error.code, "infra/cluster-config");
         }
     }
 
     #[tokio::test]
-    async fn clusters_of_others_are_never_removed() {
+    async fn foreign_clusters_are_never_deleted() {
         for name in [
             "work",
             "trialnet",
@@ -796,72 +823,75 @@ mod tests {
             "trialnet-run-12345678",
             "trialnet-run-zz-00000000",
         ] {
-            assert_eq!(made_at(name), None, "{name}");
+            assert_eq!(created_at(name), None, "{name}");
             assert!(
-                delete_created(name).await.unwrap_err().seen.contains("not made"),
+                delete_created(name).await.unwrap_err().seen.contains("not created"),
                 "{name}"
             );
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_api_server_that_is_not_there_is_told_within_seconds() {
+    async fn an_unreachable_api_server_is_reported_within_seconds() {
         step_clock();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let silent = listener.local_addr().unwrap();
         let (_reserved, closed) = reserve_port();
-        for (address, limit, words) in [
+        for (address, limit, message) in [
             (closed, Duration::from_secs(5), "onnection refused"),
-            (silent, Duration::from_millis(300), "no answer within"),
+            (silent, Duration::from_millis(300), "no response within"),
         ] {
-            let path = kubeconfig(folder.path(), &[("here", &format!("http://{address}"))]);
+            let path = kubeconfig(dir.path(), &[("here", &format!("http://{address}"))]);
             let client = connect(Some(&path), "here").await.unwrap();
-            let trouble = answers(&client, limit).await.unwrap_err();
-            assert_eq!(trouble.code, "infra/cluster-unreachable");
-            assert!(trouble.seen.contains(words), "{trouble}");
+            let error = server_version(&client, limit).await.unwrap_err();
+            assert_eq!(error.code, "infra/cluster-unreachable");
+            assert!(error.seen.contains(message), "{error}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_bad_answer_is_not_a_lost_api_server() {
-        use super::super::mock::{Answer, server, status};
+    async fn transient_errors_do_not_mean_an_unreachable_api_server() {
+        use super::super::mock::{MockResponse, server, status};
         let version = serde_json::json!({ "major": "1", "minor": "34", "gitVersion": "v1.34.4", "gitCommit": "", "gitTreeState": "",
             "buildDate": "", "goVersion": "", "compiler": "", "platform": "" });
         let mut bad = vec![
             status(503, "ServiceUnavailable", "busy"),
-            Answer::Broken("connection reset"),
+            MockResponse::ConnectionError("connection reset"),
         ];
         let good = version.clone();
-        let (client, _) = server(move |_| bad.pop().unwrap_or_else(|| Answer::Json(200, good.clone())));
-        assert_eq!(answers(&client, ANSWER_LIMIT).await.unwrap().minor, "34");
-        let (client, seen) = server(|_| status(403, "Forbidden", "no"));
-        assert!(answers(&client, ANSWER_LIMIT).await.is_err());
-        assert_eq!(seen.lock().unwrap().len(), 1, "a refusal is an answer");
-        let (client, _) = server(|_| Answer::Hangs);
+        let (client, _) = server(move |_| bad.pop().unwrap_or_else(|| MockResponse::Json(200, good.clone())));
+        assert_eq!(server_version(&client, API_SERVER_TIMEOUT).await.unwrap().minor, "34");
+        let (client, requests) = server(|_| status(403, "Forbidden", "no"));
+        assert!(server_version(&client, API_SERVER_TIMEOUT).await.is_err());
+        assert_eq!(requests.lock().unwrap().len(), 1, "a rejected request is not retried");
+        let (client, _) = server(|_| MockResponse::Hangs);
         let begun = Instant::now();
-        let gone = lost(&client, Duration::from_secs(8)).await;
+        let gone = wait_until_unreachable(&client, Duration::from_secs(8)).await;
         assert_eq!(gone.code, "infra/cluster-unreachable", "{gone}");
         assert!(begun.elapsed() < Duration::from_secs(11), "{:?}", begun.elapsed());
-        // One answer in between, and it is not lost.
-        let mut asked = 0;
+        // An occasional response keeps it from counting as unreachable.
+        let mut count = 0;
         let (client, _) = server(move |_| {
-            asked += 1;
-            if asked % 3 == 0 {
-                Answer::Json(200, version.clone())
+            count += 1;
+            if count % 3 == 0 {
+                MockResponse::Json(200, version.clone())
             } else {
-                Answer::Hangs
+                MockResponse::Hangs
             }
         });
         assert!(
-            tokio::time::timeout(Duration::from_secs(60), lost(&client, Duration::from_secs(8)))
-                .await
-                .is_err()
+            tokio::time::timeout(
+                Duration::from_secs(60),
+                wait_until_unreachable(&client, Duration::from_secs(8))
+            )
+            .await
+            .is_err()
         );
     }
 
     #[test]
-    fn causes_are_told_once() {
+    fn error_chains_have_no_repetitions() {
         #[derive(Debug, thiserror::Error)]
         #[error("outer: {0}")]
         struct Repeats(#[source] std::io::Error);
@@ -870,8 +900,8 @@ mod tests {
         struct Plain(#[source] std::io::Error);
 
         let cause = || std::io::Error::other("the disk is full");
-        assert_eq!(causes(&Repeats(cause())), "outer: the disk is full");
-        assert_eq!(causes(&Plain(cause())), "plain: the disk is full");
-        assert_eq!(causes(&cause()), "the disk is full");
+        assert_eq!(error_chain(&Repeats(cause())), "outer: the disk is full");
+        assert_eq!(error_chain(&Plain(cause())), "plain: the disk is full");
+        assert_eq!(error_chain(&cause()), "the disk is full");
     }
 }

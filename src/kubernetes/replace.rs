@@ -1,58 +1,59 @@
-//! A node becomes another one: its StatefulSet and what that refers to are changed, and its pod is replaced by one of the new revision.
+//! Replaces a node, for example in an upgrade: updates its StatefulSet and related objects, and waits for a pod of the
+//! new revision.
 //!
-//! That the pod is of the new revision is seen by its label `controller-revision-hash`, which has to be the StatefulSet's `updateRevision`; its
-//! `currentRevision` says so only later. A pod of an older revision that does not run is replaced too, whatever keeps it from running.
+//! A pod has the new revision if its `controller-revision-hash` label equals the StatefulSet's `updateRevision`;
+//! `currentRevision` is updated only later. An old pod is replaced even if it is not running.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use tokio::time::Instant;
-use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::error::{InfraError, node_infra_error};
 use trialnet_model::spec::{Addresses, NodeSpec, Program};
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Removal};
 
 use super::objects::{self, NODE, Object};
 use super::watch::{Pod, State};
-use super::{Images, Kubernetes, Network, Site, api};
+use super::{ClusterHandle, Images, Kubernetes, Network, api};
 
-/// How long the cluster may take to begin to remove the old pod before it is removed from here.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How often the StatefulSet is asked for its revision.
-const AGAIN: Duration = Duration::from_millis(50);
-/// The annotation of a pod that says which replacement of its node it is: so that a node that becomes what it was before gets a new pod too.
+/// How long to wait for the controller to start deleting the old pod before deleting it directly.
+const ROLLOUT_GRACE: Duration = Duration::from_secs(5);
+/// The interval for polling the StatefulSet's revision.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pod annotation that counts a node's replacements. It forces a new pod even if the spec is the same as before.
 const REPLACED: &str = "trialnet.dev/replaced";
-/// The code of a node that did not become another.
+/// The error code for a failed replacement.
 const CODE: &str = "infra/not-replaced";
 
-/// What nodes may become, with what the objects of all nodes depend on.
-pub(super) struct Later {
+/// The specs that may replace nodes during the run, and the options for building their objects.
+pub(super) struct Replacements {
     pub(super) options: objects::Options,
-    /// Each with the images of its components.
+    /// Each replacement spec, with the images of its components.
     pub(super) nodes: Vec<(NodeSpec, Images)>,
 }
 
 impl Kubernetes {
-    /// Makes a node another one, and waits until its pod is of the new revision and its processes have been started, for as long as a network may take to start.
-    /// What keeps the pod from running is trouble before.
-    pub(super) async fn do_replace(&self, spec: &NodeSpec) -> Result<(), Trouble> {
-        let site = self.site().await?;
+    /// Replaces a node with `spec`, and waits up to the start timeout until its pod has the new revision and its
+    /// processes have started. Fails early if the pod cannot run.
+    pub(super) async fn do_replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+        let cluster = self.cluster_handle().await?;
         let shared = &self.shared;
         let (network, node) = (shared.network()?, shared.node(&spec.name)?);
-        let refused = |expected: &str, seen: &str| node_trouble(CODE, &spec.name, expected, seen);
+        let refused = |expected: &str, observed: &str| node_infra_error(CODE, &spec.name, expected, observed);
         let names = |spec: &NodeSpec| -> Vec<String> { spec.components.iter().map(|one| one.name.clone()).collect() };
         if names(&node.spec) != names(spec) {
-            return Err(refused("the same components as before", "others"));
+            return Err(refused("the same components as before", "different components"));
         }
-        let found = shared.later.get().and_then(|later| {
-            let known = later.nodes.iter().find(|(known, _)| same_programs(known, spec))?;
+        let found = shared.replacements.get().and_then(|later| {
+            let known = later.nodes.iter().find(|(known, _)| has_same_binaries(known, spec))?;
             Some((later.options.clone(), known.1.clone()))
         });
         let (mut options, images) =
-            found.ok_or_else(|| refused("a program that was told before the run", "another"))?;
+            found.ok_or_else(|| refused("a binary that was declared before the run", "an undeclared binary"))?;
         options.images.extend(images);
-        // The new pod is told what its links have to be, but not before its program may have dialled.
+        // The new pod's binary may dial before its supervisor receives the link faults, so they go into its spec.
         options.shapes = node.controls.iter().flat_map(|control| control.shapes()).collect();
         let none = (Addresses::default(), Vec::new());
         let (addresses, links) = shared.reserved.get().unwrap_or(&none);
@@ -63,75 +64,89 @@ impl Kubernetes {
             *count += 1;
             *count
         };
-        objects.iter_mut().for_each(|object| mark(object, count));
-        shared.disturb(&spec.name);
+        objects
+            .iter_mut()
+            .for_each(|object| set_replacement_count(object, count));
+        shared.expect_restart(&spec.name);
         let set_replacing = |is_replacing| {
             if let Some(deletions) = shared.deletions() {
                 deletions.set_replacing(&spec.name, is_replacing);
             }
         };
         set_replacing(true);
-        let before: Vec<u32> = node.controls.iter().map(|control| control.view().generation).collect();
+        let before: Vec<u32> = node
+            .controls
+            .iter()
+            .map(|control| control.status().generation)
+            .collect();
         for control in &node.controls {
-            control.doom();
+            control.expect_deletion();
         }
         let limit = shared.options.start;
         let deadline = Instant::now() + limit.duration();
         let renewed = async {
-            site.api.apply(&objects).await?;
-            let revision = self.revision(site, &spec.name, deadline).await?;
-            self.renewed(site, network, &spec.name, (&revision, deadline)).await
+            cluster.api.apply(&objects).await?;
+            let revision = self.wait_for_revision(cluster, &spec.name, deadline).await?;
+            self.wait_for_new_pod(cluster, network, &spec.name, (&revision, deadline))
+                .await
         };
-        if let Err(trouble) = renewed.await {
-            // What ends from now on was not asked to.
-            node.controls.iter().for_each(|control| control.pardon());
-            return Err(trouble);
+        if let Err(error) = renewed.await {
+            // From now on, an exit is unexpected again.
+            node.controls
+                .iter()
+                .for_each(|control| control.clear_expected_deletion());
+            return Err(error);
         }
         set_replacing(false);
         let started = node.controls.iter().zip(before).map(|(control, before)| {
-            // A supervisor starts its program by itself.
-            control.until(move |view| view.met && view.generation > before)
+            // A supervisor starts its binary without a command.
+            control.wait_until(move |view| view.ever_connected && view.generation > before)
         });
         let started = tokio::time::timeout_at(deadline, join_all(started)).await;
         started.map(drop).map_err(|_| {
-            let seen = format!("no word of it within {limit}");
-            refused("the supervisors of the new pod have started its programs", &seen)
+            let observed = format!("no confirmation within {limit}");
+            refused("the new pod's supervisors have started their binaries", &observed)
         })
     }
 
-    /// The revision that the StatefulSet of a node has since it was changed.
-    async fn revision(&self, site: &Site, node: &str, deadline: Instant) -> Result<String, Trouble> {
+    /// Waits until the controller has observed the node's updated StatefulSet, and returns its new revision.
+    async fn wait_for_revision(
+        &self,
+        cluster: &ClusterHandle,
+        node: &str,
+        deadline: Instant,
+    ) -> Result<String, InfraError> {
         let labels = format!("{NODE}={node}");
         loop {
-            let sets: Vec<StatefulSet> =
-                (site.api.list(Some(&self.shared.namespace), &labels).await).map_err(api::Failure::trouble)?;
+            let sets: Vec<StatefulSet> = (cluster.api.list(Some(&self.shared.namespace), &labels).await)
+                .map_err(api::Failure::into_infra_error)?;
             let revision = sets.into_iter().find_map(|set| {
                 let status = set.status?;
-                let heard = status.observed_generation >= set.metadata.generation;
-                status.update_revision.filter(|_| heard)
+                let is_current = status.observed_generation >= set.metadata.generation;
+                status.update_revision.filter(|_| is_current)
             });
             match revision {
                 Some(revision) => return Ok(revision),
                 None if Instant::now() > deadline => {
-                    let expected = "the cluster takes note of the changed StatefulSet";
-                    let seen = format!("not within {}", self.shared.options.start);
-                    return Err(node_trouble(CODE, node, expected, seen));
+                    let expected = "the controller observes the updated StatefulSet";
+                    let observed = format!("timed out after {}", self.shared.options.start);
+                    return Err(node_infra_error(CODE, node, expected, observed));
                 }
-                None => tokio::time::sleep(AGAIN).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Waits until the pod of a node is of this revision and all its containers run.
-    async fn renewed(
+    /// Waits until a node's pod has this revision and all its containers are running.
+    async fn wait_for_new_pod(
         &self,
-        site: &Site,
+        cluster: &ClusterHandle,
         network: &Network,
         node: &NodeName,
         (revision, deadline): (&str, Instant),
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), InfraError> {
         let old = |pod: &Pod| pod.revision.as_deref() != Some(revision);
-        let begun = network.pods.until(PATIENCE, |view| match view.pod_of(node) {
+        let begun = network.pods.wait_until(ROLLOUT_GRACE, |view| match view.pod_of(node) {
             Some(pod) if old(pod) && !pod.deleting => Err(pod.uid.clone()),
             _ => Ok(()),
         });
@@ -139,46 +154,46 @@ impl Kubernetes {
             && let Some(pod) = network.pods.get(&objects::pod_name(node)).filter(|pod| old(pod))
         {
             let how = Removal::Delete { grace: None };
-            let whose = (pod.name.as_str(), pod.uid.as_str());
-            let removed = site.api.remove_pod(&self.shared.namespace, whose, how).await;
-            removed.map_err(api::Failure::trouble)?;
+            let identity = (pod.name.as_str(), pod.uid.as_str());
+            let removed = cluster.api.remove_pod(&self.shared.namespace, identity, how).await;
+            removed.map_err(api::Failure::into_infra_error)?;
         }
         let mut pods = network.pods.clone();
         loop {
-            let (up, seen) = pods.look(|view| match view.pod_of(node) {
-                Some(pod) if old(pod) => (false, format!("a pod of the revision {:?}", pod.revision)),
+            let (up, observed) = pods.with_view(|view| match view.pod_of(node) {
+                Some(pod) if old(pod) => (false, format!("a pod of revision {:?}", pod.revision)),
                 Some(pod) => (
-                    runs(pod),
-                    format!("{} of the revision {revision} is {}", pod.name, pod.phase),
+                    is_running(pod),
+                    format!("{} of revision {revision} is {}", pod.name, pod.phase),
                 ),
                 None => (false, "no pod".to_owned()),
             });
             if up {
                 return Ok(());
             }
-            let newer = pods.look(|view| view.pod_of(node).is_none_or(|pod| !old(pod)));
-            if newer && let Some(trouble) = site.pod_trouble(&pods, node).await {
-                return Err(trouble);
+            let newer = pods.with_view(|view| view.pod_of(node).is_none_or(|pod| !old(pod)));
+            if newer && let Some(error) = cluster.pod_error(&pods, node).await {
+                return Err(error);
             }
             if Instant::now() > deadline {
-                let expected = format!("a pod of the revision {revision} whose containers run");
-                let seen = format!("{seen}, after {}", self.shared.options.start);
-                return Err(node_trouble(CODE, node, expected, seen));
+                let expected = format!("a pod of revision {revision} with all containers running");
+                let observed = format!("{observed}, after {}", self.shared.options.start);
+                return Err(node_infra_error(CODE, node, expected, observed));
             }
-            // Some of what is looked for depends on how long it lasts.
+            // Some pod errors depend on elapsed time, so also poll.
             drop(tokio::time::timeout(Duration::from_millis(500), pods.changed()).await);
         }
     }
 }
 
-/// Whether every container of a pod runs.
-fn runs(pod: &Pod) -> bool {
+/// Returns whether all non-init containers of a pod are running.
+fn is_running(pod: &Pod) -> bool {
     let mut own = pod.containers.iter().filter(|container| !container.init).peekable();
     !pod.deleting && own.peek().is_some() && own.all(|container| matches!(container.state, State::Running { .. }))
 }
 
-/// Marks the pod of a StatefulSet as so many replacements old.
-fn mark(object: &mut Object, count: u32) {
+/// Annotates a StatefulSet's pod template with the replacement count.
+fn set_replacement_count(object: &mut Object, count: u32) {
     if let Object::StatefulSet(set) = object
         && let Some(spec) = &mut set.spec
     {
@@ -188,8 +203,8 @@ fn mark(object: &mut Object, count: u32) {
     }
 }
 
-/// Whether two specs are of the same node with the same programs, and so with the same images; their files may be others.
-fn same_programs(one: &NodeSpec, other: &NodeSpec) -> bool {
+/// Returns whether two specs are for the same node and binaries, and therefore the same images. Their files may differ.
+fn has_same_binaries(one: &NodeSpec, other: &NodeSpec) -> bool {
     let programs =
         |spec: &NodeSpec| -> Vec<Program> { spec.components.iter().map(|one| one.program.clone()).collect() };
     one.name == other.name && programs(one) == programs(other)
@@ -201,7 +216,7 @@ mod tests {
     use crate::watch::Container;
 
     #[test]
-    fn each_replacement_has_a_pod_of_its_own_and_nothing_else_changes() {
+    fn each_replacement_changes_only_the_pod_annotation() {
         let set = || {
             let template = k8s_openapi::api::core::v1::PodTemplateSpec::default();
             let spec = k8s_openapi::api::apps::v1::StatefulSetSpec {
@@ -215,16 +230,16 @@ mod tests {
         };
         let marked = |count| {
             let mut object = set();
-            mark(&mut object, count);
+            set_replacement_count(&mut object, count);
             object.value()["spec"]["template"].clone()
         };
-        assert_ne!(marked(1), marked(2), "a node that goes back gets a new pod too");
+        assert_ne!(marked(1), marked(2), "a rollback gets a new pod too");
         assert_eq!(marked(2)["metadata"]["annotations"][REPLACED], "2");
         assert_eq!(marked(2)["spec"], set().value()["spec"]["template"]["spec"]);
     }
 
     #[test]
-    fn a_pod_runs_when_all_its_own_containers_do() {
+    fn a_pod_is_running_when_all_non_init_containers_are() {
         let container = |init, state| Container {
             name: "core".into(),
             init,
@@ -234,7 +249,7 @@ mod tests {
             ready: false,
             state,
             last: None,
-            before: 0,
+            initial_restarts: 0,
         };
         let up = || State::Running { since: None };
         let ended = || State::Terminated(crate::watch::Terminated::default());
@@ -242,13 +257,16 @@ mod tests {
             containers,
             ..Pod::default()
         };
-        assert!(runs(&pod(vec![container(true, ended()), container(false, up())])));
-        assert!(!runs(&pod(vec![container(false, up()), container(false, ended())])));
-        assert!(!runs(&pod(Vec::new())), "nothing is known of it yet");
-        let going = Pod {
+        assert!(is_running(&pod(vec![container(true, ended()), container(false, up())])));
+        assert!(!is_running(&pod(vec![
+            container(false, up()),
+            container(false, ended())
+        ])));
+        assert!(!is_running(&pod(Vec::new())), "the pod has no container statuses yet");
+        let terminating = Pod {
             deleting: true,
             ..pod(vec![container(false, up())])
         };
-        assert!(!runs(&going));
+        assert!(!is_running(&terminating));
     }
 }

@@ -8,17 +8,17 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use trialnet_model::Persistence;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 
 use super::api::{Api, Cause, Failure};
-use super::machines::{CONTROL_PLANE, HOSTNAME};
-use super::survey::is_default_class;
+use super::inspect::is_default_class;
+use super::kube_nodes::{CONTROL_PLANE, HOSTNAME};
 
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the node where minikube runs its provisioner.
 const PRIMARY: &str = "minikube.k8s.io/primary";
 
-/// How a scenario can use all cluster nodes.
+/// The hint on how a scenario can use all cluster nodes.
 pub const REMEDY: &str = "to use all cluster nodes, set `storage_class` in [backend.kubernetes] to a class with node \
     affinity (`minikube addons enable storage-provisioner-rancher` adds `local-path`), or set \
     `persistence = \"ephemeral\"` in [network]";
@@ -33,18 +33,18 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// The pin that volumes of `class` (`None`: the default class) need. There is none without volumes, on a cluster of
-    /// one node, or if the credentials may not list storage classes and nodes, which runs do not require.
+    /// Returns the pin that volumes of `class` (`None`: the default class) need. There is none without volumes, on a
+    /// cluster of one node, or if the credentials may not list storage classes and nodes, which runs do not require.
     ///
     /// # Errors
     /// Any other failure of the API server.
-    pub async fn find(api: &Api, persistence: Persistence, class: Option<&str>) -> Result<Option<Self>, Trouble> {
+    pub async fn find(api: &Api, persistence: Persistence, class: Option<&str>) -> Result<Option<Self>, InfraError> {
         if persistence != Persistence::Volume {
             return Ok(None);
         }
         match Self::read(api, class).await {
             Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
-            found => found.map_err(Failure::trouble),
+            found => found.map_err(Failure::into_infra_error),
         }
     }
 
@@ -67,12 +67,13 @@ impl Pin {
         }))
     }
 
-    /// The error for a scenario that drains or cordons a cluster node: its targets need nodes of their own.
+    /// Builds the error for a scenario that drains or cordons a cluster node, whose targets need dedicated cluster
+    /// nodes.
     #[must_use]
-    pub fn conflict(&self) -> Trouble {
-        trouble(
+    pub fn conflict(&self) -> InfraError {
+        infra_error(
             "infra/machines-few",
-            "a cluster node of its own for each target of `drain` and `cordon`",
+            "a dedicated cluster node for each target of `drain` and `cordon`",
             format!("{self}; {REMEDY}"),
         )
     }
@@ -93,7 +94,7 @@ impl std::fmt::Display for Pin {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::mock::{Answer, server, status};
+    use super::super::mock::{MockResponse, server, status};
     use super::*;
 
     /// A cluster with minikube's default class, a class `local-path`, and this many nodes.
@@ -108,13 +109,13 @@ mod tests {
             json!({ "metadata": { "name": format!("node-{index}"), "labels": labels } })
         };
         let nodes: Value = (0..nodes).rev().map(node).collect();
-        let (client, _) = server(move |asked| {
-            let items = if asked.path.contains("/nodes") {
+        let (client, _) = server(move |request| {
+            let items = if request.path.contains("/nodes") {
                 &nodes
             } else {
                 &classes
             };
-            Answer::Json(200, json!({ "items": items }))
+            MockResponse::Json(200, json!({ "items": items }))
         });
         Api::new(client)
     }

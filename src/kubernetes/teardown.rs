@@ -1,9 +1,10 @@
-//! Removing a namespace in the order in which it goes fastest.
+//! Deletes a run's namespace in the fastest order.
 //!
-//! The namespace is deleted first: from then on nothing can be made in it, neither by a request that is still under way nor by a
-//! StatefulSet. Its controller looks at it 5 s later (`namespaceDeletionGracePeriod` in Kubernetes' own sources), and comes back after more
-//! seconds if it finds pods in their grace or claims that are in use. So those are told to go at once, and have those 5 s for it: 5.5 s in all
-//! and pods gone after 0.2 s, where emptying first takes 7 s, and deleting the namespace alone as long as the pods' grace and more.
+//! The namespace is deleted first, so that neither an in-flight request nor a StatefulSet can create anything in it.
+//! The namespace controller first processes it 5 s later (`namespaceDeletionGracePeriod` in the Kubernetes source), and
+//! retries several seconds later if it finds terminating pods or claims in use. So pods and claims are force-deleted
+//! within those 5 s. This takes 5.5 s in total, with the pods gone after 0.2 s. Emptying the namespace first takes 7 s,
+//! and deleting only the namespace takes longer than the pods' grace period.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,48 +20,49 @@ use tokio::time::Instant;
 use trialnet_model::Ms;
 
 use super::api::{Api, Cause, Failure, Kind};
+use super::node_agents::AGENTS;
 use super::objects::{MANAGED_BY, MANAGER, RUN};
-use super::packets::AGENTS;
 
-/// How long a namespace may take to go, unless somebody says otherwise.
-pub const LIMIT: Duration = Duration::from_secs(60);
-/// How many times as long its volumes have after it. A storage class removes them in its own time: at once where it has nothing else to
-/// do, one after the other for more than a minute where ten runs on two processors end together.
-pub const VOLUMES: u32 = 2;
-/// How long a namespace that was never seen has to stay away: the last request of a trialnet that was killed may still be under way.
+/// The default timeout for deleting a namespace.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The additional timeout for volumes, as a multiple of the namespace's. An idle provisioner deletes them at once, but
+/// it takes over a minute when ten runs on two CPUs end together.
+pub const VOLUME_TIMEOUT_FACTOR: u32 = 2;
+/// How long a namespace that was never observed must stay absent. The last request of a killed trialnet may still be in
+/// flight.
 const LINGER: Duration = Duration::from_secs(2);
-/// The first and the longest pause between two looks.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// How many looks pass until what is still there is told to go once more.
-const INSIST: u32 = 10;
-/// The annotation of a volume that a storage class has made for a claim.
+/// The initial and maximum delay between polls.
+const POLL_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// The number of polls after which the remaining contents are deleted again.
+const POLLS_PER_RETRY: u32 = 10;
+/// The annotation on a dynamically provisioned volume.
 const PROVISIONED: &str = "pv.kubernetes.io/provisioned-by";
-/// How long the last look at what holds the namespace may take, after the limit.
-const LAST_LOOK: Duration = Duration::from_secs(2);
+/// Timeout for listing the remaining objects after the deletion has timed out.
+const FINAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Removes a namespace of ours with everything in it, and waits until it is gone, the volumes of its claims included.
+/// Deletes a trialnet namespace and its contents, and waits until it and the volumes of its claims are gone.
 ///
-/// Idempotent, and safe at any moment of a namespace that is half made or half gone. A namespace without trialnet's labels is not
-/// touched. What is left after `limit`, or of the volumes after [`VOLUMES`] times as long again, is returned in words, with the reason that
-/// the cluster gives.
+/// Idempotent, and safe on a partially created or deleted namespace. A namespace without trialnet's labels is left
+/// unchanged. Waits `limit` for the namespace and [`VOLUME_TIMEOUT_FACTOR`] times as long again for the volumes.
+/// Returns a message for each leftover, with the cluster's reason.
 pub async fn remove(api: &Api, namespace: &str, limit: Duration) -> Vec<String> {
     let left = Box::pin(Removal::new(api, namespace).finish(limit)).await;
     if !left.is_empty() {
         return left;
     }
-    let limit = limit * VOLUMES;
+    let limit = limit * VOLUME_TIMEOUT_FACTOR;
     let deadline = Instant::now() + limit;
-    match tokio::time::timeout_at(deadline, Box::pin(volumes_gone(api, namespace, deadline))).await {
+    match tokio::time::timeout_at(deadline, Box::pin(wait_for_volume_deletion(api, namespace, deadline))).await {
         Ok(volumes) => volumes,
         Err(_) => vec![format!(
-            "the volumes of {namespace}: it was not seen within {} whether they are gone",
+            "could not confirm that the volumes of {namespace} were deleted within {}",
             Ms::from(limit)
         )],
     }
 }
 
-/// The same of a namespace exactly as it was read; `None`: somebody has changed it since, and it is left alone.
-pub async fn remove_as_read(api: &Api, read: &Namespace, limit: Duration) -> Option<Vec<String>> {
+/// Like [`remove`], but returns `None` without deleting if the namespace has changed since it was read.
+pub async fn remove_if_unchanged(api: &Api, read: &Namespace, limit: Duration) -> Option<Vec<String>> {
     let namespace = read.name_any();
     if read.metadata.deletion_timestamp.is_none() {
         let params = DeleteParams {
@@ -79,15 +81,15 @@ pub async fn remove_as_read(api: &Api, read: &Namespace, limit: Duration) -> Opt
     Some(remove(api, &namespace, limit).await)
 }
 
-/// Waits until a namespace of ours is gone that is being deleted already, and tells what is in it to go at once. Another one of the same name
-/// is left alone. What is left after `limit` is returned in words.
-pub async fn see_off(api: &Api, namespace: &str, uid: String, limit: Duration) -> Vec<String> {
+/// Force-deletes the contents of a terminating trialnet namespace and waits until it is gone. Ignores a namespace with
+/// the same name but another UID. Returns a message for each leftover after `limit`.
+pub async fn wait_until_deleted(api: &Api, namespace: &str, uid: String, limit: Duration) -> Vec<String> {
     let mut removal = Removal::new(api, namespace);
     removal.uid = Some(uid);
     Box::pin(removal.finish(limit)).await
 }
 
-/// Whether trialnet made this namespace.
+/// Returns whether trialnet created this namespace.
 #[must_use]
 pub fn is_ours(namespace: &Namespace) -> bool {
     let labels = namespace.labels();
@@ -95,28 +97,28 @@ pub fn is_ours(namespace: &Namespace) -> bool {
     ours && (labels.contains_key(RUN) || labels.contains_key(AGENTS))
 }
 
-/// What one look shows.
-enum Look {
-    /// There is no such namespace (any more).
+/// The result of one poll of the namespace.
+enum PollResult {
+    /// The namespace does not exist.
     Gone,
-    /// It is somebody else's.
+    /// The namespace was not created by trialnet.
     NotOurs(String),
-    /// It is still there, and everything in it was told to go.
-    There,
+    /// The deletion is still in progress.
+    Pending,
 }
 
-/// A removal under way.
+/// A namespace deletion in progress.
 struct Removal<'a> {
     api: &'a Api,
     namespace: &'a str,
     begun: Instant,
-    /// Of the namespace, once it was seen.
+    /// The namespace's UID, once observed.
     uid: Option<String>,
-    looks: u32,
-    /// What the cluster says of why it is not gone.
+    polls: u32,
+    /// The cluster's reasons why the namespace still exists.
     reasons: BTreeSet<String>,
-    /// The last call that failed.
-    trouble: Option<Failure>,
+    /// The last API failure.
+    last_failure: Option<Failure>,
 }
 
 impl<'a> Removal<'a> {
@@ -126,86 +128,88 @@ impl<'a> Removal<'a> {
             namespace,
             begun: Instant::now(),
             uid: None,
-            looks: 0,
+            polls: 0,
             reasons: BTreeSet::new(),
-            trouble: None,
+            last_failure: None,
         }
     }
 
-    /// Looks until it is gone; what is left after `limit`, in words.
+    /// Polls until the namespace is gone. Returns a message for each leftover after `limit`.
     async fn finish(mut self, limit: Duration) -> Vec<String> {
         let deadline = Instant::now() + limit;
-        let mut pause = PAUSES.0;
+        let mut pause = POLL_DELAYS.0;
         loop {
-            match tokio::time::timeout_at(deadline, Box::pin(self.look())).await {
-                Ok(Ok(Look::Gone)) => return Vec::new(),
-                Ok(Ok(Look::NotOurs(words))) => return vec![words],
-                Ok(Ok(Look::There)) => {}
+            match tokio::time::timeout_at(deadline, Box::pin(self.poll())).await {
+                Ok(Ok(PollResult::Gone)) => return Vec::new(),
+                Ok(Ok(PollResult::NotOurs(message))) => return vec![message],
+                Ok(Ok(PollResult::Pending)) => {}
                 Ok(Err(failure)) => {
-                    let for_good = !failure.cause.may_pass();
-                    self.trouble = Some(failure);
-                    if for_good {
-                        return self.left(limit).await;
+                    let permanent = !failure.cause.is_transient();
+                    self.last_failure = Some(failure);
+                    if permanent {
+                        return self.leftovers(limit).await;
                     }
                 }
-                Err(_) => return self.left(limit).await,
+                Err(_) => return self.leftovers(limit).await,
             }
             if Instant::now() + pause >= deadline {
-                return self.left(limit).await;
+                return self.leftovers(limit).await;
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 3 / 2).min(PAUSES.1);
+            pause = (pause * 3 / 2).min(POLL_DELAYS.1);
         }
     }
 
-    /// Looks whether it is still there, and does what can be done.
-    async fn look(&mut self) -> Result<Look, Failure> {
+    /// Checks whether the namespace still exists, and advances its deletion.
+    async fn poll(&mut self) -> Result<PollResult, Failure> {
         let Some(found) = self.api.get::<Namespace>(None, self.namespace).await? else {
             let gone = self.uid.is_some() || self.begun.elapsed() >= LINGER;
-            return Ok(if gone { Look::Gone } else { Look::There });
+            return Ok(if gone { PollResult::Gone } else { PollResult::Pending });
         };
         if !is_ours(&found) {
-            return Ok(Look::NotOurs(format!(
-                "namespace {} was left alone: it has not the labels of a namespace that trialnet made",
+            return Ok(PollResult::NotOurs(format!(
+                "namespace {} was not deleted: it does not have trialnet's labels",
                 self.namespace
             )));
         }
         let uid = found.uid().unwrap_or_default();
         if self.uid.as_ref().is_some_and(|known| *known != uid) {
-            // Ours is gone; this is another one of the same name.
-            return Ok(Look::Gone);
+            // Ours is gone; this is a new namespace with the same name.
+            return Ok(PollResult::Gone);
         }
         self.uid = Some(uid);
         if found.metadata.deletion_timestamp.is_none() {
             self.delete_namespace().await?;
-            self.tell_contents_to_go().await;
-            self.looks = 1;
-            return Ok(Look::There);
+            self.delete_contents().await;
+            self.polls = 1;
+            return Ok(PollResult::Pending);
         }
-        self.reasons = reasons(&found);
-        if self.looks.is_multiple_of(INSIST) {
-            // Whoever deleted it first may have left the pods their grace.
-            self.tell_contents_to_go().await;
+        self.reasons = blocking_reasons(&found);
+        if self.polls.is_multiple_of(POLLS_PER_RETRY) {
+            // An earlier deletion may have left the pods their grace period.
+            self.delete_contents().await;
         }
-        self.looks += 1;
-        Ok(Look::There)
+        self.polls += 1;
+        Ok(PollResult::Pending)
     }
 
-    /// Pods at once, without their grace; claims as soon as no pod uses them, and their volumes with them. The rest needs no help.
-    async fn tell_contents_to_go(&mut self) {
+    /// Force-deletes the pods and deletes the claims, whose volumes follow once no pod uses them. The namespace
+    /// controller handles the rest.
+    async fn delete_contents(&mut self) {
         let Self { api, namespace, .. } = *self;
         let at_once = DeleteParams::default().grace_period(0);
         let background = DeleteParams::background();
         let (pods, claims, ()) = tokio::join!(
             api.delete_all::<Pod>(namespace, "", &at_once),
             api.delete_all::<PersistentVolumeClaim>(namespace, "", &background),
-            // While the namespace is there, so that who comes after a teardown that was killed finds one or none of both.
-            let_all_go(api, namespace),
+            // Done while the namespace exists, so that an interrupted teardown never leaves retained volumes without
+            // their namespace.
+            reclaim_volumes(api, namespace),
         );
         for failure in [pods, claims].into_iter().filter_map(Result::err) {
-            // The namespace goes all the same, later.
+            // The namespace is still deleted, only more slowly.
             tracing::debug!("removing {namespace}: {failure}");
-            self.trouble = Some(failure);
+            self.last_failure = Some(failure);
         }
     }
 
@@ -218,34 +222,34 @@ impl<'a> Removal<'a> {
             ..DeleteParams::background()
         };
         match self.api.delete::<Namespace>(None, self.namespace, &params).await {
-            // It is being deleted already, or is another one: the next look shows which.
+            // It is already terminating, or has another UID. The next poll shows which.
             Err(failure) if failure.cause == Cause::Conflict => Ok(()),
             other => other.map(drop),
         }
     }
 
-    /// What is left, in words.
-    async fn left(self, limit: Duration) -> Vec<String> {
+    /// Returns a message for each leftover.
+    async fn leftovers(self, limit: Duration) -> Vec<String> {
         let Self { api, namespace, .. } = self;
         if self.uid.is_none() {
             let why = self
-                .trouble
-                .map_or_else(|| "no answer".to_owned(), |failure| failure.words);
+                .last_failure
+                .map_or_else(|| "no response".to_owned(), |failure| failure.message);
             return vec![format!(
-                "namespace {namespace} could not be looked at within {}: {why}",
+                "could not read namespace {namespace} within {}: {why}",
                 Ms::from(limit)
             )];
         }
         let show = api.kubectl(None, &format!("get namespace {namespace} -o yaml"));
         let mut why: Vec<String> = self.reasons.into_iter().collect();
         if why.is_empty() {
-            why.extend(self.trouble.map(|failure| failure.to_string()));
+            why.extend(self.last_failure.map(|failure| failure.to_string()));
         }
         if why.is_empty() {
-            why.push("the cluster gives no reason".to_owned());
+            why.push("the cluster reports no reason".to_owned());
         }
         let mut left = vec![format!(
-            "namespace {namespace} is still there after {}: {}; `{show}` shows more",
+            "namespace {namespace} still exists after {}: {}; run `{show}` for details",
             Ms::from(limit),
             why.join(" ")
         )];
@@ -254,9 +258,9 @@ impl<'a> Removal<'a> {
     }
 }
 
-/// What is in a namespace that should be empty, as far as it can be told in a moment.
+/// Lists the objects that remain in a namespace. Returns nothing if that times out.
 async fn contents(api: &Api, namespace: &str) -> Vec<String> {
-    let api = api.within(LAST_LOOK);
+    let api = api.with_timeout(FINAL_LIST_TIMEOUT);
     let listed = async {
         tokio::join!(
             metadata::<StatefulSet>(&api, namespace),
@@ -264,7 +268,7 @@ async fn contents(api: &Api, namespace: &str) -> Vec<String> {
             metadata::<PersistentVolumeClaim>(&api, namespace),
         )
     };
-    let Ok((sets, pods, claims)) = tokio::time::timeout(LAST_LOOK, listed).await else {
+    let Ok((sets, pods, claims)) = tokio::time::timeout(FINAL_LIST_TIMEOUT, listed).await else {
         return Vec::new();
     };
     let kinds = [("StatefulSet", sets), ("Pod", pods), ("PersistentVolumeClaim", claims)];
@@ -276,23 +280,23 @@ async fn contents(api: &Api, namespace: &str) -> Vec<String> {
     kinds.into_iter().flat_map(each).collect()
 }
 
-/// The conditions of a namespace that say why it is not gone.
-fn reasons(namespace: &Namespace) -> BTreeSet<String> {
+/// Returns the conditions and finalizers that block a namespace's deletion.
+fn blocking_reasons(namespace: &Namespace) -> BTreeSet<String> {
     let conditions = namespace
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    let said = conditions
+    let messages = conditions
         .filter(|condition| condition.status == "True")
         .map(|condition| condition.message.clone().unwrap_or_else(|| condition.type_.clone()));
     let finalizers = namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten());
     let held = finalizers
         .filter(|finalizer| *finalizer != "kubernetes")
         .map(|finalizer| format!("The namespace has the finalizer {finalizer}."));
-    said.chain(held).collect()
+    messages.chain(held).collect()
 }
 
-/// The objects of a kind; none where they may not be listed.
+/// Lists the metadata of all objects of a kind; empty if they cannot be listed.
 async fn metadata<K: Kind>(api: &Api, namespace: &str) -> Vec<ObjectMeta> {
     let objects = api.list::<K>(Some(namespace), "").await.unwrap_or_default();
     objects
@@ -307,27 +311,28 @@ fn describe(kind: &str, metadata: &ObjectMeta) -> String {
     if finalizers.is_empty() {
         format!("{kind} {name}")
     } else {
-        format!("{kind} {name}, held by the finalizer {},", finalizers.join(", "))
+        format!("{kind} {name}, blocked by the finalizer {},", finalizers.join(", "))
     }
 }
 
-/// Waits until the volumes of the namespace's claims are gone. A storage class that keeps volumes is told to let go of those that it has made for them: with the
-/// volume itself what it stands for goes too, which nobody would find any more if only the object were deleted. What is left is named.
-async fn volumes_gone(api: &Api, namespace: &str, deadline: Instant) -> Vec<String> {
-    let mut pause = PAUSES.0;
+/// Waits until the volumes of the namespace's claims are gone, and returns a message for each leftover. Dynamically
+/// provisioned volumes get the reclaim policy `Delete`, since deleting only the PersistentVolume would orphan its
+/// storage.
+async fn wait_for_volume_deletion(api: &Api, namespace: &str, deadline: Instant) -> Vec<String> {
+    let mut pause = POLL_DELAYS.0;
     loop {
         let left = match volumes(api, namespace).await {
             Ok(volumes) => volumes,
-            // Volumes belong to the cluster; who may not look at them has to trust the storage class.
-            Err(failure) if !failure.cause.may_pass() => return Vec::new(),
+            // Volumes are cluster-scoped. Without permission to list them, rely on the storage class.
+            Err(failure) if !failure.cause.is_transient() => return Vec::new(),
             Err(failure) => {
                 return vec![format!(
-                    "the volumes of {namespace} could not be looked at: {}",
-                    failure.words
+                    "could not list the volumes of {namespace}: {}",
+                    failure.message
                 )];
             }
         };
-        let kept = join_all(left.iter().map(|volume| let_go(api, volume))).await;
+        let kept = join_all(left.iter().map(|volume| reclaim_volume(api, volume))).await;
         let late = Instant::now() + pause >= deadline;
         if late || kept.iter().all(Option::is_some) {
             let each = left.iter().zip(kept);
@@ -336,41 +341,42 @@ async fn volumes_gone(api: &Api, namespace: &str, deadline: Instant) -> Vec<Stri
                 .collect();
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(PAUSES.1);
+        pause = (pause * 3 / 2).min(POLL_DELAYS.1);
     }
 }
 
-/// The volumes of a namespace's claims, also when these are gone.
+/// Lists the volumes of a namespace's claims, including deleted claims.
 async fn volumes(api: &Api, namespace: &str) -> Result<Vec<PersistentVolume>, Failure> {
     let mut all = api.list::<PersistentVolume>(None, "").await?;
-    all.retain(|volume| claimed_in(volume, namespace));
+    all.retain(|volume| is_claimed_in(volume, namespace));
     Ok(all)
 }
 
-/// Has the volumes of a namespace's claims go with these. Which do not is seen when the namespace is gone.
-async fn let_all_go(api: &Api, namespace: &str) {
+/// Applies [`reclaim_volume`] to all volumes of a namespace. Failures are reported after the namespace is gone.
+async fn reclaim_volumes(api: &Api, namespace: &str) {
     let all = volumes(api, namespace).await.unwrap_or_default();
-    join_all(all.iter().map(|volume| let_go(api, volume))).await;
+    join_all(all.iter().map(|volume| reclaim_volume(api, volume))).await;
 }
 
-/// Has a volume go with its claim, if it was made for that; why it stays, if it does for good.
-async fn let_go(api: &Api, volume: &PersistentVolume) -> Option<String> {
+/// Sets the reclaim policy `Delete` on a volume that was provisioned for its claim. Returns the reason if the volume
+/// will be retained.
+async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> {
     let spec = volume.spec.as_ref()?;
     if spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
         return None;
     }
     let name = volume.name_any();
-    // Who makes a volume for a claim names it by that. One that was there before may have anything on it.
+    // Provisioners name a volume after its claim's UID. A pre-existing volume may hold unrelated data.
     let claim = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
-    let made = claim.is_some_and(|claim| name.contains(claim));
-    if !made || !volume.annotations().contains_key(PROVISIONED) {
-        return Some("it was not made for this claim, and is to be kept".to_owned());
+    let provisioned = claim.is_some_and(|claim| name.contains(claim));
+    if !provisioned || !volume.annotations().contains_key(PROVISIONED) {
+        return Some("it was not provisioned for this claim, so it is retained".to_owned());
     }
     let patch = json!({ "metadata": { "uid": volume.uid() }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
     match api.merge::<PersistentVolume>(None, &name, &patch).await {
-        Err(failure) if !failure.cause.may_pass() && failure.cause != Cause::Conflict => Some(format!(
-            "its storage class keeps volumes (reclaim policy Retain), and that could not be changed: {}; `{}` has it removed",
-            failure.words,
+        Err(failure) if !failure.cause.is_transient() && failure.cause != Cause::Conflict => Some(format!(
+            "its reclaim policy is Retain and could not be changed: {}; delete it with `{}`",
+            failure.message,
             api.kubectl(
                 None,
                 &format!(
@@ -382,7 +388,7 @@ async fn let_go(api: &Api, volume: &PersistentVolume) -> Option<String> {
     }
 }
 
-fn claimed_in(volume: &PersistentVolume, namespace: &str) -> bool {
+fn is_claimed_in(volume: &PersistentVolume, namespace: &str) -> bool {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     claim.is_some_and(|claim| claim.namespace.as_deref() == Some(namespace))
 }
@@ -391,8 +397,8 @@ fn describe_volume(volume: &PersistentVolume, namespace: &str, kept: Option<Stri
     let name = volume.name_any();
     let status = volume.status.as_ref();
     let why = kept.unwrap_or_else(|| {
-        let said = status.and_then(|status| status.message.clone().or_else(|| status.phase.clone()));
-        format!("its storage class has not removed it yet: {}", said.unwrap_or_default())
+        let reason = status.and_then(|status| status.message.clone().or_else(|| status.phase.clone()));
+        format!("its provisioner has not deleted it yet: {}", reason.unwrap_or_default())
     });
     format!("PersistentVolume {name} of a claim in {namespace}: {why}")
 }
@@ -403,43 +409,43 @@ mod tests {
 
     use serde_json::Value;
 
-    use super::super::mock::{Answer, Asked, server, status};
+    use super::super::mock::{MockRequest, MockResponse, server, status};
     use super::*;
 
-    /// A namespace as the API server has it: what is in it goes when it is told to.
+    /// A mock namespace whose contents disappear when they are deleted.
     #[derive(Default)]
-    struct World {
+    struct MockNamespace {
         namespace: bool,
         labels: Value,
         terminating: bool,
         pods: Vec<Value>,
         sets: Vec<Value>,
         conditions: Value,
-        /// Answers that go before, by method and path.
-        instead: Vec<(&'static str, Answer)>,
+        /// One-time responses that take precedence, by method and path.
+        overrides: Vec<(&'static str, MockResponse)>,
     }
 
     fn ours() -> Value {
         json!({ MANAGED_BY: MANAGER, RUN: "r" })
     }
 
-    fn full() -> World {
-        World {
+    fn full() -> MockNamespace {
+        MockNamespace {
             namespace: true,
             labels: ours(),
             pods: vec![json!({ "metadata": { "name": "a-0" } })],
             sets: vec![json!({ "metadata": { "name": "a" } })],
-            ..World::default()
+            ..MockNamespace::default()
         }
     }
 
-    impl World {
-        fn answer(&mut self, asked: &Asked) -> Answer {
-            let line = asked.line();
-            if let Some(at) = self.instead.iter().position(|(which, _)| *which == line) {
-                return self.instead.remove(at).1;
+    impl MockNamespace {
+        fn respond(&mut self, request: &MockRequest) -> MockResponse {
+            let line = request.route();
+            if let Some(at) = self.overrides.iter().position(|(which, _)| *which == line) {
+                return self.overrides.remove(at).1;
             }
-            let list = |items: &[Value]| Answer::Json(200, json!({ "items": items }));
+            let list = |items: &[Value]| MockResponse::Json(200, json!({ "items": items }));
             let gone = || status(404, "NotFound", "namespaces \"n\" not found");
             match line.as_str() {
                 "GET /api/v1/namespaces/n" if !self.namespace => gone(),
@@ -448,7 +454,7 @@ mod tests {
                         self.namespace = false;
                     }
                     let deleted = self.terminating.then_some("2026-11-21T00:00:00Z");
-                    Answer::Json(
+                    MockResponse::Json(
                         200,
                         json!({
                             "metadata": { "name": "n", "uid": "u", "labels": self.labels, "deletionTimestamp": deleted },
@@ -458,41 +464,42 @@ mod tests {
                 }
                 "DELETE /api/v1/namespaces/n" => {
                     self.terminating = true;
-                    Answer::Json(200, json!({}))
+                    MockResponse::Json(200, json!({}))
                 }
                 "GET /api/v1/namespaces/n/pods" => list(&self.pods),
                 "GET /apis/apps/v1/namespaces/n/statefulsets" => list(&self.sets),
                 "DELETE /api/v1/namespaces/n/pods" => {
                     self.pods.retain(|pod| pod["metadata"]["finalizers"].is_array());
-                    Answer::Json(200, json!({}))
+                    MockResponse::Json(200, json!({}))
                 }
                 _ => list(&[]),
             }
         }
     }
 
-    /// Removes the namespace `n` of this world; what is left, and what was asked.
-    async fn removed_from(world: World) -> (Vec<String>, Vec<Asked>, Duration) {
+    /// Removes the mock namespace `n`. Returns the leftovers, the requests and the elapsed time.
+    async fn removed_from(world: MockNamespace) -> (Vec<String>, Vec<MockRequest>, Duration) {
         let world = Arc::new(Mutex::new(world));
-        let (client, seen) = server(move |asked| world.lock().unwrap().answer(asked));
+        let (client, requests) = server(move |request| world.lock().unwrap().respond(request));
         let begun = Instant::now();
-        let left = remove(&Api::new(client), "n", LIMIT).await;
-        let seen = seen.lock().unwrap().clone();
-        (left, seen, begun.elapsed())
+        let left = remove(&Api::new(client), "n", DEFAULT_TIMEOUT).await;
+        let requests = requests.lock().unwrap().clone();
+        (left, requests, begun.elapsed())
     }
 
-    fn deletions(seen: &[Asked]) -> Vec<String> {
-        seen.iter()
-            .filter(|asked| asked.method == "DELETE")
-            .map(Asked::line)
+    fn deletions(requests: &[MockRequest]) -> Vec<String> {
+        requests
+            .iter()
+            .filter(|request| request.method == "DELETE")
+            .map(MockRequest::route)
             .collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_closed_before_it_is_emptied() {
-        let (left, seen, took) = removed_from(full()).await;
+    async fn the_namespace_is_deleted_before_its_contents() {
+        let (left, requests, took) = removed_from(full()).await;
         assert_eq!(left, [""; 0]);
-        let mut deleted = deletions(&seen);
+        let mut deleted = deletions(&requests);
         deleted[1..].sort_unstable();
         assert_eq!(
             deleted,
@@ -503,42 +510,52 @@ mod tests {
             ]
         );
         assert!(took < Duration::from_millis(500), "{took:?}");
-        let body = |line: &str| seen.iter().find(|asked| asked.line() == line).unwrap().body.clone();
+        let body = |line: &str| {
+            requests
+                .iter()
+                .find(|request| request.route() == line)
+                .unwrap()
+                .body
+                .clone()
+        };
         assert_eq!(body("DELETE /api/v1/namespaces/n/pods")["gracePeriodSeconds"], 0);
         assert_eq!(body(&deleted[0])["preconditions"]["uid"], "u");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_there_is_waited_for_a_moment_and_not_touched() {
-        let (left, seen, took) = removed_from(World::default()).await;
-        assert_eq!((left, deletions(&seen)), (Vec::new(), Vec::new()));
+    async fn a_missing_namespace_is_polled_briefly() {
+        let (left, requests, took) = removed_from(MockNamespace::default()).await;
+        assert_eq!((left, deletions(&requests)), (Vec::new(), Vec::new()));
         assert!(took >= LINGER && took < LINGER * 2, "{took:?}");
-        // The last request of a trialnet that is gone arrives late.
-        let late = World {
-            instead: vec![("GET /api/v1/namespaces/n", status(404, "NotFound", ""))],
+        // The last request of a killed trialnet arrives late.
+        let late = MockNamespace {
+            overrides: vec![("GET /api/v1/namespaces/n", status(404, "NotFound", ""))],
             ..full()
         };
-        let (left, seen, _) = removed_from(late).await;
-        assert_eq!((left.len(), deletions(&seen).len()), (0, 3));
+        let (left, requests, _) = removed_from(late).await;
+        assert_eq!((left.len(), deletions(&requests).len()), (0, 3));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_ours_is_left_alone() {
+    async fn a_foreign_namespace_is_not_deleted() {
         for labels in [
             json!({}),
             json!({ MANAGED_BY: MANAGER }),
             json!({ MANAGED_BY: "x", RUN: "r" }),
         ] {
-            let (left, seen, _) = removed_from(World { labels, ..full() }).await;
-            assert!(left[0].contains("was left alone"), "{left:?}");
-            assert_eq!(deletions(&seen), [""; 0]);
+            let (left, requests, _) = removed_from(MockNamespace { labels, ..full() }).await;
+            assert!(left[0].contains("was not deleted"), "{left:?}");
+            assert_eq!(deletions(&requests), [""; 0]);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_in_the_middle_do_not_end_it() {
+    async fn transient_failures_do_not_abort_the_deletion() {
         let instead = vec![
-            ("GET /api/v1/namespaces/n", Answer::Broken("connection reset")),
+            (
+                "GET /api/v1/namespaces/n",
+                MockResponse::ConnectionError("connection reset"),
+            ),
             (
                 "DELETE /api/v1/namespaces/n/pods",
                 status(403, "Forbidden", "User \"x\" cannot deletecollection resource \"pods\""),
@@ -549,7 +566,7 @@ mod tests {
             ),
             (
                 "DELETE /api/v1/namespaces/n",
-                Answer::Later(429, "Too many requests.", 1),
+                MockResponse::RetryAfter(429, "Too many requests.", 1),
             ),
             (
                 "GET /api/v1/persistentvolumes",
@@ -560,24 +577,33 @@ mod tests {
                 ),
             ),
         ];
-        let (left, seen, took) = removed_from(World { instead, ..full() }).await;
+        let (left, requests, took) = removed_from(MockNamespace {
+            overrides: instead,
+            ..full()
+        })
+        .await;
         assert_eq!(left, [""; 0]);
-        assert!(deletions(&seen).len() > 4, "{seen:?}");
+        assert!(deletions(&requests).len() > 4, "{requests:?}");
         assert!(took < Duration::from_secs(20), "{took:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_role_that_may_not_delete_is_said_at_once() {
-        let words = "namespaces \"n\" is forbidden: User \"x\" cannot delete resource \"namespaces\" in API group \"\"";
-        let instead = vec![("DELETE /api/v1/namespaces/n", status(403, "Forbidden", words))];
-        let (left, _, took) = removed_from(World { instead, ..full() }).await;
+    async fn a_missing_delete_permission_is_reported_immediately() {
+        let message =
+            "namespaces \"n\" is forbidden: User \"x\" cannot delete resource \"namespaces\" in API group \"\"";
+        let instead = vec![("DELETE /api/v1/namespaces/n", status(403, "Forbidden", message))];
+        let (left, _, took) = removed_from(MockNamespace {
+            overrides: instead,
+            ..full()
+        })
+        .await;
         assert!(left[0].contains("cannot delete resource"), "{left:?}");
         assert!(took < Duration::from_secs(1), "{took:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stuck_finalizer_is_named() {
-        let world = World {
+        let world = MockNamespace {
             pods: vec![json!({ "metadata": { "name": "a-0", "finalizers": ["example.com/stuck"] } })],
             conditions: json!([
                 { "type": "NamespaceFinalizersRemaining", "status": "True", "message": "Some content in the namespace has finalizers remaining: example.com/stuck in 1 resource instances" },
@@ -587,7 +613,7 @@ mod tests {
         };
         let (left, _, took) = removed_from(world).await;
         assert!(
-            took >= LIMIT - PAUSES.1 && took < LIMIT + Duration::from_secs(3),
+            took >= DEFAULT_TIMEOUT - POLL_DELAYS.1 && took < DEFAULT_TIMEOUT + Duration::from_secs(3),
             "{took:?}"
         );
         assert!(left[0].contains("finalizers remaining: example.com/stuck"), "{left:?}");
@@ -596,32 +622,31 @@ mod tests {
             left[1..],
             [
                 "StatefulSet a in n",
-                "Pod a-0, held by the finalizer example.com/stuck, in n"
+                "Pod a-0, blocked by the finalizer example.com/stuck, in n"
             ]
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_is_away_is_waited_for_until_the_limit() {
-        let (client, _) = server(|_| Answer::Broken("connection refused"));
+    async fn an_unreachable_server_is_retried_until_the_timeout() {
+        let (client, _) = server(|_| MockResponse::ConnectionError("connection refused"));
         let begun = Instant::now();
-        let left = remove(&Api::new(client), "n", LIMIT).await;
+        let left = remove(&Api::new(client), "n", DEFAULT_TIMEOUT).await;
         assert!(
-            left[0].contains("could not be looked at") && left[0].contains("connection refused"),
+            left[0].contains("could not read namespace") && left[0].contains("connection refused"),
             "{left:?}"
         );
         assert!(
-            begun.elapsed() >= LIMIT - Duration::from_secs(3) && begun.elapsed() <= LIMIT,
+            begun.elapsed() >= DEFAULT_TIMEOUT - Duration::from_secs(3) && begun.elapsed() <= DEFAULT_TIMEOUT,
             "{:?}",
             begun.elapsed()
         );
     }
 
-    /// Volumes as a storage class that keeps them leaves them behind, each with its namespace, whether somebody says to have made it for a claim, and
-    /// that claim.
-    fn kept(volumes: &[(&str, &str, bool, &str)]) -> Answer {
-        let volume = |&(name, namespace, made, claim): &(&str, &str, bool, &str)| {
-            let annotations = if made {
+    /// Returns a list of `Retain` volumes, each given as (name, namespace, has the provisioner annotation, claim UID).
+    fn retained_volumes(volumes: &[(&str, &str, bool, &str)]) -> MockResponse {
+        let volume = |&(name, namespace, provisioned, claim): &(&str, &str, bool, &str)| {
+            let annotations = if provisioned {
                 json!({ PROVISIONED: "example.com/disks" })
             } else {
                 json!({})
@@ -629,11 +654,11 @@ mod tests {
             json!({ "metadata": { "name": name, "uid": name, "annotations": annotations },
                 "spec": { "persistentVolumeReclaimPolicy": "Retain", "claimRef": { "namespace": namespace, "uid": claim } } })
         };
-        Answer::Json(200, json!({ "items": volumes.iter().map(volume).collect::<Vec<_>>() }))
+        MockResponse::Json(200, json!({ "items": volumes.iter().map(volume).collect::<Vec<_>>() }))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn volumes_that_were_made_for_a_run_go_with_it_though_their_class_keeps_them() {
+    async fn provisioned_volumes_are_deleted_despite_a_retain_policy() {
         let volumes = [
             ("pvc-1", "n", true, "1"),
             ("by-hand", "n", false, "2"),
@@ -641,13 +666,17 @@ mod tests {
             ("pvc-4", "other", true, "4"),
         ];
         let instead = vec![
-            ("GET /api/v1/persistentvolumes", kept(&volumes)),
-            ("GET /api/v1/persistentvolumes", kept(&volumes[1..])),
+            ("GET /api/v1/persistentvolumes", retained_volumes(&volumes)),
+            ("GET /api/v1/persistentvolumes", retained_volumes(&volumes[1..])),
         ];
-        let (left, seen, _) = removed_from(World { instead, ..full() }).await;
-        let patched: Vec<_> = seen.iter().filter(|asked| asked.method == "PATCH").collect();
+        let (left, requests, _) = removed_from(MockNamespace {
+            overrides: instead,
+            ..full()
+        })
+        .await;
+        let patched: Vec<_> = requests.iter().filter(|request| request.method == "PATCH").collect();
         assert_eq!(patched.len(), 1, "{patched:?}");
-        assert_eq!(patched[0].line(), "PATCH /api/v1/persistentvolumes/pvc-1");
+        assert_eq!(patched[0].route(), "PATCH /api/v1/persistentvolumes/pvc-1");
         assert_eq!(
             patched[0].body,
             json!({ "metadata": { "uid": "pvc-1" }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } })
@@ -655,25 +684,35 @@ mod tests {
         assert_eq!(
             left,
             ["by-hand", "used-again"].map(|name| format!(
-                "PersistentVolume {name} of a claim in n: it was not made for this claim, and is to be kept"
+                "PersistentVolume {name} of a claim in n: it was not provisioned for this claim, so it is retained"
             ))
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_may_not_let_volumes_go_is_told_which_stay() {
-        let words = "User \"x\" cannot patch resource \"persistentvolumes\"";
+    async fn retained_volumes_are_reported_if_patching_is_forbidden() {
+        let message = "User \"x\" cannot patch resource \"persistentvolumes\"";
         let refused = || {
             [
-                ("GET /api/v1/persistentvolumes", kept(&[("pvc-1", "n", true, "1")])),
-                ("PATCH /api/v1/persistentvolumes/pvc-1", status(403, "Forbidden", words)),
+                (
+                    "GET /api/v1/persistentvolumes",
+                    retained_volumes(&[("pvc-1", "n", true, "1")]),
+                ),
+                (
+                    "PATCH /api/v1/persistentvolumes/pvc-1",
+                    status(403, "Forbidden", message),
+                ),
             ]
         };
         let instead = refused().into_iter().chain(refused()).collect();
-        let (left, _, took) = removed_from(World { instead, ..full() }).await;
+        let (left, _, took) = removed_from(MockNamespace {
+            overrides: instead,
+            ..full()
+        })
+        .await;
         assert_eq!(left.len(), 1);
         assert!(
-            left[0].starts_with("PersistentVolume pvc-1 of a claim in n: its storage class keeps")
+            left[0].starts_with("PersistentVolume pvc-1 of a claim in n: its reclaim policy is Retain")
                 && left[0].contains("cannot patch")
                 && left[0].contains("patch persistentvolume pvc-1 -p"),
             "{left:?}"

@@ -1,8 +1,8 @@
-//! Pods and what keeps them from running: the reasons for which waiting makes no sense.
+//! Watches pods, and detects errors that waiting will not resolve.
 //!
-//! One watch over the pods of a namespace and one over its events keep a [`View`] up to date. [`verdict`] is a pure look at a pod in
-//! it: an image that is not there, a crash loop, no room, and so on. A crash that a step caused is none of these; only the caller knows
-//! which nodes a fault is on, and leaves them out.
+//! Watches on a namespace's pods and events keep a [`NamespaceView`] up to date. [`diagnose_pod`] is a pure function
+//! that diagnoses one pod: a missing image, a crash loop, insufficient capacity and so on. A crash caused by a step is
+//! not an error, so the caller must skip nodes with an active fault.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,129 +17,130 @@ use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::launch;
-use trialnet_model::error::{Trouble, node_trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
 use trialnet_model::exhaustion::EVICTED;
 use trialnet_model::{Ms, NodeName};
 
-use super::attach::Seats;
+use super::attach::PodBindings;
 use super::objects::NODE;
 use super::{api, logs};
 
-/// How long a pod may find no room before that is trouble: those that are on their way out make some.
-pub const UNSCHEDULABLE: Duration = Duration::from_secs(5);
-/// The same for a pod whose volume is made before it is placed, as minikube's storage class has it: that takes some seconds there.
-const UNBOUND: Duration = Duration::from_secs(30);
-/// How long what the kubelet tries again by itself (a volume, a sandbox) may fail.
-pub const STUCK: Duration = Duration::from_secs(5);
-/// Events that are kept.
-const EVENTS: usize = 20_000;
-/// A condition is looked at this often even when nothing changes, since some depend on time.
-const LOOK: Duration = Duration::from_millis(500);
-/// Events before this time belong to something that was here before.
+/// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
+pub const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a pod may wait for a claim with immediate binding, as in minikube's storage class, where provisioning takes
+/// several seconds.
+const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an operation that the kubelet retries (a volume, a sandbox) may keep failing.
+pub const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of events kept.
+const MAX_EVENTS: usize = 20_000;
+/// Conditions are re-evaluated at this interval even without a change, since some depend on time.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Events more than this many seconds older than the watch predate the run.
 const PAST_SECS: i64 = 60;
-/// So many pods are remembered that are gone.
-const GONE: usize = 1000;
-/// Between attempts to watch, at first and at most.
+/// The maximum number of deleted pods kept.
+const MAX_DELETED_PODS: usize = 1000;
+/// The initial and maximum delay before restarting a watch.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
-/// A live view of the pods and events of a namespace. Copies are the same view; it ends with the last of them.
+/// A live view of the pods and events of a namespace. Clones share the watch, which stops when the last is dropped.
 #[derive(Clone, Debug)]
-pub struct Pods {
-    view: Receiver<View>,
+pub struct PodWatcher {
+    view: Receiver<NamespaceView>,
     _watching: Arc<AbortOnDropHandle<()>>,
 }
 
-/// What is known of a namespace.
+/// The known state of a namespace.
 #[derive(Clone, Debug, Default)]
-pub struct View {
-    /// The context of the cluster in the kubeconfig, if it was named.
+pub struct NamespaceView {
+    /// The cluster's kubeconfig context, if one was given.
     pub context: Option<String>,
     /// The namespace.
     pub namespace: String,
-    /// Whether the pods that were there at the start have been read.
+    /// Whether the initial list of pods has been read.
     pub synced: bool,
     /// The pods by name.
     pub pods: BTreeMap<String, Pod>,
-    /// The events in the order in which they became known; one that is repeated stands here again.
+    /// The events in the order received. A repeated event appears again.
     pub events: VecDeque<Event>,
-    /// How many events were dropped at the front since there were too many.
+    /// The number of old events dropped from the front of `events`.
     pub dropped: u64,
-    /// The last that was known of pods that are gone, in their order; only the first thousand.
-    pub gone: Vec<Arc<v1::Pod>>,
-    /// Why a watch does not work at the moment.
-    pub broken: Option<String>,
-    /// Which pods are which nodes, where their labels do not say it.
-    pub seats: Option<Seats>,
+    /// The last state of deleted pods, in order of deletion; only the first thousand.
+    pub deleted_pods: Vec<Arc<v1::Pod>>,
+    /// The current error of the pod watch, if any.
+    pub watch_error: Option<String>,
+    /// The assignment of attached pods to nodes; `None` if pod labels identify the nodes.
+    pub seats: Option<PodBindings>,
 }
 
-/// A pod.
+/// The state of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pod {
     /// Its name.
     pub name: String,
     /// Its namespace.
     pub namespace: String,
-    /// Which incarnation of the name it is.
+    /// Its UID, which distinguishes it from other pods of the same name.
     pub uid: String,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// The node of the network that it is, by its label or its seat.
+    /// The network node that it runs, by its label or as an attached pod.
     pub node: Option<NodeName>,
-    /// The uid of the object whose controller made it.
+    /// The UID of its controlling owner.
     pub owner: Option<String>,
-    /// Whose it is over all revisions: of a pod of a Deployment that one, whose ReplicaSets come and go, else the owner; `Kind/name`.
-    pub maker: Option<String>,
-    /// The machine of the cluster that it is on.
+    /// Its workload across revisions, as `Kind/name`: the Deployment rather than a ReplicaSet, otherwise the owner.
+    pub workload: Option<String>,
+    /// The cluster node that it is scheduled on.
     pub host: Option<String>,
     /// `Pending`, `Running`, `Succeeded`, `Failed` or `Unknown`.
     pub phase: String,
-    /// Its address.
+    /// Its IP address.
     pub ip: Option<String>,
-    /// Whether it has the network of its machine, and none of its own.
+    /// Whether it uses the cluster node's network namespace.
     pub host_network: bool,
     /// Whether it is being deleted.
     pub deleting: bool,
-    /// Why the platform ended it, for example `Evicted`, and in its words.
+    /// The reason and message if the kubelet failed the pod, for example `Evicted`.
     pub reason: Option<(String, String)>,
     /// The reason and message of its `DisruptionTarget` condition, which an eviction or a preemption sets.
     pub disruption: Option<(String, String)>,
-    /// Since when no machine has room for it, as far as this view saw it, and the scheduler's words.
+    /// When the watch first saw it as unschedulable, and the scheduler's message.
     pub unschedulable: Option<(Instant, String)>,
-    /// The revision of its StatefulSet that it was made from.
+    /// The StatefulSet revision that it was created from.
     pub revision: Option<String>,
-    /// Whether a volume of it stays when it goes.
-    pub keeps: bool,
-    /// Whether a container that ends is started again, and finds data where the one before has left them.
-    pub resumes: bool,
-    /// Its containers, those of its initialisation first.
+    /// Whether it has a volume that outlives it.
+    pub has_persistent_volume: bool,
+    /// Whether an exited container is restarted and finds its data in a volume.
+    pub restarts_with_data: bool,
+    /// Its containers, init containers first.
     pub containers: Vec<Container>,
 }
 
 /// A container of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
-    /// Its name: the component.
+    /// Its name, which is also the component's name.
     pub name: String,
-    /// Whether it only prepares the pod.
+    /// Whether it is an init container.
     pub init: bool,
     /// Its image.
     pub image: String,
     /// The runtime's id; empty before the first start.
     pub id: String,
-    /// How often the platform started it again in this pod.
+    /// Its restart count in this pod.
     pub restarts: u32,
     /// Whether it is ready.
     pub ready: bool,
-    /// What it does.
+    /// Its current state.
     pub state: State,
-    /// How its former run ended.
+    /// Its previous termination.
     pub last: Option<Terminated>,
-    /// How often it had been restarted before anybody looked.
-    pub before: u32,
+    /// Its restart count when trialnet first observed it.
+    pub initial_restarts: u32,
 }
 
 impl Container {
-    /// Why the container could not start its binary, if that is how it ended.
+    /// Returns why the container could not start its binary, if that is why it exited.
     #[must_use]
     pub fn missing_binary(&self) -> Option<&str> {
         let ended = match &self.state {
@@ -151,110 +152,110 @@ impl Container {
     }
 }
 
-/// The id of a container without the name of its runtime.
-pub(super) fn bare(id: &str) -> &str {
+/// Strips the runtime prefix from a container ID.
+pub(super) fn strip_runtime_prefix(id: &str) -> &str {
     id.rsplit('/').next().unwrap_or(id)
 }
 
-/// What a container does.
+/// The state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It is not started, or not again.
+    /// Waiting to start or restart.
     Waiting {
         /// For example `ContainerCreating`; empty where none is given.
         reason: String,
-        /// In words.
+        /// The kubelet's message.
         message: String,
     },
-    /// It runs.
+    /// Running.
     Running {
-        /// Since when, as the cluster says.
+        /// The start time, as the cluster reports it.
         since: Option<Timestamp>,
     },
-    /// It has ended.
+    /// Exited.
     Terminated(Terminated),
 }
 
-/// How a container ended.
+/// The details of a container's termination.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terminated {
     /// The runtime's id of the container.
     pub id: String,
     /// The exit code.
     pub code: i32,
-    /// The signal, where the runtime gives it.
+    /// The signal, if the runtime reports it.
     pub signal: Option<i32>,
     /// For example `Error`, `OOMKilled`.
     pub reason: String,
-    /// In words.
+    /// The termination message.
     pub message: String,
 }
 
 /// An event of the namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When this view came to know it first.
-    pub known: Instant,
-    /// Whether it is from before the run.
-    pub past: bool,
-    /// When it happened last, as the cluster says.
+    /// When the watch received it.
+    pub received: Instant,
+    /// Whether it predates the run.
+    pub predates_run: bool,
+    /// The time of its last occurrence, as the cluster reports it.
     pub time: Option<Timestamp>,
     /// Whether it is a warning.
     pub warning: bool,
-    /// The kind of the object that it is about.
+    /// The kind of the involved object.
     pub kind: String,
-    /// Its name.
+    /// The name of the involved object.
     pub name: String,
-    /// Its uid.
+    /// The UID of the involved object.
     pub uid: String,
     /// For example `FailedCreate`.
     pub reason: String,
-    /// In words.
+    /// The event's message.
     pub message: String,
-    /// How often it happened.
+    /// The number of occurrences.
     pub count: i32,
 }
 
-/// What keeps a pod from running.
+/// An error that keeps a pod from running.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// The trouble.
-    pub trouble: Trouble,
-    /// Whose log says more.
-    pub crashed: Option<Crashed>,
+pub struct PodError {
+    /// The error to report.
+    pub error: InfraError,
+    /// The container whose log has details.
+    pub crashed: Option<CrashedContainer>,
 }
 
-/// A container that ended.
+/// A container that exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Crashed {
+pub struct CrashedContainer {
     /// Its pod.
     pub pod: String,
     /// Its name.
     pub container: String,
-    /// Whether it was started again since.
-    pub again: bool,
+    /// Whether it has been restarted since.
+    pub restarted: bool,
 }
 
-impl Pods {
-    /// Watches the pods of a namespace that have the labels (all, if `None`), and all its events. Errors of the watch are tried again
-    /// and stand in the view meanwhile. Has to be called within a tokio runtime.
+impl PodWatcher {
+    /// Watches the pods of a namespace that match `selector` (all, if `None`), and all its events. A failed watch is
+    /// retried, and its error is shown in the view meanwhile. Must be called within a tokio runtime.
     #[must_use]
     pub fn spawn(cluster: &api::Api, namespace: &str, selector: Option<&str>) -> Self {
-        Self::of(cluster, namespace, selector, None)
+        Self::start(cluster, namespace, selector, None)
     }
 
-    /// The same of pods that somebody else made: the seats say which of them are nodes.
+    /// Watches attached pods. `seats` assigns them to nodes.
     #[must_use]
-    pub fn found(cluster: &api::Api, namespace: &str, selector: &str, seats: Seats) -> Self {
-        Self::of(cluster, namespace, Some(selector), Some(seats))
+    pub fn spawn_attached(cluster: &api::Api, namespace: &str, selector: &str, seats: PodBindings) -> Self {
+        Self::start(cluster, namespace, Some(selector), Some(seats))
     }
 
-    fn of(cluster: &api::Api, namespace: &str, selector: Option<&str>, seats: Option<Seats>) -> Self {
-        let empty = View {
+    fn start(cluster: &api::Api, namespace: &str, selector: Option<&str>, seats: Option<PodBindings>) -> Self {
+        let empty = NamespaceView {
             context: cluster.context().map(str::to_owned),
             namespace: namespace.to_owned(),
             seats,
-            ..View::default()
+            ..NamespaceView::default()
         };
         let (sender, view) = watch::channel(empty);
         let watching = tokio::spawn(Box::pin(follow(
@@ -269,18 +270,18 @@ impl Pods {
         }
     }
 
-    /// The pod of this name, if there is one.
+    /// Returns the pod with this name, if any.
     #[must_use]
     pub fn get(&self, pod: &str) -> Option<Pod> {
         self.view.borrow().pods.get(pod).cloned()
     }
 
-    /// Looks at everything at once. `look` must not take long: it holds up the watch.
-    pub fn look<T>(&self, look: impl FnOnce(&View) -> T) -> T {
-        look(&self.view.borrow())
+    /// Calls the closure with a consistent view. It must return quickly, because it blocks the watch.
+    pub fn with_view<T>(&self, read: impl FnOnce(&NamespaceView) -> T) -> T {
+        read(&self.view.borrow())
     }
 
-    /// Waits until something has changed since the last call on this copy.
+    /// Waits until the view has changed since the last call on this clone.
     ///
     /// Cancel safe.
     pub async fn changed(&mut self) {
@@ -290,113 +291,119 @@ impl Pods {
         }
     }
 
-    /// Waits until `condition` gives `Ok`. It is looked at after every change, and every half second.
+    /// Waits until `condition` returns `Ok`. Evaluates it after every change and every half second.
     ///
     /// # Errors
-    /// What `condition` saw last when the limit ran out.
-    pub async fn until<T>(
+    /// The last error of `condition`, once `limit` has elapsed.
+    pub async fn wait_until<T>(
         &self,
         limit: Duration,
-        mut condition: impl FnMut(&View) -> Result<T, String>,
+        mut condition: impl FnMut(&NamespaceView) -> Result<T, String>,
     ) -> Result<T, String> {
         let mut view = self.view.clone();
         let deadline = Instant::now() + limit;
         loop {
-            let (seen, broken) = {
+            let (observed, broken) = {
                 let view = view.borrow_and_update();
                 match condition(&view) {
                     Ok(value) => return Ok(value),
-                    Err(seen) => (seen, view.broken.clone()),
+                    Err(observed) => (observed, view.watch_error.clone()),
                 }
             };
             let now = Instant::now();
             if now >= deadline {
-                let broken = broken.map(|why| format!("; the watch does not work: {why}"));
+                let broken = broken.map(|why| format!("; the watch is failing: {why}"));
                 let limit = Ms::from(limit);
-                return Err(format!("{seen} (after {limit}{})", broken.unwrap_or_default()));
+                return Err(format!("{observed} (after {limit}{})", broken.unwrap_or_default()));
             }
-            let next = deadline.min(now + LOOK);
+            let next = deadline.min(now + POLL_INTERVAL);
             if let Ok(Err(_)) = timeout_at(next, view.changed()).await {
                 sleep_until(next).await;
             }
         }
     }
 
-    /// What keeps one of these nodes from running, if anything does: see [`View::trouble`]. Of a container that crashed the last lines
-    /// are fetched.
-    pub async fn trouble<'a>(&self, client: &Client, nodes: impl IntoIterator<Item = &'a NodeName>) -> Option<Trouble> {
-        let Found { mut trouble, crashed } = self.look(|view| view.trouble(nodes, Instant::now()))?;
+    /// Returns the first error that keeps one of these nodes from running; see [`NamespaceView::diagnose_nodes`]. Adds
+    /// the last log lines of a crashed container.
+    pub async fn diagnose_nodes<'a>(
+        &self,
+        client: &Client,
+        nodes: impl IntoIterator<Item = &'a NodeName>,
+    ) -> Option<InfraError> {
+        let PodError { mut error, crashed } = self.with_view(|view| view.diagnose_nodes(nodes, Instant::now()))?;
         if let Some(crashed) = crashed {
-            let namespace = self.look(|view| view.namespace.clone());
-            trouble.seen += &logs::exit_log(client, &namespace, &crashed).await.explanation();
+            let namespace = self.with_view(|view| view.namespace.clone());
+            error.seen += &logs::exit_log(client, &namespace, &crashed).await.explanation();
         }
-        Some(trouble)
+        Some(error)
     }
 }
 
-impl View {
-    /// What keeps one of these nodes (no fault may be on them) from running, the first that is found: the pod of a node has its
-    /// label or is called after its StatefulSet.
+impl NamespaceView {
+    /// Returns the first error that keeps one of these nodes from running. The nodes must have no active fault. A
+    /// node's pod is found by its label or by its StatefulSet's name.
     #[must_use]
-    pub fn trouble<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeName>, now: Instant) -> Option<Found> {
+    pub fn diagnose_nodes<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeName>, now: Instant) -> Option<PodError> {
         nodes.into_iter().find_map(|node| {
             let pod = self.pod_of(node);
             let (mut found, kind, name) = match pod {
-                Some(pod) => (self.verdict(pod, now)?, "pod", &pod.name),
-                None => (self.refusal(node, now)?, "statefulset", node),
+                Some(pod) => (self.diagnose_pod(pod, now)?, "pod", &pod.name),
+                None => (self.creation_error(node, now)?, "statefulset", node),
             };
-            // The run ends for it, and its own namespace goes.
+            // This error ends the run and its namespace is deleted, so point to the saved copies.
             if self.seats.is_none() {
-                let seen = &mut found.trouble.seen;
-                *seen = format!("{seen}; the run folder keeps objects/{kind}.{name}.yaml and events.jsonl");
+                let observed = &mut found.error.seen;
+                *observed = format!("{observed}; see objects/{kind}.{name}.yaml and events.jsonl in the run directory");
             }
             Some(found)
         })
     }
 
-    /// What keeps a pod from running, and where to look further: see [`verdict`].
+    /// Returns the error that keeps a pod from running, with a kubectl hint; see [`diagnose_pod`].
     #[must_use]
-    pub fn verdict(&self, pod: &Pod, now: Instant) -> Option<Found> {
-        let found = verdict(pod, &self.events, now)?;
-        Some(self.further(found, &format!("describe pod {}", pod.name)))
+    pub fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
+        let found = diagnose_pod(pod, &self.events, now)?;
+        Some(self.with_kubectl_hint(found, &format!("describe pod {}", pod.name)))
     }
 
-    fn refusal(&self, node: &str, now: Instant) -> Option<Found> {
-        let found = refusal(node, &self.events, now)?;
-        Some(self.further(found, &format!("describe statefulset {node}")))
+    fn creation_error(&self, node: &str, now: Instant) -> Option<PodError> {
+        let found = creation_error(node, &self.events, now)?;
+        Some(self.with_kubectl_hint(found, &format!("describe statefulset {node}")))
     }
 
-    fn further(&self, mut found: Found, what: &str) -> Found {
-        let look = api::kubectl(self.context.as_deref(), Some(&self.namespace), what);
-        found.trouble.seen = format!("{}; look further: {look}", found.trouble.seen);
+    fn with_kubectl_hint(&self, mut found: PodError, what: &str) -> PodError {
+        let command = api::kubectl(self.context.as_deref(), Some(&self.namespace), what);
+        found.error.seen = format!("{}; for details, run: {command}", found.error.seen);
         found
     }
 
-    /// The first eviction of a pod of the run by its kubelet, which evicts under disk or memory pressure. The event
-    /// outlives the pod, and evictions through the API (`kill`, `drain`) do not cause it.
+    /// Returns the first eviction of a pod of the run by its kubelet, which evicts under disk or memory pressure. The
+    /// event outlives the pod, and evictions through the API (`kill`, `drain`) do not cause it.
     #[must_use]
-    pub fn eviction(&self) -> Option<Trouble> {
+    pub fn eviction(&self) -> Option<InfraError> {
         let mut evictions = self.events.iter().filter(|event| event.reason == "Evicted");
         evictions.find_map(|event| {
-            let pod = self.ours().find(|pod| pod.uid == event.uid);
-            (!event.past && event.kind == "Pod" && (pod.is_some() || self.seats.is_none())).then(|| Trouble {
-                node: pod.and_then(|pod| pod.node.clone()),
-                ..trouble(
-                    EVICTED,
-                    "enough disk space and memory for the pod",
-                    format!("the kubelet evicted pod {}: {}", event.name, event.message.trim()),
-                )
+            let pod = self.run_pods().find(|pod| pod.uid == event.uid);
+            (!event.predates_run && event.kind == "Pod" && (pod.is_some() || self.seats.is_none())).then(|| {
+                InfraError {
+                    node: pod.and_then(|pod| pod.node.clone()),
+                    ..infra_error(
+                        EVICTED,
+                        "enough disk space and memory for the pod",
+                        format!("the kubelet evicted pod {}: {}", event.name, event.message.trim()),
+                    )
+                }
             })
         })
     }
 
-    /// The pods of the run: in a namespace of somebody else there may be others.
-    pub fn ours(&self) -> impl Iterator<Item = &Pod> {
+    /// Returns the pods of the run. A namespace with attached pods may also contain others.
+    pub fn run_pods(&self) -> impl Iterator<Item = &Pod> {
         let ours = |pod: &&Pod| self.seats.is_none() || pod.node.is_some();
         self.pods.values().filter(ours)
     }
 
-    /// The pod of a node.
+    /// Returns the pod of a node.
     #[must_use]
     pub fn pod_of(&self, node: &str) -> Option<&Pod> {
         if let Some(seats) = &self.seats {
@@ -409,7 +416,7 @@ impl View {
 
     fn apply(&mut self, pod: v1::Pod) {
         let name = pod.metadata.name.clone().unwrap_or_default();
-        let pod = read(pod, self.pods.get(&name));
+        let pod = convert_pod(pod, self.pods.get(&name));
         self.pods.insert(name, pod);
     }
 
@@ -419,23 +426,23 @@ impl View {
         if self.pods.get(name).is_some_and(same) {
             self.pods.remove(name);
         }
-        if self.gone.len() < GONE {
-            self.gone.push(Arc::new(pod));
+        if self.deleted_pods.len() < MAX_DELETED_PODS {
+            self.deleted_pods.push(Arc::new(pod));
         }
     }
 
-    fn seat(&mut self) {
+    fn assign_attached_pods(&mut self) {
         if let Some(seats) = &mut self.seats {
-            // Until all are read it is not known who is gone.
+            // Deleted pods cannot be identified until the initial list is complete.
             if self.synced {
-                seats.settle(&self.pods);
+                seats.rebind(&self.pods);
             }
-            seats.name(&mut self.pods);
+            seats.assign_nodes(&mut self.pods);
         }
     }
 
-    fn note(&mut self, event: Event) {
-        if self.events.len() >= EVENTS {
+    fn push_event(&mut self, event: Event) {
+        if self.events.len() >= MAX_EVENTS {
             self.events.pop_front();
             self.dropped += 1;
         }
@@ -443,98 +450,104 @@ impl View {
     }
 }
 
-/// What pods of nodes still wait for, in words.
+/// Describes what the nodes' pods are still waiting for.
 #[must_use]
-pub fn waits_for(view: &View) -> String {
+pub fn describe_pending(view: &NamespaceView) -> String {
     let of_pod = |pod: &Pod| {
         let node = pod.node.as_ref()?;
-        let unplaced = pod.unschedulable.as_ref().map(|(_, words)| words.clone());
+        let unplaced = pod.unschedulable.as_ref().map(|(_, message)| message.clone());
         let waits = || {
             let state = |container: &Container| match &container.state {
                 State::Waiting { reason, .. } if reason.is_empty() => {
-                    Some(format!("{} is not started", container.name))
+                    Some(format!("{} has not started", container.name))
                 }
                 State::Waiting { reason, .. } => Some(format!("{} is in {reason}", container.name)),
-                State::Running { .. } if container.init => Some(format!("{} runs", container.name)),
+                State::Running { .. } if container.init => Some(format!("{} is running", container.name)),
                 _ => None,
             };
             pod.containers.iter().find_map(state)
         };
-        // A pod that is on no machine yet has no containers.
+        // An unscheduled pod has no containers yet.
         let placed = pod.host.as_ref().map(|_| waits());
         Some(format!(
             "{node}: {}",
-            unplaced.or(placed.unwrap_or_else(|| Some("on no machine yet".to_owned())))?
+            unplaced.or(placed.unwrap_or_else(|| Some("not scheduled yet".to_owned())))?
         ))
     };
     let waiting: Vec<String> = view.pods.values().filter_map(of_pod).collect();
     match waiting.as_slice() {
-        [] if view.pods.is_empty() => "there is no pod yet".to_owned(),
-        [] => "every container runs, and not every supervisor has answered".to_owned(),
+        [] if view.pods.is_empty() => "no pod exists yet".to_owned(),
+        [] => "all containers are running, but not all supervisors have responded".to_owned(),
         waiting => waiting.join(", "),
     }
 }
 
-/// How long a pod may wait of which the scheduler says this.
-fn patience(message: &str) -> Duration {
+/// Returns how long a pod with this scheduler message may stay unschedulable.
+fn scheduling_timeout(message: &str) -> Duration {
     match message.contains("unbound immediate PersistentVolumeClaims") {
-        true => UNBOUND,
-        false => UNSCHEDULABLE,
+        true => UNBOUND_CLAIM_TIMEOUT,
+        false => UNSCHEDULABLE_TIMEOUT,
     }
 }
 
-/// What keeps a pod from running, if anything does and waiting will not help.
+/// Returns the error that keeps a pod from running, if waiting will not resolve it.
 #[must_use]
-pub fn verdict<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<Found> {
+pub fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<PodError> {
     if pod.deleting {
         return None;
     }
     if let Some((reason, message)) = &pod.reason {
-        let seen = format!("{reason}: {message}");
-        return Some(pod.trouble(EVICTED, "a pod that the cluster lets run", &seen));
+        let observed = format!("{reason}: {message}");
+        return Some(pod.error(EVICTED, "a pod that is not evicted", &observed));
     }
-    if let Some(found) = pod.containers.iter().find_map(|container| crashed(pod, container)) {
+    if let Some(found) = pod
+        .containers
+        .iter()
+        .find_map(|container| diagnose_container(pod, container))
+    {
         return Some(found);
     }
     if let Some((since, message)) = &pod.unschedulable
-        && (now.saturating_duration_since(*since) >= patience(message) || never_fits(message))
+        && (now.saturating_duration_since(*since) >= scheduling_timeout(message) || never_fits(message))
     {
-        let wanted = "a machine of the cluster with room for the pod";
-        return Some(pod.trouble("infra/unschedulable", wanted, message));
+        let expected = "a cluster node with enough capacity for the pod";
+        return Some(pod.error("infra/unschedulable", expected, message));
     }
-    if pod.started() {
+    if pod.has_started() {
         return None;
     }
     let claim = format!("-{}", pod.name);
     let stuck = |event: &&Event| {
         let own = event.uid == pod.uid || event.kind == "PersistentVolumeClaim" && event.name.ends_with(&claim);
-        // The API server has not heard yet that the pod is on this machine: the kubelet asks again.
-        let early = event.message.contains("no relationship found between node") || is_slow(&event.message);
-        let stuck = match tries(&event.reason) {
+        // The API server does not know yet that the pod is on this cluster node. The kubelet retries.
+        let early = event.message.contains("no relationship found between node") || is_transient(&event.message);
+        let stuck = match failure_threshold(&event.reason) {
             Some(tries) => event.count >= tries,
-            None => now.saturating_duration_since(event.known) >= STUCK,
+            None => now.saturating_duration_since(event.received) >= STUCK_TIMEOUT,
         };
-        own && event.warning && !event.past && !early && stuck
+        own && event.warning && !event.predates_run && !early && stuck
     };
     events.into_iter().filter(stuck).find_map(|event| {
-        let (code, wanted) = match event.reason.as_str() {
+        let (code, expected) = match event.reason.as_str() {
             "FailedMount" | "FailedAttachVolume" | "ProvisioningFailed" | "VolumeFailedDelete" | "FailedBinding" => {
-                ("infra/volume", "the pod's volumes mounted")
+                ("infra/volume", "the pod's volumes are mounted")
             }
             "FailedCreatePodSandBox" | "NetworkNotReady" => ("infra/container", "a sandbox for the pod"),
-            // Of a pod whose init container is through, the state says so only when the kubelet looks again, up to 15 s later.
+            // Once the init container has finished, the pod's status shows this only at the kubelet's next sync, up to
+            // 15 s later.
             "Failed" if event.message.starts_with("Failed to pull image") => ("infra/image", "the pod's images"),
             "ErrImageNeverPull" => ("infra/image", "the pod's images"),
             _ => return None,
         };
-        Some(pod.trouble(code, wanted, &format!("{}: {}", event.reason, event.message)))
+        Some(pod.error(code, expected, &format!("{}: {}", event.reason, event.message)))
     })
 }
 
-/// How often a thing that the kubelet tries again has to fail before it is stuck. A busy kubelet fails once or twice and then succeeds,
-/// for example when its cache has not heard of the pod's Secret yet ("failed to sync secret cache"). It tries to mount after 0.5, 1, 2,
-/// 4 … s, so the fifth failure is at least 7.5 s after the first; a sandbox it tries about every 10 s.
-fn tries(reason: &str) -> Option<i32> {
+/// Returns how many failures with this reason mean that the pod is stuck. A busy kubelet fails once or twice and then
+/// succeeds, for example while its cache lacks the pod's Secret ("failed to sync secret cache"). It retries mounts
+/// after 0.5, 1, 2, 4 … s, so the fifth failure is at least 7.5 s after the first. It retries a sandbox about every 10
+/// s.
+fn failure_threshold(reason: &str) -> Option<i32> {
     match reason {
         "FailedMount" | "FailedAttachVolume" => Some(5),
         "FailedCreatePodSandBox" => Some(2),
@@ -542,69 +555,71 @@ fn tries(reason: &str) -> Option<i32> {
     }
 }
 
-/// Why the pod of a node is not even made, if the cluster refuses it.
+/// Returns an error if the cluster refuses to create a node's pod.
 #[must_use]
-pub fn refusal<'a>(node: &str, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<Found> {
+pub fn creation_error<'a>(node: &str, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<PodError> {
     let mut refused = events.into_iter().filter(|event| {
-        let made_by = event.kind == "StatefulSet" && event.name == node;
-        made_by && event.warning && !event.past && event.reason == "FailedCreate"
+        let is_own = event.kind == "StatefulSet" && event.name == node;
+        is_own && event.warning && !event.predates_run && event.reason == "FailedCreate"
     });
     refused.find_map(|event| {
         let message = event.message.as_str();
         let code = if message.contains("exceeded quota") || message.contains("must specify") {
             "infra/quota"
-        // A quota or a service account that is not there yet will be: the StatefulSet tries again.
-        } else if message.contains("violates PodSecurity") || now.saturating_duration_since(event.known) >= STUCK {
+        // A quota or service account that is not ready yet is transient: the StatefulSet retries.
+        } else if message.contains("violates PodSecurity")
+            || now.saturating_duration_since(event.received) >= STUCK_TIMEOUT
+        {
             "infra/pod-refused"
         } else {
             return None;
         };
-        Some(Found {
-            trouble: node_trouble(code, node, "a pod for the node", message),
+        Some(PodError {
+            error: node_infra_error(code, node, "a pod for the node", message),
             crashed: None,
         })
     })
 }
 
-/// What is wrong with a container, as the kubelet says.
-fn crashed(pod: &Pod, container: &Container) -> Option<Found> {
+/// Returns the error of a container, based on the kubelet's status.
+fn diagnose_container(pod: &Pod, container: &Container) -> Option<PodError> {
     let Container { name, image, .. } = container;
     let (reason, message) = match &container.state {
         State::Waiting { reason, message } => (reason.as_str(), message.as_str()),
         State::Terminated(_) | State::Running { .. } => ("", ""),
     };
-    let (code, wanted) = match reason {
+    let (code, expected) = match reason {
         "ErrImagePull"
         | "ImagePullBackOff"
         | "ErrImageNeverPull"
         | "InvalidImageName"
         | "ImageInspectError"
         | "RegistryUnavailable"
-        | "SignatureValidationFailed" => ("infra/image", format!("the image {image} of the component {name}")),
+        | "SignatureValidationFailed" => ("infra/image", format!("image {image} for component {name}")),
         "CreateContainerConfigError"
         | "CreateContainerError"
         | "RunContainerError"
         | "PreCreateHookError"
         | "PreStartHookError"
-        | "PostStartHookError" => ("infra/container", format!("a container for the component {name}")),
-        _ => return crash_loop(pod, container, reason),
+        | "PostStartHookError" => ("infra/container", format!("a container for component {name}")),
+        _ => return diagnose_exit(pod, container, reason),
     };
-    if is_slow(message) {
+    if is_transient(message) {
         return None;
     }
-    let seen = format!(
+    let observed = format!(
         "{reason}: {}",
         if message.is_empty() { "no reason given" } else { message }
     );
-    Some(pod.trouble(code, &wanted, &seen))
+    Some(pod.error(code, &expected, &observed))
 }
 
-/// A container that ends again and again, or for want of memory.
-fn crash_loop(pod: &Pod, container: &Container, reason: &str) -> Option<Found> {
+/// Returns the error of a container that exits repeatedly, cannot start or was OOM-killed.
+fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodError> {
     let Container { name, .. } = container;
     if let Some(reason) = container.missing_binary() {
         let expected = format!("a binary to run in the image {}", container.image);
-        return Some(pod.trouble("infra/program-missing", &expected, reason));
+        return Some(pod.error("infra/program-missing", &expected, reason));
     }
     let (ended, over) = match &container.state {
         State::Terminated(ended) => (Some(ended), true),
@@ -615,43 +630,48 @@ fn crash_loop(pod: &Pod, container: &Container, reason: &str) -> Option<Found> {
     if container.init && ended.code == 0 {
         return None;
     }
-    let times = container.restarts.saturating_sub(container.before)
+    let times = container.restarts.saturating_sub(container.initial_restarts)
         + u32::from(matches!(container.state, State::Terminated(_)));
-    // It never ran: the program is not there, or may not be run.
+    // It never ran: the binary is missing or not executable.
     if over && matches!(ended.reason.as_str(), "StartError" | "ContainerCannotRun") {
-        if is_slow(&ended.message) {
+        if is_transient(&ended.message) {
             return None;
         }
-        return Some(pod.trouble(
+        return Some(pod.error(
             "infra/container",
-            &format!("a container for the component {name}"),
-            &ended.words(),
+            &format!("a container for component {name}"),
+            &ended.describe(),
         ));
     }
     let mut found = if ended.reason == "OOMKilled" {
-        let seen = format!("{} was ended by the kernel: OOMKilled, {}", name, ended.words());
-        pod.trouble(
+        let observed = format!("{} was killed by the kernel: OOMKilled, {}", name, ended.describe());
+        pod.error(
             "infra/out-of-memory",
-            &format!("memory for the component {name}"),
-            &seen,
+            &format!("enough memory for component {name}"),
+            &observed,
         )
-    } else if over && (reason == "CrashLoopBackOff" || times >= 2 || container.init && times >= 1 && !pod.started()) {
-        let seen = format!("{name} ended {}: {}", times_words(times), ended.words());
-        pod.trouble("infra/crash-loop", &format!("the component {name} running"), &seen)
+    } else if over && (reason == "CrashLoopBackOff" || times >= 2 || container.init && times >= 1 && !pod.has_started())
+    {
+        let observed = format!("{name} exited {}: {}", describe_exit_count(times), ended.describe());
+        pod.error(
+            "infra/crash-loop",
+            &format!("component {name} keeps running"),
+            &observed,
+        )
     } else {
         return None;
     };
-    found.crashed = Some(Crashed {
+    found.crashed = Some(CrashedContainer {
         pod: pod.name.clone(),
         container: name.clone(),
-        again: !over,
+        restarted: !over,
     });
     Some(found)
 }
 
-/// Whether the kubelet has only lost its patience with a busy container runtime or API server, and tries again. What it had asked for may still come to be,
-/// so that the next try finds the name taken.
-fn is_slow(message: &str) -> bool {
+/// Returns whether the kubelet only timed out on a busy container runtime or API server, and will retry. The timed-out
+/// request may still complete, so the retry can find the name reserved.
+fn is_transient(message: &str) -> bool {
     [
         "context deadline exceeded",
         "DeadlineExceeded",
@@ -660,17 +680,17 @@ fn is_slow(message: &str) -> bool {
         "is reserved for",
     ]
     .iter()
-    .any(|words| message.contains(words))
+    .any(|pattern| message.contains(pattern))
 }
 
-fn times_words(times: u32) -> String {
+fn describe_exit_count(times: u32) -> String {
     match times {
-        0 | 1 => "by itself".to_owned(),
-        _ => format!("by itself {times} times"),
+        0 | 1 => "unexpectedly".to_owned(),
+        _ => format!("unexpectedly {times} times"),
     }
 }
 
-/// Whether the scheduler says that no machine of the cluster can take the pod, whatever leaves.
+/// Returns whether the scheduler reports that no cluster node matches the pod, regardless of free capacity.
 fn never_fits(message: &str) -> bool {
     let Some((_, rest)) = message.split_once("0/") else {
         return false;
@@ -685,40 +705,40 @@ fn never_fits(message: &str) -> bool {
 }
 
 impl Pod {
-    /// Whether each of its containers runs or has run.
+    /// Returns whether every non-init container is running or has run.
     #[must_use]
-    pub fn started(&self) -> bool {
+    pub fn has_started(&self) -> bool {
         let mut proper = self.containers.iter().filter(|container| !container.init).peekable();
         proper.peek().is_some() && proper.all(|container| !container.id.is_empty())
     }
 
-    /// Whether it is there to stay and each of its containers runs.
+    /// Returns whether the pod is not being deleted and every non-init container is running.
     #[must_use]
-    pub fn running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         let mut proper = self.containers.iter().filter(|container| !container.init).peekable();
         let runs = |container: &Container| matches!(container.state, State::Running { .. });
         !self.deleting && proper.peek().is_some() && proper.all(runs)
     }
 
-    /// The container of this name.
+    /// Returns the container with this name.
     #[must_use]
     pub fn container(&self, name: &str) -> Option<&Container> {
         self.containers.iter().find(|container| container.name == name)
     }
 
-    fn trouble(&self, code: &str, expected: &str, seen: &str) -> Found {
+    fn error(&self, code: &str, expected: &str, observed: &str) -> PodError {
         let Self { name, node, .. } = self;
-        let trouble = match node {
-            Some(node) => node_trouble(code, node, format!("{expected} of {node}"), seen),
-            None => trouble(code, format!("{expected} of the pod {name}"), seen),
+        let error = match node {
+            Some(node) => node_infra_error(code, node, format!("{expected} (node {node})"), observed),
+            None => infra_error(code, format!("{expected} (pod {name})"), observed),
         };
-        Found { trouble, crashed: None }
+        PodError { error, crashed: None }
     }
 }
 
 impl Terminated {
-    /// How it ended, in words.
-    pub(super) fn words(&self) -> String {
+    /// Describes the termination for a message.
+    pub(super) fn describe(&self) -> String {
         let Self {
             code,
             signal,
@@ -726,27 +746,29 @@ impl Terminated {
             message,
             ..
         } = self;
-        let mut words = format!("exit code {code}");
+        let mut text = format!("exit code {code}");
         if let Some(signal) = signal {
-            words = format!("signal {signal}, {words}");
+            text = format!("signal {signal}, {text}");
         }
         for more in [reason, message] {
             if !more.is_empty() {
-                words = format!("{words}, {}", more.trim());
+                text = format!("{text}, {}", more.trim());
             }
         }
-        words
+        text
     }
 }
 
-/// From the API's types to what is of use here.
-pub(super) fn read(pod: v1::Pod, before: Option<&Pod>) -> Pod {
+/// Converts an API pod. `before` is the previous state of the pod with that name.
+pub(super) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     let v1::Pod { metadata, spec, status } = pod;
     let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
     let labels = metadata.labels.unwrap_or_default();
     let mut owners = metadata.owner_references.unwrap_or_default().into_iter();
     let owner = owners.find(|owner| owner.controller == Some(true));
-    let maker = owner.as_ref().map(|owner| maker(&owner.kind, &owner.name, &labels));
+    let workload = owner
+        .as_ref()
+        .map(|owner| workload_name(&owner.kind, &owner.name, &labels));
     let owner = owner.map(|owner| owner.uid);
     let uid = metadata.uid.unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
@@ -805,7 +827,7 @@ pub(super) fn read(pod: v1::Pod, before: Option<&Pod>) -> Pod {
         uid,
         node: labels.get(NODE).cloned(),
         owner,
-        maker,
+        workload,
         host: spec.node_name,
         phase: status.phase.unwrap_or_default(),
         ip: status.pod_ip,
@@ -816,15 +838,15 @@ pub(super) fn read(pod: v1::Pod, before: Option<&Pod>) -> Pod {
         unschedulable,
         revision: labels.get("controller-revision-hash").cloned(),
         labels,
-        keeps,
-        resumes,
+        has_persistent_volume: keeps,
+        restarts_with_data: resumes,
         containers,
     }
 }
 
-/// A Deployment calls each of its ReplicaSets after itself and a hash of the template, which it also writes on the pods; that saves the right to
-/// read ReplicaSets.
-fn maker(kind: &str, name: &str, labels: &BTreeMap<String, String>) -> String {
+/// Returns the workload of a pod with this owner, as `Kind/name`. A ReplicaSet is named after its Deployment plus the
+/// `pod-template-hash` label, so no permission to read ReplicaSets is needed.
+fn workload_name(kind: &str, name: &str, labels: &BTreeMap<String, String>) -> String {
     let hash = labels.get("pod-template-hash").filter(|_| kind == "ReplicaSet");
     let deployment = hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));
     match deployment {
@@ -849,7 +871,7 @@ fn container(spec: v1::Container, statuses: &[v1::ContainerStatus], init: bool) 
         ready: status.ready,
         state: status.state.and_then(state).unwrap_or(creating),
         last: status.last_state.and_then(|state| state.terminated).map(terminated),
-        before: 0,
+        initial_restarts: 0,
     }
 }
 
@@ -892,8 +914,8 @@ fn event(event: v1::Event, begun: Timestamp) -> Event {
     let time = time.or(event.metadata.creation_timestamp.map(|time| time.0));
     let count = event.series.and_then(|series| series.count).or(event.count);
     Event {
-        known: Instant::now(),
-        past: time.is_some_and(|time| time.as_second() + PAST_SECS < begun.as_second()),
+        received: Instant::now(),
+        predates_run: time.is_some_and(|time| time.as_second() + PAST_SECS < begun.as_second()),
         time,
         warning: event.type_.as_deref() == Some("Warning"),
         kind: event.involved_object.kind.unwrap_or_default(),
@@ -905,67 +927,67 @@ fn event(event: v1::Event, begun: Timestamp) -> Event {
     }
 }
 
-async fn follow(client: Client, namespace: String, selector: Option<String>, view: Sender<View>) {
+async fn follow(client: Client, namespace: String, selector: Option<String>, view: Sender<NamespaceView>) {
     let pods = follow_pods(Api::namespaced(client.clone(), &namespace), selector, &view);
     let events = follow_events(Api::namespaced(client, &namespace), &view);
     tokio::join!(pods, events);
 }
 
-async fn follow_pods(pods: Api<v1::Pod>, selector: Option<String>, view: &Sender<View>) {
+async fn follow_pods(pods: Api<v1::Pod>, selector: Option<String>, view: &Sender<NamespaceView>) {
     let config = watcher::Config {
         label_selector: selector,
         ..watcher::Config::default()
     };
-    let mut changes = watcher::watcher(pods, config).backoff(Steps::default()).boxed();
-    // What is listed anew after a watch broke: the pods that it does not name are gone.
+    let mut changes = watcher::watcher(pods, config).backoff(WatchBackoff::default()).boxed();
+    // The names in the current relist. Pods that it does not include were deleted.
     let mut listed = BTreeSet::new();
     while let Some(change) = changes.next().await {
         match change {
             Ok(change) => view.send_modify(|view| pod_changed(view, change, &mut listed)),
             Err(error) => {
-                tracing::debug!("the watch over pods: {error}");
-                view.send_modify(|view| view.broken = Some(error.to_string()));
+                tracing::debug!("pod watch failed: {error}");
+                view.send_modify(|view| view.watch_error = Some(error.to_string()));
             }
         }
     }
 }
 
-async fn follow_events(events: Api<v1::Event>, view: &Sender<View>) {
+async fn follow_events(events: Api<v1::Event>, view: &Sender<NamespaceView>) {
     let begun = Timestamp::now();
     let changes = watcher::watcher(events, watcher::Config::default());
-    let mut changes = changes.backoff(Steps::default()).boxed();
+    let mut changes = changes.backoff(WatchBackoff::default()).boxed();
     let mut known: HashMap<String, String> = HashMap::new();
     while let Some(change) = changes.next().await {
         let new = match change {
             Ok(watcher::Event::Apply(new) | watcher::Event::InitApply(new)) => new,
             Ok(_) => continue,
             Err(error) => {
-                tracing::debug!("the watch over events: {error}");
+                tracing::debug!("event watch failed: {error}");
                 continue;
             }
         };
         let uid = new.metadata.uid.clone().unwrap_or_default();
         let version = new.metadata.resource_version.clone().unwrap_or_default();
-        if known.len() > EVENTS {
+        if known.len() > MAX_EVENTS {
             known.clear();
         }
         if known
             .insert(uid, version.clone())
             .is_none_or(|before| before != version)
         {
-            view.send_modify(|view| view.note(event(new, begun)));
+            view.send_modify(|view| view.push_event(event(new, begun)));
         }
     }
 }
 
-fn pod_changed(view: &mut View, change: watcher::Event<v1::Pod>, listed: &mut BTreeSet<String>) {
+fn pod_changed(view: &mut NamespaceView, change: watcher::Event<v1::Pod>, listed: &mut BTreeSet<String>) {
     match change {
         watcher::Event::Apply(pod) => {
-            view.broken = None;
+            view.watch_error = None;
             view.apply(pod);
         }
         watcher::Event::Delete(pod) => {
-            view.broken = None;
+            view.watch_error = None;
             view.delete(pod);
         }
         watcher::Event::Init => listed.clear(),
@@ -974,25 +996,25 @@ fn pod_changed(view: &mut View, change: watcher::Event<v1::Pod>, listed: &mut BT
             view.apply(pod);
         }
         watcher::Event::InitDone => {
-            view.broken = None;
+            view.watch_error = None;
             view.synced = true;
             view.pods.retain(|name, _| listed.contains(name));
         }
     }
-    view.seat();
+    view.assign_attached_pods();
 }
 
-/// Waits that double.
+/// An exponential backoff.
 #[derive(Debug)]
-struct Steps(Duration);
+struct WatchBackoff(Duration);
 
-impl Default for Steps {
+impl Default for WatchBackoff {
     fn default() -> Self {
         Self(BACKOFF.0)
     }
 }
 
-impl Iterator for Steps {
+impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
@@ -1002,7 +1024,7 @@ impl Iterator for Steps {
     }
 }
 
-impl kube::runtime::utils::Backoff for Steps {
+impl kube::runtime::utils::Backoff for WatchBackoff {
     fn reset(&mut self) {
         self.0 = BACKOFF.0;
     }
@@ -1012,20 +1034,20 @@ impl kube::runtime::utils::Backoff for Steps {
 mod tests {
     use serde_json::json;
 
-    use super::super::mock::{Answer, server};
+    use super::super::mock::{MockResponse, server};
     use super::*;
 
-    /// A pod as the API server gives it, with one container in this state and this many restarts.
+    /// Returns a pod with one container in this state and with this many restarts.
     fn pod(state: serde_json::Value, last: serde_json::Value, restarts: u32) -> Pod {
         let started = restarts > 0 || state.get("running").is_some() || state.get("terminated").is_some();
         let id = if started { "containerd://1" } else { "" };
-        given(json!({ "phase": "Pending", "containerStatuses": [{
+        pod_with_status(json!({ "phase": "Pending", "containerStatuses": [{
             "name": "core", "image": "i", "imageID": "", "ready": false, "restartCount": restarts,
             "containerID": id, "state": state, "lastState": last,
         }] }))
     }
 
-    fn given(status: serde_json::Value) -> Pod {
+    fn pod_with_status(status: serde_json::Value) -> Pod {
         let value = json!({
             "metadata": { "name": "validator-0-0", "namespace": "space", "uid": "u1",
                 "labels": { NODE: "validator-0", "controller-revision-hash": "r2" } },
@@ -1033,13 +1055,13 @@ mod tests {
                 "initContainers": [{ "name": "install", "image": "own:1" }], "nodeName": "worker" },
             "status": status,
         });
-        read(serde_json::from_value(value).unwrap(), None)
+        convert_pod(serde_json::from_value(value).unwrap(), None)
     }
 
     fn warning(reason: &str, message: &str, kind: &str, name: &str, known: Instant) -> Event {
         Event {
-            known,
-            past: false,
+            received: known,
+            predates_run: false,
             time: None,
             warning: true,
             kind: kind.to_owned(),
@@ -1059,30 +1081,30 @@ mod tests {
         json!({ "terminated": { "exitCode": code, "reason": reason, "containerID": "containerd://0" } })
     }
 
-    /// A pod as a list or a watch names it.
+    /// Returns a pod as it appears in a list or watch response.
     fn named(name: &str, version: &str) -> serde_json::Value {
         json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "namespace": "space", "uid": format!("u-{name}"),
             "resourceVersion": version }, "spec": { "containers": [] }, "status": { "phase": "Running" } })
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_that_ends_goes_on_and_one_that_is_too_old_begins_anew() {
+    async fn a_closed_watch_resumes_and_an_expired_one_relists() {
         let list = |version: &str, pods: &[&str]| {
             let items: Vec<_> = pods.iter().map(|name| named(name, version)).collect();
-            Answer::Json(
+            MockResponse::Json(
                 200,
                 json!({ "kind": "PodList", "apiVersion": "v1", "metadata": { "resourceVersion": version }, "items": items }),
             )
         };
         let change = |kind: &str, object: serde_json::Value| json!({ "type": kind, "object": object });
         let (mut lists, mut watches) = (0, 0);
-        let (client, seen) = server(move |asked| {
-            if asked.line() != "GET /api/v1/namespaces/space/pods" {
-                return Answer::Hangs;
+        let (client, log) = server(move |request| {
+            if request.route() != "GET /api/v1/namespaces/space/pods" {
+                return MockResponse::Hangs;
             }
-            if !asked.path.contains("watch=") {
+            if !request.path.contains("watch=") {
                 lists += 1;
-                // What went while nobody watched is not in the second list.
+                // The pod that was deleted between the watches is missing from the second list.
                 return if lists == 1 {
                     list("10", &["a-0", "b-0"])
                 } else {
@@ -1091,18 +1113,18 @@ mod tests {
             }
             watches += 1;
             match watches {
-                1 => Answer::Lines(vec![change("ADDED", named("d-0", "12"))]),
-                2 => Answer::Lines(vec![change("DELETED", named("d-0", "14"))]),
-                3 => Answer::Lines(vec![change(
+                1 => MockResponse::Lines(vec![change("ADDED", named("d-0", "12"))]),
+                2 => MockResponse::Lines(vec![change("DELETED", named("d-0", "14"))]),
+                3 => MockResponse::Lines(vec![change(
                     "ERROR",
                     json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure",
                     "code": 410, "reason": "Expired", "message": "too old resource version" }),
                 )]),
-                _ => Answer::Hangs,
+                _ => MockResponse::Hangs,
             }
         });
-        let pods = Pods::spawn(&api::Api::new(client), "space", None);
-        pods.until(Duration::from_secs(60), |view| {
+        let pods = PodWatcher::spawn(&api::Api::new(client), "space", None);
+        pods.wait_until(Duration::from_secs(60), |view| {
             let there: Vec<&str> = view.pods.keys().map(String::as_str).collect();
             if there == ["b-0", "c-0"] {
                 Ok(())
@@ -1112,16 +1134,16 @@ mod tests {
         })
         .await
         .unwrap();
-        // Each watch went on after the change that was seen last, until that was too old.
-        let asked = seen.lock().unwrap().clone();
-        let of_pods = asked.iter().filter(|asked| asked.path.contains("/pods?"));
-        let versions = of_pods.map(|asked| {
-            let version = asked
+        // Each watch resumed at the last resource version, until that expired.
+        let request = log.lock().unwrap().clone();
+        let of_pods = request.iter().filter(|request| request.path.contains("/pods?"));
+        let versions = of_pods.map(|request| {
+            let version = request
                 .path
                 .split("&resourceVersion=")
                 .nth(1)
                 .map(|rest| rest.split('&').next().unwrap().to_owned());
-            if asked.path.contains("watch=") {
+            if request.path.contains("watch=") {
                 version.unwrap()
             } else {
                 "list".to_owned()
@@ -1131,11 +1153,11 @@ mod tests {
             versions.collect::<Vec<_>>()[..6],
             ["list", "10", "12", "14", "list", "30"]
         );
-        assert!(pods.look(|view| view.synced && view.broken.is_none()));
+        assert!(pods.with_view(|view| view.synced && view.watch_error.is_none()));
     }
 
     #[test]
-    fn what_keeps_a_container_from_running_has_a_code() {
+    fn container_states_map_to_error_codes() {
         let none = json!({});
         let running = json!({ "running": { "startedAt": "2026-01-01T00:00:00Z" } });
         for (state, last, restarts, code) in [
@@ -1176,52 +1198,52 @@ mod tests {
             (waiting("ContainerCreating"), none.clone(), 0, ""),
             (waiting("PodInitializing"), none.clone(), 0, ""),
             (running.clone(), none.clone(), 0, ""),
-            // One exit may be a step's, and the judge knows of it; a container that runs again is well.
+            // A step may cause a single exit, which the judge handles. A container that runs again is healthy.
             (ended(1, "Error"), none.clone(), 0, ""),
             (running, ended(1, "Error"), 2, ""),
         ] {
             let pod = pod(state.clone(), last, restarts);
-            let found = verdict(&pod, &[], Instant::now());
-            let seen = found.as_ref().map_or("", |found| found.trouble.code.as_str());
-            assert_eq!(seen, code, "{state}");
-            let Some(Found { trouble, crashed }) = found else {
+            let found = diagnose_pod(&pod, &[], Instant::now());
+            let observed = found.as_ref().map_or("", |found| found.error.code.as_str());
+            assert_eq!(observed, code, "{state}");
+            let Some(PodError { error, crashed }) = found else {
                 continue;
             };
-            assert_eq!(trouble.node.as_deref(), Some("validator-0"));
-            assert!(trouble.expected.contains("core"), "{trouble}");
+            assert_eq!(error.node.as_deref(), Some("validator-0"));
+            assert!(error.expected.contains("core"), "{error}");
             let has_log = matches!(code, "infra/crash-loop" | "infra/out-of-memory");
             assert_eq!(crashed.is_some(), has_log, "{state}");
-            assert!(!has_log || trouble.seen.contains("exit code"), "{trouble}");
+            assert!(!has_log || error.seen.contains("exit code"), "{error}");
         }
     }
 
     #[test]
-    fn what_is_found_says_where_to_look_further() {
+    fn pod_errors_include_a_kubectl_hint() {
         let known = Instant::now();
         let quota = warning("FailedCreate", "exceeded quota", "StatefulSet", "validator-1", known);
         let pod = pod(waiting("ErrImagePull"), json!({}), 0);
-        let view = View {
+        let view = NamespaceView {
             context: Some("kind-x".to_owned()),
             namespace: "space".to_owned(),
             pods: BTreeMap::from([(pod.name.clone(), pod)]),
             events: VecDeque::from([quota]),
-            ..View::default()
+            ..NamespaceView::default()
         };
         for (node, object, kept) in [
             ("validator-0", "pod validator-0-0", "pod.validator-0-0"),
             ("validator-1", "statefulset validator-1", "statefulset.validator-1"),
         ] {
-            let seen = view.trouble([&node.to_owned()], known).unwrap().trouble.seen;
-            let look = format!("kubectl --context kind-x -n space describe {object}; ");
+            let observed = view.diagnose_nodes([&node.to_owned()], known).unwrap().error.seen;
+            let command = format!("kubectl --context kind-x -n space describe {object}; ");
             assert!(
-                seen.contains(&look) && seen.contains(&format!("objects/{kept}.yaml")),
-                "{seen}"
+                observed.contains(&command) && observed.contains(&format!("objects/{kept}.yaml")),
+                "{observed}"
             );
         }
     }
 
     #[test]
-    fn a_container_runtime_that_is_slow_is_no_trouble() {
+    fn a_slow_container_runtime_is_not_an_error() {
         for message in [
             "context deadline exceeded",
             "failed to reserve container name \"core_a-0\": name \"core_a-0\" is reserved for \"cafe\"",
@@ -1229,7 +1251,7 @@ mod tests {
         ] {
             let waits = json!({ "waiting": { "reason": "CreateContainerError", "message": message } });
             assert_eq!(
-                verdict(&pod(waits, json!({}), 0), &[], Instant::now()),
+                diagnose_pod(&pod(waits, json!({}), 0), &[], Instant::now()),
                 None,
                 "{message}"
             );
@@ -1243,35 +1265,35 @@ mod tests {
             )];
             events[0].count = 9;
             let waits = pod(waiting("ContainerCreating"), json!({}), 0);
-            assert_eq!(verdict(&waits, &events, known + STUCK), None, "{message}");
+            assert_eq!(diagnose_pod(&waits, &events, known + STUCK_TIMEOUT), None, "{message}");
         }
     }
 
     #[test]
-    fn a_pod_that_is_being_deleted_is_not_in_trouble() {
+    fn a_terminating_pod_has_no_error() {
         let mut pod = pod(waiting("CrashLoopBackOff"), ended(7, "Error"), 3);
-        assert!(verdict(&pod, &[], Instant::now()).is_some());
+        assert!(diagnose_pod(&pod, &[], Instant::now()).is_some());
         pod.deleting = true;
-        assert_eq!(verdict(&pod, &[], Instant::now()), None);
+        assert_eq!(diagnose_pod(&pod, &[], Instant::now()), None);
     }
 
     #[test]
-    fn a_preparing_container_that_fails_is_found_and_one_that_is_done_is_not() {
+    fn only_failed_init_containers_are_reported() {
         let init = |state: serde_json::Value, restarts: u32| {
-            given(json!({ "phase": "Pending", "initContainerStatuses": [{
+            pod_with_status(json!({ "phase": "Pending", "initContainerStatuses": [{
                 "name": "install", "image": "i", "imageID": "", "ready": false, "restartCount": restarts,
                 "containerID": "containerd://9", "state": state, "lastState": {},
             }] }))
         };
-        let found = verdict(&init(ended(1, "Error"), 0), &[], Instant::now()).unwrap();
-        assert_eq!(found.trouble.code, "infra/crash-loop");
+        let found = diagnose_pod(&init(ended(1, "Error"), 0), &[], Instant::now()).unwrap();
+        assert_eq!(found.error.code, "infra/crash-loop");
         assert_eq!(found.crashed.unwrap().container, "install");
-        assert_eq!(verdict(&init(ended(0, "Completed"), 0), &[], Instant::now()), None);
+        assert_eq!(diagnose_pod(&init(ended(0, "Completed"), 0), &[], Instant::now()), None);
     }
 
     #[test]
     fn an_eviction_by_the_kubelet_is_found_after_its_pod_is_gone() {
-        let mut view = View::default();
+        let mut view = NamespaceView::default();
         for (reason, found) in [("Killing", false), ("Evicted", true)] {
             let object = json!({ "metadata": {}, "involvedObject": { "kind": "Pod", "name": "v-0", "uid": "u" },
                 "reason": reason, "message": "The node was low on resource: memory. " });
@@ -1281,7 +1303,7 @@ mod tests {
             ));
             let expected = "the kubelet evicted pod v-0: The node was low on resource: memory.";
             assert_eq!(
-                view.eviction().map(|trouble| trouble.seen).as_deref(),
+                view.eviction().map(|error| error.seen).as_deref(),
                 found.then_some(expected)
             );
         }
@@ -1290,31 +1312,31 @@ mod tests {
     #[test]
     fn evicted_pods_are_found() {
         let status = json!({ "phase": "Failed", "reason": "Evicted", "message": "low on disk" });
-        let found = verdict(&given(status), &[], Instant::now()).unwrap();
-        assert_eq!(found.trouble.code, "infra/evicted");
-        assert!(found.trouble.seen.contains("low on disk"), "{found:?}");
+        let found = diagnose_pod(&pod_with_status(status), &[], Instant::now()).unwrap();
+        assert_eq!(found.error.code, "infra/evicted");
+        assert!(found.error.seen.contains("low on disk"), "{found:?}");
     }
 
     #[test]
-    fn a_pod_without_room_is_given_time_unless_it_can_never_fit() {
+    fn an_unschedulable_pod_gets_time_unless_it_can_never_fit() {
         let status = |message: &str| {
             json!({ "phase": "Pending", "conditions": [{
                 "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
             }] })
         };
-        let full = given(status(
+        let full = pod_with_status(status(
             "0/3 nodes are available: 3 Insufficient cpu. no new claims to deallocate",
         ));
         let now = Instant::now();
-        assert_eq!(verdict(&full, &[], now), None);
-        let found = verdict(&full, &[], now + UNSCHEDULABLE * 2).unwrap();
-        assert_eq!(found.trouble.code, "infra/unschedulable");
-        assert!(found.trouble.seen.contains("Insufficient cpu"), "{found:?}");
-        let unbound = given(status(
+        assert_eq!(diagnose_pod(&full, &[], now), None);
+        let found = diagnose_pod(&full, &[], now + UNSCHEDULABLE_TIMEOUT * 2).unwrap();
+        assert_eq!(found.error.code, "infra/unschedulable");
+        assert!(found.error.seen.contains("Insufficient cpu"), "{found:?}");
+        let unbound = pod_with_status(status(
             "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
         ));
-        assert_eq!(verdict(&unbound, &[], now + UNSCHEDULABLE * 2), None);
-        assert!(verdict(&unbound, &[], now + UNBOUND * 2).is_some());
+        assert_eq!(diagnose_pod(&unbound, &[], now + UNSCHEDULABLE_TIMEOUT * 2), None);
+        assert!(diagnose_pod(&unbound, &[], now + UNBOUND_CLAIM_TIMEOUT * 2).is_some());
         for (message, at_once) in [
             (
                 "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector. preemption: none",
@@ -1331,7 +1353,7 @@ mod tests {
             ("something else", false),
         ] {
             assert_eq!(
-                verdict(&given(status(message)), &[], now).is_some(),
+                diagnose_pod(&pod_with_status(status(message)), &[], now).is_some(),
                 at_once,
                 "{message}"
             );
@@ -1339,13 +1361,13 @@ mod tests {
     }
 
     #[test]
-    fn the_time_without_room_is_counted_in_one_incarnation() {
+    fn unschedulable_time_is_counted_per_pod_uid() {
         let with = |uid: &str, before: Option<&Pod>| {
             let value = json!({
                 "metadata": { "name": "a-0", "uid": uid },
                 "status": { "conditions": [{ "type": "PodScheduled", "status": "False", "reason": "Unschedulable" }] },
             });
-            read(serde_json::from_value(value).unwrap(), before)
+            convert_pod(serde_json::from_value(value).unwrap(), before)
         };
         let mut first = with("1", None);
         let long_ago = Instant::now() - Duration::from_secs(60);
@@ -1355,10 +1377,10 @@ mod tests {
     }
 
     #[test]
-    fn volumes_that_stay_away_are_found_by_their_events() {
+    fn volume_failures_are_detected_from_events() {
         let pod = pod(waiting("ContainerCreating"), json!({}), 0);
         let known = Instant::now();
-        let later = known + STUCK;
+        let later = known + STUCK_TIMEOUT;
         for (reason, kind, name, code) in [
             ("FailedMount", "Pod", "validator-0-0", Some("infra/volume")),
             ("FailedAttachVolume", "Pod", "validator-0-0", Some("infra/volume")),
@@ -1383,29 +1405,37 @@ mod tests {
             ("Unhealthy", "Pod", "validator-0-0", None),
         ] {
             let mut events = [warning(reason, "words", kind, name, known)];
-            assert_eq!(verdict(&pod, &events, known), None, "the kubelet tries again");
-            if let Some(tries) = tries(reason) {
-                assert_eq!(verdict(&pod, &events, later), None, "{reason} happened once, long ago");
+            assert_eq!(diagnose_pod(&pod, &events, known), None, "the kubelet retries");
+            if let Some(tries) = failure_threshold(reason) {
+                assert_eq!(
+                    diagnose_pod(&pod, &events, later),
+                    None,
+                    "{reason} happened once, long ago"
+                );
                 events[0].count = tries;
             }
-            let seen = verdict(&pod, &events, later).map(|found| found.trouble.code);
-            assert_eq!(seen.as_deref(), code, "{reason} of {name}");
+            let observed = diagnose_pod(&pod, &events, later).map(|found| found.error.code);
+            assert_eq!(observed.as_deref(), code, "{reason} of {name}");
             let mut past = events;
-            past[0].past = true;
-            assert_eq!(verdict(&pod, &past, later), None);
+            past[0].predates_run = true;
+            assert_eq!(diagnose_pod(&pod, &past, later), None);
         }
         let mut events = [warning("FailedMount", "words", "Pod", "validator-0-0", known)];
         events[0].count = 9;
         let runs = super::tests::pod(json!({ "running": {} }), json!({}), 0);
-        assert_eq!(verdict(&runs, &events, later), None, "it came after all");
+        assert_eq!(
+            diagnose_pod(&runs, &events, later),
+            None,
+            "the volume was mounted eventually"
+        );
     }
 
     #[test]
-    fn pods_that_are_not_made_have_a_reason() {
+    fn pod_creation_failures_are_classified() {
         let known = Instant::now();
         let refused = |message: &str, node: &str, now: Instant| {
             let events = [warning("FailedCreate", message, "StatefulSet", "validator-0", known)];
-            refusal(node, &events, now).map(|found| found.trouble.code)
+            creation_error(node, &events, now).map(|found| found.error.code)
         };
         let quota = "create Pod validator-0-0 failed error: pods is forbidden: exceeded quota: q, requested: pods=1";
         assert_eq!(refused(quota, "validator-0", known).as_deref(), Some("infra/quota"));
@@ -1418,28 +1448,31 @@ mod tests {
         let soon = "pods is forbidden: status unknown for quota: q";
         assert_eq!(refused(soon, "validator-0", known), None);
         assert_eq!(
-            refused(soon, "validator-0", known + STUCK).as_deref(),
+            refused(soon, "validator-0", known + STUCK_TIMEOUT).as_deref(),
             Some("infra/pod-refused")
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_ends_with_what_was_seen_last() {
-        let (sender, view) = watch::channel(View::default());
-        let pods = Pods {
+    async fn a_timeout_reports_the_last_observation() {
+        let (sender, view) = watch::channel(NamespaceView::default());
+        let pods = PodWatcher {
             view,
             _watching: Arc::new(AbortOnDropHandle::new(tokio::spawn(std::future::pending()))),
         };
-        let two = |view: &View| match view.pods.len() {
+        let two = |view: &NamespaceView| match view.pods.len() {
             2 => Ok("two"),
             some => Err(format!("{some} pods")),
         };
-        let seen = pods.until(Duration::from_secs(3), two).await;
-        assert_eq!(seen.unwrap_err(), "0 pods (after 3s)");
-        sender.send_modify(|view| view.broken = Some("refused".to_owned()));
-        let seen = pods.until(Duration::from_secs(3), two).await;
-        assert_eq!(seen.unwrap_err(), "0 pods (after 3s; the watch does not work: refused)");
-        let task = tokio::spawn(async move { pods.until(Duration::from_secs(3), two).await });
+        let observed = pods.wait_until(Duration::from_secs(3), two).await;
+        assert_eq!(observed.unwrap_err(), "0 pods (after 3s)");
+        sender.send_modify(|view| view.watch_error = Some("refused".to_owned()));
+        let observed = pods.wait_until(Duration::from_secs(3), two).await;
+        assert_eq!(
+            observed.unwrap_err(),
+            "0 pods (after 3s; the watch is failing: refused)"
+        );
+        let task = tokio::spawn(async move { pods.wait_until(Duration::from_secs(3), two).await });
         for name in ["a", "b"] {
             sender.send_modify(|view| {
                 view.pods.insert(name.to_owned(), Pod::default());
@@ -1449,12 +1482,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_list_forgets_what_is_not_in_it() {
+    fn a_relist_drops_missing_pods() {
         let pod = |name: &str, uid: &str| -> v1::Pod {
             serde_json::from_value(json!({ "metadata": { "name": name, "uid": uid } })).unwrap()
         };
-        let (mut view, mut listed) = (View::default(), BTreeSet::new());
-        let mut go = |view: &mut View, change| pod_changed(view, change, &mut listed);
+        let (mut view, mut listed) = (NamespaceView::default(), BTreeSet::new());
+        let mut go = |view: &mut NamespaceView, change| pod_changed(view, change, &mut listed);
         go(&mut view, watcher::Event::Init);
         go(&mut view, watcher::Event::InitApply(pod("a", "1")));
         go(&mut view, watcher::Event::InitApply(pod("b", "1")));

@@ -1,33 +1,33 @@
-//! Addresses of a run on this machine.
+//! Assigns the loopback addresses of a local run.
 //!
-//! On Linux all of 127.0.0.0/8 is this machine, without any set-up. A run holds a slot S of 1 to 126; node i (from 0) is
-//! 127.S.0.(i+1) with the chain's own port numbers, and its link to node j is reached at 127.S.(i+1).(j+1). Elsewhere
-//! everything is at 127.0.0.1 with free ports.
+//! On Linux all of 127.0.0.0/8 is local without any setup. A run claims a slot S from 1 to 126. Node i (from 0) listens
+//! on 127.S.0.(i+1) at the chain's default ports, and its link to node j is at 127.S.(i+1).(j+1). Other systems use
+//! free ports on 127.0.0.1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::protocol::{Ask, Meter, Reply};
-use trialnet_model::error::{Trouble, node_trouble, trouble};
+use trialnet_agent::protocol::{LocalRequest, Reply, ThroughputProbe};
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, NodeAddresses, SOCKETS, Wanted};
+use trialnet_model::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
 
-use super::client::{Client, nonsense};
-use super::{PROMPT, blocking};
+use super::client::{Client, unexpected_reply};
+use super::{REQUEST_TIMEOUT, blocking};
 
-/// How many nodes a slot has addresses for.
-const NODES: usize = 254;
-/// How many slots are tried with the chain's own port numbers before others are taken.
+/// The maximum number of nodes in a slot.
+const MAX_NODES: usize = 254;
+/// How many slots are tried with the chain's default ports before ports may be shifted.
 const SLOTS_TRIED: usize = 3;
-/// Between the port numbers that are tried when one is taken.
+/// The increment between candidate ports when one is in use.
 const PORT_STEP: u16 = 1000;
 
-/// Where a port of a node is.
-pub(super) fn of_port(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, Trouble> {
+/// Returns the socket address of a node's port.
+pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
     let unknown = |what: &str| {
-        node_trouble(
+        node_infra_error(
             "infra/io",
             node,
             format!("{what} that was reserved"),
@@ -39,8 +39,8 @@ pub(super) fn of_port(addresses: &Addresses, node: &str, port: &str) -> Result<S
     Ok(SocketAddr::new(node.ip, *number))
 }
 
-/// The address that other nodes of a slot see as a node's own when it dials them over a link. Nobody listens at it, so that an outgoing
-/// connection never takes a port at which the node wants to listen.
+/// Returns the source address that peers see when a node dials them over a link. Nothing listens on it, so an outgoing
+/// connection never takes a port that the node needs.
 pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
     match node {
         IpAddr::V4(ip) if ip.octets()[1] != 0 => {
@@ -51,7 +51,7 @@ pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
     }
 }
 
-/// Where probes of a slot come from, so that they are not taken for the nodes' own connections.
+/// Returns the source address of a slot's probes, which distinguishes them from the nodes' connections.
 pub(super) fn probe_source(link: SocketAddr) -> Option<IpAddr> {
     match link.ip() {
         IpAddr::V4(ip) if ip.octets()[1] != 0 => Some(IpAddr::V4(Ipv4Addr::new(127, ip.octets()[1], 0, 255))),
@@ -59,12 +59,12 @@ pub(super) fn probe_source(link: SocketAddr) -> Option<IpAddr> {
     }
 }
 
-/// Who measures the links of a slot: at addresses that no node, link or probe has.
-pub(super) fn meter(link: SocketAddr) -> Option<Meter> {
+/// Returns the addresses for measuring a slot's links. No node, link or probe uses them.
+pub(super) fn meter(link: SocketAddr) -> Option<ThroughputProbe> {
     match link.ip() {
         IpAddr::V4(ip) if ip.octets()[1] != 0 => {
             let at = |last| IpAddr::V4(Ipv4Addr::new(127, ip.octets()[1], 255, last));
-            Some(Meter {
+            Some(ThroughputProbe {
                 from: at(255),
                 to: at(0),
             })
@@ -73,91 +73,100 @@ pub(super) fn meter(link: SocketAddr) -> Option<Meter> {
     }
 }
 
-/// Chooses addresses that are free.
+/// Chooses free addresses.
 pub(super) async fn choose(
-    guard: &Client,
+    supervisor: &Client,
     homes: &Path,
-    wanted: &[Wanted],
+    node_requests: &[NodeRequest],
     links: &[LinkId],
-) -> Result<Addresses, Trouble> {
-    check(wanted, links)?;
+) -> Result<Addresses, InfraError> {
+    validate(node_requests, links)?;
     let mut except = Vec::new();
     loop {
-        let ask = Ask::Claim { except: except.clone() };
-        let slot = match guard.ask(ask, PROMPT).await? {
+        let request = LocalRequest::Claim { except: except.clone() };
+        let slot = match supervisor.request(request, REQUEST_TIMEOUT).await? {
             Reply::Slot(slot) => slot,
-            other => return Err(nonsense(&other)),
+            other => return Err(unexpected_reply(&other)),
         };
         let Some(slot) = slot else {
             if cfg!(target_os = "linux") {
-                return Err(trouble(
+                return Err(infra_error(
                     "infra/no-addresses",
                     "a free slot of loopback addresses",
                     format!(
-                        "none of 126 is: too many runs side by side, or ports are taken in {} of them",
+                        "none of the 126 slots is available: too many concurrent runs, or ports in use ({} slots)",
                         except.len()
                     ),
                 ));
             }
-            let (homes, wanted, links) = (homes.to_path_buf(), wanted.to_vec(), links.to_vec());
-            return blocking(move || on_free_ports(&homes, &wanted, &links).map_err(|error| taken(&error))).await;
+            let (homes, node_requests, links) = (homes.to_path_buf(), node_requests.to_vec(), links.to_vec());
+            return blocking(move || {
+                on_free_ports(&homes, &node_requests, &links).map_err(|error| port_in_use_error(&error))
+            })
+            .await;
         };
         let may_shift = except.len() + 1 >= SLOTS_TRIED;
-        let (home, want, over) = (homes.to_path_buf(), wanted.to_vec(), links.to_vec());
+        let (home, want, over) = (homes.to_path_buf(), node_requests.to_vec(), links.to_vec());
         let chosen = blocking(move || Ok(in_slot(slot, &home, &want, &over, may_shift))).await?;
         match chosen {
             Ok(chosen) => return Ok(chosen),
             Err(_) if except.len() < 125 => except.push(slot),
-            Err(error) => return Err(taken(&error)),
+            Err(error) => return Err(port_in_use_error(&error)),
         }
     }
 }
 
-fn taken(error: &io::Error) -> Trouble {
-    trouble(
+fn port_in_use_error(error: &io::Error) -> InfraError {
+    infra_error(
         "infra/address",
         "free ports on the loopback addresses",
         error.to_string(),
     )
 }
 
-fn check(wanted: &[Wanted], links: &[LinkId]) -> Result<(), Trouble> {
-    if wanted.len() > NODES {
-        return Err(trouble(
+fn validate(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError> {
+    if node_requests.len() > MAX_NODES {
+        return Err(infra_error(
             "infra/too-many-nodes",
-            format!("at most {NODES} nodes on one machine"),
-            format!("{} nodes", wanted.len()),
+            format!("at most {MAX_NODES} nodes on one host"),
+            format!("{} nodes", node_requests.len()),
         ));
     }
     let known = |node: &String, port: Option<&String>| {
-        wanted
-            .iter()
-            .any(|wanted| wanted.node == *node && port.is_none_or(|port| wanted.ports.iter().any(|p| p.name == *port)))
+        node_requests.iter().any(|node_requests| {
+            node_requests.node == *node && port.is_none_or(|port| node_requests.ports.iter().any(|p| p.name == *port))
+        })
     };
     match links
         .iter()
         .find(|link| !known(&link.from, None) || !known(&link.to, Some(&link.port)))
     {
         None => Ok(()),
-        Some(LinkId { from, to, port }) => Err(trouble(
+        Some(LinkId { from, to, port }) => Err(infra_error(
             "infra/io",
-            "links between the nodes of the plan, to one of their ports",
+            "a link between nodes of the plan, to a port that the target has",
             format!("{from} -> {to} ({port})"),
         )),
     }
 }
 
-/// The addresses of a slot.
+/// Assigns the addresses in a slot.
 ///
 /// # Errors
-/// When one is taken; with `may_shift`, when no other port number of that port is free either.
-fn in_slot(slot: u8, homes: &Path, wanted: &[Wanted], links: &[LinkId], may_shift: bool) -> io::Result<Addresses> {
+/// If a port is in use and, with `may_shift`, no shifted port is free either.
+fn in_slot(
+    slot: u8,
+    homes: &Path,
+    node_requests: &[NodeRequest],
+    links: &[LinkId],
+    may_shift: bool,
+) -> io::Result<Addresses> {
     let octet = |index: usize| u8::try_from(index + 1).map_err(io::Error::other);
     let ip = |third, fourth| IpAddr::V4(Ipv4Addr::new(127, slot, third, fourth));
     let mut index = BTreeMap::new();
-    // Every address at which something will listen, by the chain's own port number.
+    // All listen addresses, by the chain's default port.
     let mut listeners: BTreeMap<u16, Vec<IpAddr>> = BTreeMap::new();
-    for (i, node) in wanted.iter().enumerate() {
+    for (i, node) in node_requests.iter().enumerate() {
         index.insert(node.node.as_str(), (octet(i)?, node));
         for port in &node.ports {
             listeners.entry(port.number).or_default().push(ip(0, octet(i)?));
@@ -175,7 +184,7 @@ fn in_slot(slot: u8, homes: &Path, wanted: &[Wanted], links: &[LinkId], may_shif
         link_ips.push((link, ip(from, to), number));
     }
     let numbers = choose_numbers(&listeners, may_shift)?;
-    let nodes = wanted.iter().enumerate().map(|(i, node)| {
+    let nodes = node_requests.iter().enumerate().map(|(i, node)| {
         let ports = node
             .ports
             .iter()
@@ -199,7 +208,7 @@ fn in_slot(slot: u8, homes: &Path, wanted: &[Wanted], links: &[LinkId], may_shif
     })
 }
 
-/// The number to use for each of the chain's own numbers: the same, or, if some program has it on all addresses, another.
+/// Maps each of the chain's default ports to itself or, if it is in use and `may_shift` is set, to a free port.
 fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io::Result<BTreeMap<u16, u16>> {
     let mut used: BTreeSet<u16> = BTreeSet::new();
     let mut numbers = BTreeMap::new();
@@ -209,7 +218,8 @@ fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io
             let free = if candidate != own && (used.contains(&candidate) || listeners.contains_key(&candidate)) {
                 Err(io::Error::from(io::ErrorKind::AddrInUse))
             } else {
-                ips.iter().try_for_each(|&ip| free(SocketAddr::new(ip, candidate)))
+                ips.iter()
+                    .try_for_each(|&ip| check_free(SocketAddr::new(ip, candidate)))
             };
             match free {
                 Ok(()) => break,
@@ -223,16 +233,16 @@ fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io
     Ok(numbers)
 }
 
-fn free(address: SocketAddr) -> io::Result<()> {
+fn check_free(address: SocketAddr) -> io::Result<()> {
     TcpListener::bind(address)
         .map(drop)
         .map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
 }
 
-/// Addresses where there are no slots.
-fn on_free_ports(homes: &Path, wanted: &[Wanted], links: &[LinkId]) -> io::Result<Addresses> {
+/// Assigns free ports on 127.0.0.1, for systems without slots.
+fn on_free_ports(homes: &Path, node_requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    // All are kept until the last is chosen, so that none is given twice.
+    // Keep all listeners open until the end, so that no port is assigned twice.
     let mut kept = Vec::new();
     let mut port = || -> io::Result<u16> {
         let listener = TcpListener::bind((ip, 0))?;
@@ -241,7 +251,7 @@ fn on_free_ports(homes: &Path, wanted: &[Wanted], links: &[LinkId]) -> io::Resul
         Ok(number)
     };
     let mut addresses = Addresses::default();
-    for node in wanted {
+    for node in node_requests {
         let ports = node
             .ports
             .iter()
@@ -262,12 +272,12 @@ fn on_free_ports(homes: &Path, wanted: &[Wanted], links: &[LinkId]) -> io::Resul
     Ok(addresses)
 }
 
-fn volumes(homes: &Path, node: &Wanted) -> BTreeMap<String, PathBuf> {
+fn volumes(homes: &Path, node: &NodeRequest) -> BTreeMap<String, PathBuf> {
     node.volumes
         .iter()
         .map(|volume| {
             let path = if volume == SOCKETS {
-                // Relative to where processes start: the path of a run folder may be too long for a socket.
+                // Relative to the working directory, since the run directory's path may be too long for a socket.
                 PathBuf::from(volume)
             } else {
                 homes.join(&node.node).join(volume)
@@ -283,9 +293,9 @@ mod tests {
 
     use super::*;
 
-    fn wanted(count: usize, number: u16) -> Vec<Wanted> {
+    fn node_requests(count: usize, number: u16) -> Vec<NodeRequest> {
         (0..count)
-            .map(|i| Wanted {
+            .map(|i| NodeRequest {
                 node: format!("n-{i}"),
                 ports: vec![Port::new("p2p", number), Port::new("rpc", number + 1)],
                 volumes: vec!["data".to_owned()],
@@ -305,7 +315,7 @@ mod tests {
     #[test]
     fn a_slot_gives_each_node_and_link_its_own_address() {
         let links = [link(0, 1), link(1, 0)];
-        let addresses = in_slot(126, Path::new("/h"), &wanted(2, 21_656), &links, false).unwrap();
+        let addresses = in_slot(126, Path::new("/h"), &node_requests(2, 21_656), &links, false).unwrap();
         assert_eq!(addresses.nodes["n-1"].ip.to_string(), "127.126.0.2");
         assert_eq!(addresses.nodes["n-1"].ports["rpc"], 21_657);
         assert_eq!(addresses.nodes["n-1"].volumes["data"], Path::new("/h/n-1/data"));
@@ -323,7 +333,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_port_that_a_program_has_everywhere_is_shifted() {
+    fn a_port_bound_on_all_addresses_is_shifted() {
         let everywhere = TcpListener::bind("0.0.0.0:0").unwrap();
         let number = everywhere.local_addr().unwrap().port();
         let ips = vec![IpAddr::V4(Ipv4Addr::new(127, 126, 0, 1))];
@@ -341,7 +351,7 @@ mod tests {
     #[test]
     fn free_ports_are_all_different() {
         let links = [link(0, 1), link(1, 0)];
-        let addresses = on_free_ports(Path::new("/h"), &wanted(2, 26_656), &links).unwrap();
+        let addresses = on_free_ports(Path::new("/h"), &node_requests(2, 26_656), &links).unwrap();
         let mut all: Vec<u16> = addresses
             .nodes
             .values()
@@ -353,14 +363,20 @@ mod tests {
     }
 
     #[test]
-    fn unknown_links_and_too_many_nodes_are_refused() {
-        assert_eq!(check(&wanted(2, 1), &[link(0, 7)]).unwrap_err().code, "infra/io");
+    fn unknown_links_and_too_many_nodes_are_rejected() {
+        assert_eq!(
+            validate(&node_requests(2, 1), &[link(0, 7)]).unwrap_err().code,
+            "infra/io"
+        );
         let other = LinkId {
             port: "grpc".to_owned(),
             ..link(0, 1)
         };
-        assert_eq!(check(&wanted(2, 1), &[other]).unwrap_err().code, "infra/io");
-        assert_eq!(check(&wanted(255, 1), &[]).unwrap_err().code, "infra/too-many-nodes");
-        assert_eq!(check(&wanted(254, 1), &[link(0, 253)]), Ok(()));
+        assert_eq!(validate(&node_requests(2, 1), &[other]).unwrap_err().code, "infra/io");
+        assert_eq!(
+            validate(&node_requests(255, 1), &[]).unwrap_err().code,
+            "infra/too-many-nodes"
+        );
+        assert_eq!(validate(&node_requests(254, 1), &[link(0, 253)]), Ok(()));
     }
 }

@@ -1,4 +1,4 @@
-//! Trialnet's end of the conversation with the guard.
+//! Trialnet's side of the control connection to the local supervisor.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -13,215 +13,221 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader
 use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::sync::{mpsc, oneshot, watch};
-use trialnet_agent::client::Questions;
-use trialnet_agent::protocol::{Ask, Call, PROTOCOL, Reply, Said};
-use trialnet_agent::table::Proc;
-use trialnet_agent::{apart, client};
+use trialnet_agent::client::RequestSender;
+use trialnet_agent::process_table::ProcessId;
+use trialnet_agent::protocol::{Call, LocalMessage, LocalRequest, PROTOCOL, Reply};
+use trialnet_agent::{client, process_group};
 use trialnet_model::Ms;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::record::{Record, json_line};
 
 use super::Shared;
 
-/// How often it is looked whether a guard is gone that is not our child.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The interval for polling whether a local supervisor that is not our child has exited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-type Answer = Result<Reply, Trouble>;
-type Question = (Ask, oneshot::Sender<Answer>);
+type CallResult = Result<Reply, InfraError>;
+type PendingCall = (LocalRequest, oneshot::Sender<CallResult>);
 
-/// The guard. Dropping it ends the conversation, upon which the guard tears down.
+/// A client of the local supervisor. Dropping it closes the connection, which makes the supervisor tear down.
 pub(super) struct Client {
-    questions: Questions<Ask, Reply>,
+    requests: RequestSender<LocalRequest, Reply>,
     pid: u32,
-    /// Whether the guard's end is wanted.
-    ending: std::sync::Arc<AtomicBool>,
-    /// Becomes true when the guard is gone, and everything that follows from it is done.
-    gone: watch::Receiver<bool>,
+    /// Whether the supervisor's exit is expected.
+    exit_expected: std::sync::Arc<AtomicBool>,
+    /// Becomes true once the supervisor has exited and the resulting cleanup is done.
+    exited: watch::Receiver<bool>,
 }
 
 impl Client {
-    /// Runs a guard. What it reports goes to `shared` as long as that lives.
+    /// Starts a local supervisor. Its events go to `shared` for as long as that exists.
     pub(super) fn spawn(exe: &Path, log: &Path, shared: Weak<Shared>) -> io::Result<Self> {
-        let mut guard = Command::new(exe);
-        guard
+        let mut supervisor = Command::new(exe);
+        supervisor
             .args(["guard", "--protocol", &PROTOCOL.to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::create(log)?);
-        let mut child = apart::spawn(&mut guard)
+        let mut child = process_group::spawn(&mut supervisor)
             .map_err(|error| io::Error::new(error.kind(), format!("run {}: {error}", exe.display())))?;
         let (Some(stdin), Some(stdout), Some(pid)) = (child.stdin.take(), child.stdout.take(), child.id()) else {
-            return Err(io::Error::other("the guard came without pipes"));
+            return Err(io::Error::other("the local supervisor has no stdin or stdout pipe"));
         };
-        let ended = async move {
+        let wait_for_exit = async move {
             match child.wait().await {
-                Ok(status) => format!("it is gone ({status})"),
-                Err(error) => format!("it is gone ({error})"),
+                Ok(status) => format!("it exited ({status})"),
+                Err(error) => format!("it exited ({error})"),
             }
         };
-        Ok(Self::talking((stdin, stdout), (pid, false), ended, shared))
+        Ok(Self::from_streams((stdin, stdout), (pid, false), wait_for_exit, shared))
     }
 
-    /// Comes to a guard that stays, as one of its guests: when it hangs up, that is no trouble of ours.
-    pub(super) async fn visit(socket: &Path, guard: Proc, shared: Weak<Shared>) -> io::Result<Self> {
+    /// Connects to the detached supervisor of a session. A disconnect is not reported as an error.
+    pub(super) async fn connect(socket: &Path, supervisor: ProcessId, shared: Weak<Shared>) -> io::Result<Self> {
         let (stdout, stdin) = UnixStream::connect(socket).await?.into_split();
-        let pid = guard.pid;
-        let ended = async move {
-            // It hung up because it is about to end; its process is waited for by the system.
-            while guard.alive() {
-                tokio::time::sleep(LOOK_AGAIN).await;
+        let pid = supervisor.pid;
+        let wait_for_exit = async move {
+            // It disconnects when it is about to exit. The system reaps the process.
+            while supervisor.is_alive() {
+                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
-            "it is gone".to_owned()
+            "it exited".to_owned()
         };
-        Ok(Self::talking((stdin, stdout), (pid, true), ended, shared))
+        Ok(Self::from_streams((stdin, stdout), (pid, true), wait_for_exit, shared))
     }
 
-    /// Talks over these with the guard that is a process of this id and whose end is wanted or not. `ended` waits for that process and says how it
-    /// went.
-    fn talking(
+    /// Creates a client over these streams, given the supervisor's PID and whether its exit is expected.
+    /// `wait_for_exit` resolves to a description of that exit.
+    fn from_streams(
         (stdin, stdout): (
             impl AsyncWrite + Unpin + Send + 'static,
             impl AsyncRead + Unpin + Send + 'static,
         ),
-        (pid, ending): (u32, bool),
-        ended: impl Future<Output = String> + Send + 'static,
+        (pid, exit_expected): (u32, bool),
+        wait_for_exit: impl Future<Output = String> + Send + 'static,
         shared: Weak<Shared>,
     ) -> Self {
-        let (questions, asked) = mpsc::unbounded_channel();
-        let (tell_gone, gone) = watch::channel(false);
-        let ending = std::sync::Arc::new(AtomicBool::new(ending));
-        let talk = Talk {
+        let (requests, incoming) = mpsc::unbounded_channel();
+        let (exit_sender, exited) = watch::channel(false);
+        let exit_expected = std::sync::Arc::new(AtomicBool::new(exit_expected));
+        let connection = Connection {
             shared,
             waiting: HashMap::new(),
-            next: 0,
-            ending: ending.clone(),
+            last_id: 0,
+            exit_expected: exit_expected.clone(),
         };
         tokio::spawn(async move {
-            talk.on(stdin, stdout, asked, ended).await;
-            tell_gone.send_replace(true);
+            connection.run(stdin, stdout, incoming, wait_for_exit).await;
+            exit_sender.send_replace(true);
         });
         Self {
-            questions,
+            requests,
             pid,
-            ending,
-            gone,
+            exit_expected,
+            exited,
         }
     }
 
-    /// The guard's process ID.
+    /// Returns the supervisor's process ID.
     pub(super) const fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Asks, and waits for the answer at most `limit`.
-    pub(super) async fn ask(&self, ask: Ask, limit: Duration) -> Answer {
-        client::ask(
-            &self.questions,
-            ask,
+    /// Sends a request and waits up to `limit` for the response.
+    pub(super) async fn request(&self, request: LocalRequest, limit: Duration) -> CallResult {
+        client::send_request(
+            &self.requests,
+            request,
             self.pid,
             limit,
-            "it is gone, and the nodes with it",
+            "it exited, and the nodes with it",
         )
         .await
     }
 
-    /// Has everything put back. A guard that does not answer in time is ended. Returns what it says is left.
-    pub(super) async fn teardown(&self, grace: Ms, keep_homes: bool, limit: Duration) -> Result<Vec<String>, Trouble> {
-        self.ending.store(true, Ordering::Relaxed);
-        let answer = self.ask(Ask::Teardown { grace, keep_homes }, limit).await;
-        client::see_end(self.pid, &self.gone, answer.is_ok().then_some(limit)).await;
-        match answer? {
+    /// Requests teardown, and kills the supervisor if it does not respond in time. Returns the leftovers that it
+    /// reports.
+    pub(super) async fn teardown(
+        &self,
+        grace: Ms,
+        keep_homes: bool,
+        limit: Duration,
+    ) -> Result<Vec<String>, InfraError> {
+        self.exit_expected.store(true, Ordering::Relaxed);
+        let response = self.request(LocalRequest::Teardown { grace, keep_homes }, limit).await;
+        client::wait_or_kill(self.pid, &self.exited, response.is_ok().then_some(limit)).await;
+        match response? {
             Reply::Left(left) => Ok(left),
-            other => Err(nonsense(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 }
 
-/// An answer that does not belong to the question.
-pub(super) fn nonsense(reply: &Reply) -> Trouble {
-    trouble(
+/// Builds the error for a response that does not match its request.
+pub(super) fn unexpected_reply(reply: &Reply) -> InfraError {
+    infra_error(
         "infra/guard-protocol",
-        "an answer to the question",
+        "a response that matches the request",
         format!("{reply:?}"),
     )
 }
 
-struct Talk {
+struct Connection {
     shared: Weak<Shared>,
-    waiting: HashMap<u64, oneshot::Sender<Answer>>,
-    next: u64,
-    ending: std::sync::Arc<AtomicBool>,
+    waiting: HashMap<u64, oneshot::Sender<CallResult>>,
+    last_id: u64,
+    exit_expected: std::sync::Arc<AtomicBool>,
 }
 
-impl Talk {
-    /// Talks until the guard is gone.
-    async fn on(
+impl Connection {
+    /// Sends requests and handles messages until the supervisor exits.
+    async fn run(
         mut self,
         stdin: impl AsyncWrite + Unpin,
         stdout: impl AsyncRead + Unpin,
-        mut asked: mpsc::UnboundedReceiver<Question>,
-        ended: impl Future<Output = String>,
+        mut incoming: mpsc::UnboundedReceiver<PendingCall>,
+        wait_for_exit: impl Future<Output = String>,
     ) {
         let mut stdin = Some(stdin);
         let mut lines = BufReader::new(stdout).lines();
         loop {
             tokio::select! {
                 line = lines.next_line() => match line {
-                    Ok(Some(line)) => self.hear(&line),
+                    Ok(Some(line)) => self.handle_message(&line),
                     Ok(None) | Err(_) => break,
                 },
-                question = asked.recv(), if stdin.is_some() => match (question, &mut stdin) {
-                    (Some((ask, answer)), Some(pipe)) => {
-                        self.next += 1;
-                        self.waiting.insert(self.next, answer);
-                        if say(pipe, &Call { id: self.next, ask }).await.is_err() {
+                call = incoming.recv(), if stdin.is_some() => match (call, &mut stdin) {
+                    (Some((request, response)), Some(pipe)) => {
+                        self.last_id += 1;
+                        self.waiting.insert(self.last_id, response);
+                        if write_call(pipe, &Call { id: self.last_id, ask: request }).await.is_err() {
                             break;
                         }
                     }
-                    // Nobody will ask any more: the closed pipe tells the guard.
+                    // The client was dropped. Closing the pipe tells the supervisor.
                     _ => {
-                        self.ending.store(true, Ordering::Relaxed);
+                        self.exit_expected.store(true, Ordering::Relaxed);
                         stdin = None;
                     }
                 },
             }
         }
         drop(stdin);
-        // It closed its output: it is gone, or will be in a moment.
-        let seen = ended.await;
-        if !self.ending.load(Ordering::Relaxed)
+        // It closed its output, so it has exited or is about to.
+        let observed = wait_for_exit.await;
+        if !self.exit_expected.load(Ordering::Relaxed)
             && let Some(shared) = self.shared.upgrade()
         {
-            drop(tokio::task::spawn_blocking(move || shared.guard_died(seen)).await);
+            drop(tokio::task::spawn_blocking(move || shared.on_supervisor_exit(observed)).await);
         }
-        // Those who wait for an answer learn of the end by the closed channel, after everything was put back.
+        // Pending callers see their channels close only after the cleanup.
         drop(self.waiting);
     }
 
-    fn hear(&mut self, line: &str) {
-        let said = serde_json::from_str(line);
-        if let Ok(Said::Answer { id, result }) = said {
-            if let Some(answer) = self.waiting.remove(&id) {
-                // Who asked may have given up.
-                drop(answer.send(result));
+    fn handle_message(&mut self, line: &str) {
+        let message = serde_json::from_str(line);
+        if let Ok(LocalMessage::Answer { id, result }) = message {
+            if let Some(response) = self.waiting.remove(&id) {
+                // The caller may have timed out.
+                drop(response.send(result));
             }
             return;
         }
         let Some(shared) = self.shared.upgrade() else { return };
-        match said {
-            Ok(Said::Node { node, event }) => shared.happened(node, event),
-            Ok(Said::Trouble(trouble)) => shared.record(Record::from(trouble)),
-            Ok(Said::Answer { .. }) => {}
-            Err(error) => shared.record(Record::from(trouble(
+        match message {
+            Ok(LocalMessage::Node { node, event }) => shared.on_node_event(node, event),
+            Ok(LocalMessage::Trouble(trouble)) => shared.record(Record::from(trouble)),
+            Ok(LocalMessage::Answer { .. }) => {}
+            Err(error) => shared.record(Record::from(infra_error(
                 "infra/guard-protocol",
-                "a line that the guard may say",
+                "a valid message from the local supervisor",
                 format!("{error}: {line}"),
             ))),
         }
     }
 }
 
-async fn say(pipe: &mut (impl AsyncWrite + Unpin), call: &Call) -> io::Result<()> {
+async fn write_call(pipe: &mut (impl AsyncWrite + Unpin), call: &Call) -> io::Result<()> {
     pipe.write_all(&json_line(call)?).await?;
     pipe.flush().await
 }

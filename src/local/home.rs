@@ -1,4 +1,4 @@
-//! What a node finds on this machine: its program, its environment, its files.
+//! Prepares a local node's binary, environment and files.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -6,24 +6,24 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component as Part, Path, PathBuf};
 
-use trialnet_agent::binary::{executable, find_program};
+use trialnet_agent::binary::{find_binary, is_executable};
 use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, snapshots};
 use trialnet_model::crash;
 use trialnet_model::crash::ExitLog;
-use trialnet_model::error::{Trouble, node_trouble, trouble};
-use trialnet_model::spec::{File, NodeSpec, Program, Write};
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_model::spec::{File, NodeSpec, Program, WritePolicy};
 
-/// What stands in messages for a program that nothing names.
-const NO_PROGRAM: &str = "(only an image is known)";
+/// The placeholder in messages for a version without a binary.
+const NO_BINARY: &str = "(only an image is known)";
 
-/// The programs of the chain, by the word of the specs.
-pub(super) struct Programs(BTreeMap<String, PathBuf>);
+/// The paths of the chain's binaries, by their name in the specs.
+pub(super) struct Binaries(BTreeMap<String, PathBuf>);
 
-impl Programs {
+impl Binaries {
     pub(super) fn path(&self, program: &Program, exe: &Path) -> PathBuf {
         match program {
             Program::Trialnet => exe.to_path_buf(),
-            Program::Found => PathBuf::new(),
+            Program::Attached => PathBuf::new(),
             Program::Chain { binary, .. } => {
                 let binary = binary.as_deref().unwrap_or_default();
                 self.0.get(binary).cloned().unwrap_or_else(|| PathBuf::from(binary))
@@ -32,11 +32,11 @@ impl Programs {
     }
 }
 
-/// Finds all programs.
+/// Resolves the binaries of all components.
 ///
 /// # Errors
-/// When some are missing: names them all, and how to get them.
-pub(super) fn programs(specs: &[NodeSpec], exe: &Path) -> Result<Programs, Trouble> {
+/// Lists every missing binary, with a hint on how to get it.
+pub(super) fn resolve_binaries(specs: &[NodeSpec], exe: &Path) -> Result<Binaries, InfraError> {
     let mut found = BTreeMap::new();
     let mut missing = BTreeMap::new();
     for program in specs
@@ -47,58 +47,60 @@ pub(super) fn programs(specs: &[NodeSpec], exe: &Path) -> Result<Programs, Troub
         let Program::Chain { binary, hint, .. } = program else {
             continue;
         };
-        let binary = binary.as_deref().unwrap_or(NO_PROGRAM);
+        let binary = binary.as_deref().unwrap_or(NO_BINARY);
         if found.contains_key(binary) || missing.contains_key(binary) {
             continue;
         }
-        match find_program(binary) {
+        match find_binary(binary) {
             Some(path) => drop(found.insert(binary.to_owned(), path)),
             None => drop(missing.insert(binary.to_owned(), hint.clone())),
         }
     }
-    if !executable(exe) {
+    if !is_executable(exe) {
         missing.insert(exe.display().to_string(), "it is trialnet's own executable".to_owned());
     }
     if missing.is_empty() {
-        Ok(Programs(found))
+        Ok(Binaries(found))
     } else {
-        Err(are_missing(&missing))
+        Err(missing_binaries_error(&missing))
     }
 }
 
-/// Finds one program.
-pub(super) fn program(program: &Program, exe: &Path) -> Result<PathBuf, Trouble> {
+/// Resolves one binary.
+pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, InfraError> {
     match program {
         Program::Trialnet => Ok(exe.to_path_buf()),
-        Program::Found => {
-            let hint = "only the kubernetes backend finds nodes".to_owned();
-            Err(are_missing(&BTreeMap::from([(NO_PROGRAM.to_owned(), hint)])))
+        Program::Attached => {
+            let hint = "only the kubernetes backend can attach to existing nodes".to_owned();
+            Err(missing_binaries_error(&BTreeMap::from([(NO_BINARY.to_owned(), hint)])))
         }
         Program::Chain { binary, hint, .. } => {
-            let binary = binary.as_deref().unwrap_or(NO_PROGRAM);
-            find_program(binary).ok_or_else(|| are_missing(&BTreeMap::from([(binary.to_owned(), hint.clone())])))
+            let binary = binary.as_deref().unwrap_or(NO_BINARY);
+            find_binary(binary)
+                .ok_or_else(|| missing_binaries_error(&BTreeMap::from([(binary.to_owned(), hint.clone())])))
         }
     }
 }
 
-fn are_missing(missing: &BTreeMap<String, String>) -> Trouble {
+fn missing_binaries_error(missing: &BTreeMap<String, String>) -> InfraError {
     let names: Vec<&str> = missing.keys().map(String::as_str).collect();
-    let seen = missing.iter().map(|(name, hint)| {
-        let place = if name.contains('/') {
-            "no such program, or it cannot be run"
+    let observed = missing.iter().map(|(name, hint)| {
+        let problem = if name.contains('/') {
+            "missing or not executable"
         } else {
             "not on PATH"
         };
-        format!("{name} is {place}: {hint}")
+        format!("{name} is {problem}: {hint}")
     });
-    trouble(
+    infra_error(
         "infra/program-missing",
-        format!("the program {}", names.join(", ")),
-        seen.collect::<Vec<_>>().join("; "),
+        format!("the binary {}", names.join(", ")),
+        observed.collect::<Vec<_>>().join("; "),
     )
 }
 
-/// The whole environment of a process: its own variables, by which it is also found again, and trialnet's PATH. What it leaves in a temporary folder goes with its home.
+/// Builds the complete environment of a process: its own variables, the markers that identify its run and node, and
+/// trialnet's PATH. `TMPDIR` is its home, so temporary files are removed with it.
 pub(super) fn environment(
     run: &str,
     node: Option<&str>,
@@ -111,7 +113,7 @@ pub(super) fn environment(
         all.insert(name.to_owned(), home.display().to_string());
     }
     all.extend(own.clone());
-    // Last, so that nobody can take the mark away.
+    // Set last, so that the markers cannot be overridden.
     all.insert(RUN_VARIABLE.to_owned(), run.to_owned());
     if let Some(node) = node {
         all.insert(NODE_VARIABLE.to_owned(), node.to_owned());
@@ -119,49 +121,49 @@ pub(super) fn environment(
     all
 }
 
-/// Writes the files of a node below its home, before every start. Files that are written once are never overwritten; where
-/// they were removed on purpose, they are written again.
-pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), Trouble> {
+/// Writes a node's files into its home, before every start. Write-once files are never overwritten, but are recreated
+/// if they were deleted.
+pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     let failed = |path: &Path, error: io::Error| {
-        node_trouble(
+        node_infra_error(
             "infra/home",
             &spec.name,
-            format!("{} written", path.display()),
+            format!("{} can be written", path.display()),
             error.to_string(),
         )
     };
-    volumes(home, &spec.name, &spec.volumes)?;
+    create_volumes(home, &spec.name, &spec.volumes)?;
     std::fs::create_dir_all(home).map_err(|error| failed(home, error))?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
         let path = home.join(&file.volume).join(&file.path);
         match file.write {
-            Write::Once if path.exists() => continue,
-            Write::Once | Write::Always => {}
-            Write::Absent => {
+            WritePolicy::Once if path.exists() => continue,
+            WritePolicy::Once | WritePolicy::Always => {}
+            WritePolicy::Absent => {
                 match std::fs::remove_file(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&path, error)),
                     _ => continue,
                 };
             }
         }
-        check(&Path::new(&file.volume).join(&file.path))
+        check_inside_home(&Path::new(&file.volume).join(&file.path))
             .and_then(|()| write_file(&path, file))
             .map_err(|error| failed(&path, error))?;
     }
     Ok(())
 }
 
-/// Makes the volumes of a node where they are missing.
-pub(super) fn volumes(home: &Path, node: &str, volumes: &[String]) -> Result<(), Trouble> {
+/// Creates a node's missing volume directories.
+pub(super) fn create_volumes(home: &Path, node: &str, volumes: &[String]) -> Result<(), InfraError> {
     for volume in volumes {
         let path = home.join(volume);
-        check(Path::new(volume))
+        check_inside_home(Path::new(volume))
             .and_then(|()| std::fs::create_dir_all(&path))
             .map_err(|error| {
-                node_trouble(
+                node_infra_error(
                     "infra/home",
                     node,
-                    format!("{} made", path.display()),
+                    format!("{} can be created", path.display()),
                     error.to_string(),
                 )
             })?;
@@ -169,23 +171,23 @@ pub(super) fn volumes(home: &Path, node: &str, volumes: &[String]) -> Result<(),
     Ok(())
 }
 
-/// Removes what is in the volumes of a node, and leaves them empty.
-pub(super) fn empty(home: &Path, spec: &NodeSpec) -> Result<(), Trouble> {
+/// Empties the volumes of a node.
+pub(super) fn empty_volumes(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     for volume in &spec.volumes {
         let path = home.join(volume);
-        check(Path::new(volume))
+        check_inside_home(Path::new(volume))
             .and_then(|()| std::fs::create_dir_all(&path))
-            .and_then(|()| snapshots::empty(&path))
+            .and_then(|()| snapshots::wipe_data(&path))
             .map_err(|error| {
-                let expected = format!("{} emptied", path.display());
-                node_trouble("infra/home", &spec.name, expected, error.to_string())
+                let expected = format!("{} can be emptied", path.display());
+                node_infra_error("infra/home", &spec.name, expected, error.to_string())
             })?;
     }
     Ok(())
 }
 
-/// Nothing is written outside the home.
-fn check(inside: &Path) -> io::Result<()> {
+/// Rejects a path that leads outside the home.
+fn check_inside_home(inside: &Path) -> io::Result<()> {
     if inside
         .components()
         .all(|part| matches!(part, Part::Normal(_) | Part::CurDir))
@@ -194,14 +196,14 @@ fn check(inside: &Path) -> io::Result<()> {
     } else {
         Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "the path leads out of the node's home",
+            "the path is outside the node's home",
         ))
     }
 }
 
 fn write_file(path: &Path, file: &File) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     let mode = if file.secret { 0o600 } else { 0o644 };
     OpenOptions::new()
@@ -227,11 +229,11 @@ pub(super) fn explain_job_failure(outputs: [&Path; 2]) -> String {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use trialnet_model::spec::{Component, Place};
+    use trialnet_model::spec::{Component, Placement};
 
     use super::*;
 
-    fn file(path: &str, content: &str, secret: bool, write: Write) -> File {
+    fn file(path: &str, content: &str, secret: bool, write: WritePolicy) -> File {
         File {
             volume: "data".to_owned(),
             path: path.into(),
@@ -244,7 +246,7 @@ mod tests {
     fn spec(program: Program, files: Vec<File>) -> NodeSpec {
         NodeSpec {
             name: "a".to_owned(),
-            place: Place::default(),
+            placement: Placement::default(),
             components: vec![Component {
                 name: "node".to_owned(),
                 program,
@@ -277,8 +279,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = |content| {
             vec![
-                file("config/key", content, true, Write::Once),
-                file("config.toml", content, false, Write::Always),
+                file("config/key", content, true, WritePolicy::Once),
+                file("config.toml", content, false, WritePolicy::Always),
             ]
         };
         write(dir.path(), &spec(Program::Trialnet, files("first"))).unwrap();
@@ -299,7 +301,7 @@ mod tests {
         for path in ["../../out", "/tmp/out"] {
             let error = write(
                 &home,
-                &spec(Program::Trialnet, vec![file(path, "x", false, Write::Always)]),
+                &spec(Program::Trialnet, vec![file(path, "x", false, WritePolicy::Always)]),
             )
             .unwrap_err();
             assert_eq!(error.code, "infra/home");
@@ -308,20 +310,20 @@ mod tests {
     }
 
     #[test]
-    fn all_missing_programs_are_named_with_the_way_to_get_them() {
+    fn all_missing_binaries_are_listed_with_hints() {
         let specs = [
             spec(chain("no-such-program-1"), vec![]),
             spec(chain("/no/such"), vec![]),
             spec(chain("sh"), vec![]),
         ];
         let exe = std::env::current_exe().unwrap();
-        let trouble = programs(&specs, &exe).err().unwrap();
-        assert_eq!(trouble.code, "infra/program-missing");
-        assert!(trouble.expected.contains("/no/such, no-such-program-1"), "{trouble}");
-        assert!(trouble.seen.contains("not on PATH: make it"), "{trouble}");
-        let found = programs(&specs[2..], &exe).unwrap();
+        let error = resolve_binaries(&specs, &exe).err().unwrap();
+        assert_eq!(error.code, "infra/program-missing");
+        assert!(error.expected.contains("/no/such, no-such-program-1"), "{error}");
+        assert!(error.seen.contains("not on PATH: make it"), "{error}");
+        let found = resolve_binaries(&specs[2..], &exe).unwrap();
         assert!(found.path(&chain("sh"), &exe).is_absolute());
-        assert_eq!(program(&Program::Trialnet, &exe), Ok(exe));
+        assert_eq!(resolve_binary(&Program::Trialnet, &exe), Ok(exe));
     }
 
     #[test]

@@ -1,14 +1,14 @@
-//! Nodes as plain processes on this machine, without root.
+//! The local backend: runs nodes as plain processes on the host, without root.
 //!
-//! A guard process ([`trialnet_agent::guard`]) owns them. What can be seen from outside the guard (process states, probes of
-//! the links) is seen by trialnet's own process, so that an injector is never believed.
+//! The local supervisor ([`trialnet_agent::guard`]) owns the processes. Trialnet's own process checks process states
+//! and probes links, so that faults are verified independently of the component that injects them.
 
 mod address;
 mod client;
 mod home;
-mod meter;
 mod probe;
-mod stay;
+mod session;
+mod throughput;
 mod traffic;
 
 use std::collections::BTreeMap;
@@ -20,119 +20,132 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::host::OomKills;
-use trialnet_agent::protocol::{Ask, Bound, ComponentDef, JobDef, LinkDef, NodeDef, Reply, Setup};
-pub use trialnet_agent::registry::{Life, RunEntry, gc, list_runs};
-use trialnet_agent::table::Proc;
+use trialnet_agent::process_table::ProcessId;
+use trialnet_agent::protocol::{ComponentDef, JobDef, LinkDef, LinkRateLimit, LocalRequest, NodeDef, Reply, Setup};
+pub use trialnet_agent::registry::{RunEntry, RunLiveness, gc, list_runs};
 use trialnet_agent::tamper::Tamper;
-use trialnet_agent::{damage, host, registry, snapshots, table};
+use trialnet_agent::{corrupt, host, process_table, registry, snapshots};
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_engine::backend::{Deployer, NodeOps, Teardown, no_packets};
-use trialnet_model::error::{Trouble, node_trouble, trouble};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, PacketEvidence, PacketShape, Volley};
+use trialnet_engine::backend::{Deployer, NodeOps, Teardown, packets_unsupported};
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_model::link::{
+    LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
+};
 use trialnet_model::process::{ComponentState, NodeState, RunState};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeSpec, Wanted};
+use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Copying, Damage, Digest};
+use trialnet_model::volume::{Damage, Digest, SnapshotOp};
 use trialnet_model::{Ms, NodeName, Removal};
 
 use self::client::Client;
 
-/// The file in the folder of the logs to which the guard's own standard error goes.
-const GUARD_LOG: &str = "trialnet.guard.log";
-/// How long the guard may take for what takes no time.
-const PROMPT: Duration = Duration::from_secs(10);
-/// How long the guard may take to start all nodes: milliseconds each, but the machine may be busy.
-const START_LIMIT: Duration = Duration::from_secs(60);
-/// How long processes have to go after SIGKILL.
-const KILL_LIMIT: Duration = Duration::from_secs(2);
-/// How long a teardown may take beyond the grace before the guard itself is ended.
+/// The file in the log directory that receives the local supervisor's standard error.
+const SUPERVISOR_LOG: &str = "trialnet.guard.log";
+/// Timeout for requests that the local supervisor handles immediately.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for starting all nodes. Each takes milliseconds, but the host may be busy.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for processes to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long teardown may exceed the grace period before the local supervisor is killed.
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
 
-/// What this backend offers.
+/// Returns the capabilities of this backend.
 #[must_use]
 pub fn capabilities() -> &'static Capabilities {
-    static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| {
-        Capabilities {
+    static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| Capabilities {
         backend: "local",
-        lacks: [
+        unsupported: [
             (
                 "loss",
-                "links lead through proxies, and a proxy sees a stream, not packets: it can delay or hold bytes, but never lose one; use delay, or the kubernetes backend",
+                "local links go through TCP proxies, which can delay or block a stream but cannot drop packets; use \
+                 `delay`, or the kubernetes backend",
             ),
             (
                 "one-way",
-                "links lead through proxies; a TCP connection that is cut one way soon carries nothing the other way either, and a proxy cannot show that honestly; cut both ways, or use the kubernetes backend",
+                "local links go through TCP proxies, which cannot model a one-way cut, since it soon stalls the other \
+                 direction too; cut both directions, or use the kubernetes backend",
             ),
             #[cfg(not(target_os = "linux"))]
             (
                 "bandwidth",
-                "what passes over a link is measured at addresses that only Linux has without set-up; use delay, or the kubernetes backend",
+                "measuring a link's throughput needs extra loopback addresses, which only Linux has by default; use \
+                 `delay`, or the kubernetes backend",
             ),
             (
                 "pods",
-                "a node is processes of this machine here, not a pod that can be deleted or evicted; use how = \"process\", or the kubernetes backend",
+                "local nodes are processes, not pods that can be deleted or evicted; use `how = \"process\"`, or the \
+                 kubernetes backend",
             ),
             (
                 "machines",
-                "this is one machine, and trialnet runs on it; use stop or kill, or the kubernetes backend",
+                "there are no cluster nodes, only the host that trialnet itself runs on; use `stop` or `kill`, or the \
+                 kubernetes backend",
             ),
             (
                 "stress",
-                "a process of this machine has no limits of its own, so what is used beside it is taken from all nodes and from trialnet; use pause or delay, or the kubernetes backend",
+                "local nodes have no resource limits of their own, so a stressor would affect all nodes and trialnet; \
+                 use `pause` or `delay`, or the kubernetes backend",
             ),
             (
                 "fill",
-                "the nodes' homes are folders of this machine's own disk, which would be full for everybody; use the kubernetes backend",
+                "`fill` needs a size-limited volume, and local nodes share the host's file system; use the kubernetes \
+                 backend",
             ),
             (
                 "read-only",
-                "the nodes' homes are folders of this machine, which only root could make read-only, and for everybody; use the kubernetes backend",
+                "local nodes share the host's file system, which only root could remount read-only, and not per node; \
+                 use the kubernetes backend",
             ),
             (
                 "on-restart",
-                "nodes have no pod or container here whose place another could take: links and what is halted outlive a restart of the program; leave on_restart out, or use the kubernetes backend",
+                "local nodes have no pod or container that could be replaced, so link faults and pauses persist \
+                 across restarts; remove `on_restart`, or use the kubernetes backend",
             ),
             (
                 "attach",
-                "there are no pods here that could be found; leave attach out, or use the kubernetes backend",
+                "there are no pods to attach to; remove `attach`, or use the kubernetes backend",
             ),
             (
                 "packet-links",
-                "packet rules need a network namespace for each node, and local nodes share the host's; remove link_faults, or use the kubernetes backend",
+                "packet rules need a network namespace for each node, and local nodes share the host's; remove \
+                 link_faults, or use the kubernetes backend",
             ),
             (
                 "observe-cluster",
-                "there is no cluster here in which the observer could run; use from = \"here\", or the kubernetes backend",
+                "there is no cluster for the observer to run in; use `from = \"here\"`, or the kubernetes backend",
             ),
-        ].into_iter().collect(),
-    }
+        ]
+        .into_iter()
+        .collect(),
     });
     &CAPABILITIES
 }
 
-/// What the backend needs to know of the run.
+/// The local backend's settings for a run.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
-    /// The executable that answers the hidden subcommands `guard` and `shim`, and is [`trialnet_model::spec::Program::Trialnet`].
+    /// The executable that implements the hidden subcommands `guard` and `shim`, and
+    /// [`trialnet_model::spec::Program::Trialnet`].
     pub exe: PathBuf,
-    /// The run folder. Node homes and logs are below it.
+    /// The run directory, which contains the node homes and logs.
     pub run_dir: PathBuf,
-    /// The id of the run, unique on this machine: letters, digits, `-`, `_` and `.`.
+    /// The run ID, unique on this host: letters, digits, `-`, `_` and `.`.
     pub run_id: String,
     /// The scenario's name, for `ps`.
     pub scenario: String,
-    /// How long faults stay without a renewal.
+    /// How long faults stay active without a renewal.
     pub lease: Ms,
-    /// The registry folder; `None`: where [`registry::state_dir`] says.
+    /// The registry directory; `None` uses [`registry::state_dir`].
     pub state_dir: Option<PathBuf>,
-    /// How the guard is wrong on purpose, for tests; `None`: as its environment says.
+    /// A deliberate malfunction of the local supervisor, for tests; `None` uses its environment.
     pub tamper: Option<Tamper>,
 }
 
 impl LocalOptions {
-    /// Options with the usual lease of ten seconds and the usual registry.
+    /// Creates options with the default lease of ten seconds and the default registry.
     #[must_use]
     pub fn new(exe: PathBuf, run_dir: PathBuf, run_id: String) -> Self {
         Self {
@@ -155,9 +168,10 @@ impl LocalOptions {
     }
 }
 
-/// The local backend. A copy is the same backend.
+/// The local backend. Clones share state.
 ///
-/// Nothing is made before [`Deployer::reserve`]. When the last copy is dropped, or trialnet dies, the guard tears down.
+/// Nothing is created before [`Deployer::reserve`]. The local supervisor tears the network down when the last clone is
+/// dropped or trialnet dies.
 #[derive(Clone)]
 pub struct Local {
     shared: Arc<Shared>,
@@ -166,35 +180,35 @@ pub struct Local {
 struct Shared {
     options: LocalOptions,
     records: mpsc::UnboundedSender<Record>,
-    guard: OnceCell<Client>,
+    supervisor: OnceCell<Client>,
     addresses: OnceLock<Addresses>,
     baseline: OnceLock<traffic::Baseline>,
-    nodes: Mutex<BTreeMap<String, View>>,
-    /// Whether node homes may be written; locked while they are, so that nothing is written after their removal.
+    nodes: Mutex<BTreeMap<String, TrackedNode>>,
+    /// Whether node homes may be written. Locked during writes, so that nothing is written after their removal.
     homes_open: Mutex<bool>,
     oom_kills: Mutex<OomKills>,
 }
 
-/// What trialnet itself knows of a node.
-struct View {
+/// Trialnet's own record of a node.
+struct TrackedNode {
     spec: NodeSpec,
     components: BTreeMap<String, Generation>,
 }
 
-/// The last generation of a component.
+/// The latest process of a component.
 #[derive(Clone, Copy)]
 struct Generation {
     number: u32,
     pid: u32,
-    /// `None`: it was gone before it could be looked at.
-    process: Option<Proc>,
+    /// `None` if the process exited before it could be inspected.
+    process: Option<ProcessId>,
 }
 
 impl Local {
-    /// A backend for one run; what happens to its nodes by itself goes to `records`.
+    /// Creates the backend for one run. Node events are sent to `records`.
     #[must_use]
     pub fn new(mut options: LocalOptions, records: mpsc::UnboundedSender<Record>) -> Self {
-        // Processes start in their homes, where a relative path would mean something else.
+        // Processes start in their homes, where a relative path would resolve differently.
         for path in [&mut options.exe, &mut options.run_dir] {
             if let Ok(absolute) = std::path::absolute(&*path) {
                 *path = absolute;
@@ -204,7 +218,7 @@ impl Local {
             shared: Arc::new(Shared {
                 options,
                 records,
-                guard: OnceCell::new(),
+                supervisor: OnceCell::new(),
                 addresses: OnceLock::new(),
                 baseline: OnceLock::new(),
                 nodes: Mutex::default(),
@@ -214,12 +228,15 @@ impl Local {
         }
     }
 
-    /// Runs the guard if it does not run yet.
-    async fn guard(&self) -> Result<&Client, Trouble> {
-        self.shared.guard.get_or_try_init(|| Box::pin(self.start_guard())).await
+    /// Returns the client of the local supervisor, starting it on first use.
+    async fn supervisor(&self) -> Result<&Client, InfraError> {
+        self.shared
+            .supervisor
+            .get_or_try_init(|| Box::pin(self.start_supervisor()))
+            .await
     }
 
-    async fn start_guard(&self) -> Result<Client, Trouble> {
+    async fn start_supervisor(&self) -> Result<Client, InfraError> {
         let LocalOptions {
             exe,
             run_dir,
@@ -229,13 +246,14 @@ impl Local {
             state_dir,
             tamper,
         } = &self.shared.options;
-        let failed = |error: std::io::Error| trouble("infra/guard-setup", "a guard for the nodes", error.to_string());
+        let failed =
+            |error: std::io::Error| infra_error("infra/guard-setup", "the local supervisor starts", error.to_string());
         check_run_id(run_id)?;
         if !*lock(&self.shared.homes_open) {
-            return Err(trouble(
+            return Err(infra_error(
                 "infra/guard-setup",
-                "a run that is not over",
-                "it was torn down already",
+                "an active run",
+                "it was already torn down",
             ));
         }
         let state_dir = match state_dir {
@@ -245,10 +263,10 @@ impl Local {
         .map_err(failed)?;
         let logs = self.shared.options.logs();
         std::fs::create_dir_all(&logs).map_err(failed)?;
-        // What earlier runs have left may hold addresses.
+        // Leftovers of earlier runs may still hold addresses.
         let dir = state_dir.clone();
         drop(tokio::task::spawn_blocking(move || registry::gc_in(&dir, false)).await);
-        let client = Client::spawn(exe, &logs.join(GUARD_LOG), Arc::downgrade(&self.shared)).map_err(failed)?;
+        let client = Client::spawn(exe, &logs.join(SUPERVISOR_LOG), Arc::downgrade(&self.shared)).map_err(failed)?;
         let setup = Setup {
             run: run_id.clone(),
             scenario: scenario.clone(),
@@ -260,18 +278,18 @@ impl Local {
             lease: *lease,
             tamper: *tamper,
         };
-        client.ask(Ask::Setup(setup), PROMPT).await?;
+        client.request(LocalRequest::Setup(setup), REQUEST_TIMEOUT).await?;
         Ok(client)
     }
 
-    async fn do_reserve(&self, wanted: &[Wanted], links: &[LinkId]) -> Result<Addresses, Trouble> {
-        let guard = self.guard().await?;
+    async fn do_reserve(&self, node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        let supervisor = self.supervisor().await?;
         let homes = self.shared.options.homes();
-        let addresses = address::choose(guard, &homes, wanted, links).await?;
+        let addresses = address::choose(supervisor, &homes, node_requests, links).await?;
         let mut defs = Vec::with_capacity(links.len());
         for link in links {
             let listen = addresses.links[link];
-            let target = address::of_port(&addresses, &link.to, &link.port)?;
+            let target = address::port_address(&addresses, &link.to, &link.port)?;
             defs.push(LinkDef {
                 link: link.clone(),
                 listen,
@@ -282,26 +300,26 @@ impl Local {
         }
         let baseline = blocking(|| Ok(traffic::Baseline::read())).await?;
         drop(self.shared.baseline.set(baseline));
-        guard.ask(Ask::Link(defs), PROMPT).await?;
+        supervisor.request(LocalRequest::Link(defs), REQUEST_TIMEOUT).await?;
         // Called once; a second call would find the first one's links still open and fail before this.
         drop(self.shared.addresses.set(addresses.clone()));
         Ok(addresses)
     }
 
-    async fn do_apply(&self, specs: &[NodeSpec]) -> Result<(), Trouble> {
-        let guard = self.guard().await?;
-        let programs = home::programs(specs, &self.shared.options.exe)?;
+    async fn do_apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        let supervisor = self.supervisor().await?;
+        let binaries = home::resolve_binaries(specs, &self.shared.options.exe)?;
         let (shared, own) = (self.shared.clone(), specs.to_vec());
         blocking(move || own.iter().try_for_each(|spec| shared.write_home(spec))).await?;
-        let defs = specs.iter().map(|spec| self.shared.define(spec, &programs)).collect();
-        guard.ask(Ask::Define(defs), PROMPT).await?;
+        let defs = specs.iter().map(|spec| self.shared.define(spec, &binaries)).collect();
+        supervisor.request(LocalRequest::Define(defs), REQUEST_TIMEOUT).await?;
         {
             let mut nodes = lock(&self.shared.nodes);
             for spec in specs {
                 let components = nodes.remove(&spec.name).map(|view| view.components).unwrap_or_default();
                 nodes.insert(
                     spec.name.clone(),
-                    View {
+                    TrackedNode {
                         spec: spec.clone(),
                         components,
                     },
@@ -313,100 +331,105 @@ impl Local {
             .filter(|spec| spec.started)
             .map(|spec| spec.name.clone())
             .collect();
-        guard.ask(Ask::Start(started), START_LIMIT).await?;
+        supervisor.request(LocalRequest::Start(started), START_TIMEOUT).await?;
         Ok(())
     }
 
-    async fn do_start(&self, node: &str) -> Result<(), Trouble> {
-        let spec = self.shared.view(node, |view| {
+    async fn do_start(&self, node: &str) -> Result<(), InfraError> {
+        let spec = self.shared.with_node(node, |view| {
             let mut spec = view.spec.clone();
-            // What runs keeps its files: its socket would go with them.
+            // Skip running components: rewriting their files would remove their sockets.
             let alive = |name: &str| {
                 view.components
                     .get(name)
                     .and_then(|last| last.process)
-                    .is_some_and(Proc::alive)
+                    .is_some_and(ProcessId::is_alive)
             };
             spec.components.retain(|component| !alive(&component.name));
             spec
         })?;
         let shared = self.shared.clone();
         blocking(move || shared.write_home(&spec)).await?;
-        self.order(Ask::Start(vec![node.to_owned()]), PROMPT).await
+        self.send_command(LocalRequest::Start(vec![node.to_owned()]), REQUEST_TIMEOUT)
+            .await
     }
 
-    async fn do_replace(&self, spec: &NodeSpec) -> Result<(), Trouble> {
-        let guard = self.guard().await?;
-        let programs = home::programs(std::slice::from_ref(spec), &self.shared.options.exe)?;
+    async fn do_replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+        let supervisor = self.supervisor().await?;
+        let binaries = home::resolve_binaries(std::slice::from_ref(spec), &self.shared.options.exe)?;
         let (shared, own) = (self.shared.clone(), spec.clone());
         blocking(move || shared.write_home(&own)).await?;
-        // The guard refuses this of a node that runs.
-        guard
-            .ask(Ask::Define(vec![self.shared.define(spec, &programs)]), PROMPT)
+        // The local supervisor rejects this for a running node.
+        supervisor
+            .request(
+                LocalRequest::Define(vec![self.shared.define(spec, &binaries)]),
+                REQUEST_TIMEOUT,
+            )
             .await?;
         if let Some(view) = lock(&self.shared.nodes).get_mut(&spec.name) {
             view.spec = spec.clone();
         }
-        self.order(Ask::Start(vec![spec.name.clone()]), PROMPT).await
+        self.send_command(LocalRequest::Start(vec![spec.name.clone()]), REQUEST_TIMEOUT)
+            .await
     }
 
-    async fn do_wipe(&self, node: &str) -> Result<(), Trouble> {
-        let (spec, up) = self.shared.view(node, |view| {
-            let alive = |generation: &Generation| generation.process.is_some_and(Proc::alive);
+    async fn do_wipe(&self, node: &str) -> Result<(), InfraError> {
+        let (spec, up) = self.shared.with_node(node, |view| {
+            let alive = |generation: &Generation| generation.process.is_some_and(ProcessId::is_alive);
             (view.spec.clone(), view.components.values().any(alive))
         })?;
         if up {
-            let expected = "a node that is down before its data is removed";
-            return Err(node_trouble("infra/node-runs", node, expected, "it runs"));
+            let expected = "the node is down before its data is removed";
+            return Err(node_infra_error("infra/node-runs", node, expected, "it is running"));
         }
         let shared = self.shared.clone();
         blocking(move || shared.empty_home(&spec)).await
     }
 
-    /// Read here, while the guard is who damages them.
-    async fn do_digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, Trouble> {
+    /// Computes the digests in this process, independently of the local supervisor, which corrupts the files.
+    async fn do_digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
         let Some(root) = self.first_volume(node)? else {
             return Ok(Vec::new());
         };
         let (node, pattern) = (node.to_owned(), pattern.to_owned());
-        blocking(move || damage::digests(&node, &root, &pattern)).await
+        blocking(move || corrupt::digests(&node, &root, &pattern)).await
     }
 
-    async fn do_read(&self, node: &str, file: &str) -> Result<String, Trouble> {
+    async fn do_read(&self, node: &str, file: &str) -> Result<String, InfraError> {
         let root = self.first_volume(node)?.unwrap_or_default();
         let (node, file) = (node.to_owned(), file.to_owned());
         blocking(move || snapshots::read(&node, &root, &file)).await
     }
 
-    fn first_volume(&self, node: &str) -> Result<Option<PathBuf>, Trouble> {
-        let first = self.shared.view(node, |view| view.spec.volumes.first().cloned())?;
+    fn first_volume(&self, node: &str) -> Result<Option<PathBuf>, InfraError> {
+        let first = self.shared.with_node(node, |view| view.spec.volumes.first().cloned())?;
         Ok(first.map(|first| self.shared.options.homes().join(node).join(first)))
     }
 
-    async fn do_run_job(&self, job: &Job) -> Result<JobOutput, Trouble> {
+    async fn do_run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
         let Job {
             name,
             program,
             args,
             env,
             user: _,
-            limit,
+            timeout: limit,
             node,
             volumes,
         } = job;
-        let guard = self.guard().await?;
+        let supervisor = self.supervisor().await?;
         let LocalOptions { exe, run_id, .. } = &self.shared.options;
         let mut home = self.shared.options.homes();
         if let Some(node) = node {
             home.push(node);
             let (shared, home, node, volumes) = (self.shared.clone(), home.clone(), node.clone(), volumes.clone());
-            blocking(move || shared.make_home(&home, &node, &volumes)).await?;
+            blocking(move || shared.create_home(&home, &node, &volumes)).await?;
         }
         let stdout = self.shared.options.logs().join(format!("job.{}.out", file_name(name)));
         let stderr = stdout.with_extension("err");
         let def = JobDef {
             name: name.clone(),
-            program: home::program(program, exe)?,
+            program: home::resolve_binary(program, exe)?,
             args: args.clone(),
             env: home::environment(run_id, node.as_deref(), &home, env),
             home,
@@ -414,51 +437,55 @@ impl Local {
             stdout: stdout.clone(),
             stderr: stderr.clone(),
         };
-        let reply = guard.ask(Ask::Job(def), limit.duration() + PROMPT).await?;
+        let reply = supervisor
+            .request(LocalRequest::Job(def), limit.duration() + REQUEST_TIMEOUT)
+            .await?;
         let explanation = || home::explain_job_failure([&stderr, &stdout]);
         match reply {
-            Reply::Job { late: true, .. } => Err(trouble(
+            Reply::Job { late: true, .. } => Err(infra_error(
                 "infra/job-timeout",
-                format!("the job {name} done within {limit}"),
+                format!("job {name} completes within {limit}"),
                 format!("it was still running{}", explanation()),
             )),
             Reply::Job { code: Some(0), .. } => {
                 let printed = [stdout, stderr.clone()];
                 let bytes = blocking(move || {
                     let read = printed.iter().map(std::fs::read).collect::<Result<Vec<_>, _>>();
-                    read.map_err(|error| trouble("infra/run-folder", "the output of a job", error.to_string()))
+                    read.map_err(|error| {
+                        infra_error("infra/run-folder", "the job's output can be read", error.to_string())
+                    })
                 });
                 Ok(JobOutput {
                     stdout: bytes.await?.concat(),
                 })
             }
             Reply::Job { code, .. } => {
-                let how = code.map_or_else(|| "a signal ended it".to_owned(), |code| format!("exit code {code}"));
-                Err(trouble(
+                let how = code.map_or_else(|| "killed by a signal".to_owned(), |code| format!("exit code {code}"));
+                Err(infra_error(
                     "infra/job-failed",
-                    format!("the job {name} done"),
+                    format!("job {name} succeeds"),
                     format!("{how}{}", explanation()),
                 ))
             }
-            other => Err(client::nonsense(&other)),
+            other => Err(client::unexpected_reply(&other)),
         }
     }
 
-    /// Asks the guard for something that has no answer but "done".
-    async fn order(&self, ask: Ask, limit: Duration) -> Result<(), Trouble> {
-        self.guard().await?.ask(ask, limit).await.map(drop)
+    /// Sends a command to the local supervisor and waits for its acknowledgement.
+    async fn send_command(&self, request: LocalRequest, limit: Duration) -> Result<(), InfraError> {
+        self.supervisor().await?.request(request, limit).await.map(drop)
     }
 
     async fn do_destroy(&self, Teardown { grace, keep_homes }: Teardown) -> Vec<String> {
         *lock(&self.shared.homes_open) = false;
-        let Some(guard) = self.shared.guard.get() else {
+        let Some(supervisor) = self.shared.supervisor.get() else {
             return Vec::new();
         };
-        let mut left = guard
+        let mut left = supervisor
             .teardown(grace, keep_homes, grace.duration() + TEARDOWN_SLACK)
             .await
             .unwrap_or_default();
-        // Whatever the guard said, or could not say.
+        // Sweep regardless of what the local supervisor reported.
         let shared = self.shared.clone();
         match tokio::task::spawn_blocking(move || shared.sweep(keep_homes)).await {
             Ok(found) => left.extend(
@@ -467,7 +494,7 @@ impl Local {
                     .filter(|found| !left.contains(found))
                     .collect::<Vec<_>>(),
             ),
-            Err(error) => left.push(format!("looking for leftovers failed: {error}")),
+            Err(error) => left.push(format!("could not check for leftovers: {error}")),
         }
         left
     }
@@ -475,42 +502,42 @@ impl Local {
 
 impl Shared {
     /// Writes the files of a node.
-    fn write_home(&self, spec: &NodeSpec) -> Result<(), Trouble> {
+    fn write_home(&self, spec: &NodeSpec) -> Result<(), InfraError> {
         let open = lock(&self.homes_open);
         if !*open {
-            return Err(node_trouble(
+            return Err(node_infra_error(
                 "infra/torn-down",
                 &spec.name,
-                "a run that is not over",
-                "it was torn down already",
+                "an active run",
+                "it was already torn down",
             ));
         }
         home::write(&self.options.homes().join(&spec.name), spec)
     }
 
-    /// Makes the home of a node that is not applied yet, for a job.
-    fn make_home(&self, home: &Path, node: &str, volumes: &[String]) -> Result<(), Trouble> {
+    /// Creates the home of a node that is not applied yet, for a job.
+    fn create_home(&self, home: &Path, node: &str, volumes: &[String]) -> Result<(), InfraError> {
         let open = lock(&self.homes_open);
         if !*open {
-            let expected = "a run that is not over";
-            return Err(node_trouble(
+            let expected = "an active run";
+            return Err(node_infra_error(
                 "infra/torn-down",
                 node,
                 expected,
-                "it was torn down already",
+                "it was already torn down",
             ));
         }
-        home::volumes(home, node, volumes)
+        home::create_volumes(home, node, volumes)
     }
 
-    /// Removes what is in the volumes of a node.
-    fn empty_home(&self, spec: &NodeSpec) -> Result<(), Trouble> {
+    /// Empties the volumes of a node.
+    fn empty_home(&self, spec: &NodeSpec) -> Result<(), InfraError> {
         let _open = lock(&self.homes_open);
-        home::empty(&self.options.homes().join(&spec.name), spec)
+        home::empty_volumes(&self.options.homes().join(&spec.name), spec)
     }
 
-    /// A node as the guard needs it. `programs` holds every program of the specs.
-    fn define(&self, spec: &NodeSpec, programs: &home::Programs) -> NodeDef {
+    /// Builds a node's definition for the local supervisor. `binaries` must cover all of its components.
+    fn define(&self, spec: &NodeSpec, binaries: &home::Binaries) -> NodeDef {
         let home = self.options.homes().join(&spec.name);
         let components = spec
             .components
@@ -518,7 +545,7 @@ impl Shared {
             .map(|component| ComponentDef {
                 name: component.name.clone(),
                 version: component.version.clone(),
-                program: programs.path(&component.program, &self.options.exe),
+                program: binaries.path(&component.program, &self.options.exe),
                 args: component.args.clone(),
                 env: home::environment(&self.options.run_id, Some(&spec.name), &home, &component.env),
                 log: self.log(&spec.name, &component.name),
@@ -536,24 +563,20 @@ impl Shared {
         self.options.logs().join(format!("{node}.{component}.log"))
     }
 
-    fn view<T>(&self, node: &str, read: impl FnOnce(&View) -> T) -> Result<T, Trouble> {
-        lock(&self.nodes).get(node).map(read).ok_or_else(|| {
-            node_trouble(
-                "infra/io",
-                node,
-                "a node that was applied",
-                "there is none of this name",
-            )
-        })
+    fn with_node<T>(&self, node: &str, read: impl FnOnce(&TrackedNode) -> T) -> Result<T, InfraError> {
+        lock(&self.nodes)
+            .get(node)
+            .map(read)
+            .ok_or_else(|| node_infra_error("infra/io", node, "a deployed node", "no node has this name"))
     }
 
-    /// The guard saw something happen to a node.
-    fn happened(&self, node: String, event: NodeEvent) {
+    /// Handles a node event from the local supervisor.
+    fn on_node_event(&self, node: String, event: NodeEvent) {
         // Any exit status counts: a launcher script hides that its child was killed.
         if matches!(event, NodeEvent::Exited { asked: false, .. }) && lock(&self.oom_kills).poll() {
             self.record(host::oom_killed(Some(&node)).into());
         }
-        // Told before anybody can see it and tell what follows from it.
+        // Record the event before updating the state, so that it precedes any record that follows from it.
         self.record(Record::Node {
             node: node.clone(),
             event: event.clone(),
@@ -569,63 +592,68 @@ impl Shared {
             let generation = Generation {
                 number: *generation,
                 pid: *pid,
-                process: Proc::now(*pid),
+                process: ProcessId::from_pid(*pid),
             };
             view.components.insert(component.clone(), generation);
         }
     }
 
     fn record(&self, record: Record) {
-        // Nobody listens any more: the run is over.
+        // The receiver is gone once the run is over.
         drop(self.records.send(record));
     }
 
-    /// The guard is gone without having been asked. The kernel has ended the nodes with it; what is left is removed here.
-    fn guard_died(&self, seen: String) {
+    /// Handles an unexpected exit of the local supervisor. The kernel has killed the nodes with it; this removes the
+    /// leftovers.
+    fn on_supervisor_exit(&self, observed: String) {
         *lock(&self.homes_open) = false;
-        // Before anything that takes time: that the nodes are silent now is not the chain's doing.
-        let died = trouble("infra/guard-died", "a guard that lives as long as the run", seen);
+        // Report before any slow work, so that the unreachable nodes are not blamed on the chain.
+        let died = infra_error(
+            "infra/guard-died",
+            "the local supervisor runs until the run ends",
+            observed,
+        );
         if lock(&self.oom_kills).poll() {
             self.record(host::oom_killed(None).into());
         }
         self.record(Record::from(died));
         for left in self.sweep(false) {
-            // The teardown tries again, and says it.
+            // Teardown retries and reports the failure.
             tracing::debug!("{left}");
         }
     }
 
-    /// Removes what is left of the run. Returns what could not be removed, in words.
+    /// Removes the run's leftovers. Returns a message for each one that could not be removed.
     fn sweep(&self, keep_homes: bool) -> Vec<String> {
         let LocalOptions { run_id, state_dir, .. } = &self.options;
-        // Where the process table does not show whose a process is, the ones known from the start are.
+        // Kill the known processes first, since the process table may not show which run a process belongs to.
         for view in lock(&self.nodes).values() {
             for process in view
                 .components
                 .values()
                 .filter_map(|generation| generation.process)
-                .filter(|process| process.alive())
+                .filter(|process| process.is_alive())
             {
-                table::signal_group(process.pid, nix::sys::signal::Signal::SIGKILL);
+                process_table::signal_group(process.pid, nix::sys::signal::Signal::SIGKILL);
             }
         }
-        let mut left: Vec<String> = table::end_run(run_id, KILL_LIMIT)
+        let mut left: Vec<String> = process_table::kill_run(run_id, KILL_TIMEOUT)
             .into_iter()
-            .map(|pid| format!("process {pid} did not end"))
+            .map(|pid| format!("process {pid} did not exit"))
             .collect();
         let homes = self.options.homes();
         if !keep_homes && let Err(error) = registry::remove_homes(&homes, run_id) {
             left.push(format!("{} was not removed: {error}", homes.display()));
         }
-        // What a guard writes there is a panic; mostly there is none.
-        let guard_log = self.options.logs().join(GUARD_LOG);
-        if guard_log.metadata().is_ok_and(|file| file.len() == 0) {
-            drop(std::fs::remove_file(guard_log));
+        // The local supervisor logs only panics, so the file is usually empty.
+        let supervisor_log = self.options.logs().join(SUPERVISOR_LOG);
+        if supervisor_log.metadata().is_ok_and(|file| file.len() == 0) {
+            drop(std::fs::remove_file(supervisor_log));
         }
         if left.is_empty()
             && let Some(dir) = state_dir.clone().or_else(|| registry::state_dir().ok())
         {
-            registry::forget(&dir, run_id);
+            registry::remove_entry(&dir, run_id);
         }
         left
     }
@@ -636,31 +664,39 @@ impl Deployer for Local {
         capabilities()
     }
 
-    fn reserve<'a>(&'a self, wanted: &'a [Wanted], links: &'a [LinkId]) -> BoxFuture<'a, Result<Addresses, Trouble>> {
-        self.do_reserve(wanted, links).boxed()
+    fn reserve<'a>(
+        &'a self,
+        node_requests: &'a [NodeRequest],
+        links: &'a [LinkId],
+    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
+        self.do_reserve(node_requests, links).boxed()
     }
 
-    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, Trouble>> {
+    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
         self.do_run_job(job).boxed()
     }
 
-    fn provide<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
-        async { home::programs(later, &self.shared.options.exe).map(drop) }.boxed()
+    fn prepare_replacements<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
+        async { home::resolve_binaries(later, &self.shared.options.exe).map(drop) }.boxed()
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_apply(specs).boxed()
     }
 
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
-        let Shared { options, guard, .. } = &*self.shared;
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
+        let Shared {
+            options, supervisor, ..
+        } = &*self.shared;
         lock(&self.shared.oom_kills).poll();
         // Each of these may be a mount point or a symbolic link.
         let homes = options.homes();
         let mut directories = vec![options.run_dir.clone(), options.logs(), homes.clone()];
         directories.extend(lock(&self.shared.nodes).keys().map(|node| homes.join(node)));
-        let guard = guard.get().map(|guard| (guard.pid(), options.run_id.clone()));
-        host::check(directories, guard).boxed()
+        let supervisor = supervisor
+            .get()
+            .map(|supervisor| (supervisor.pid(), options.run_id.clone()));
+        host::check(directories, supervisor).boxed()
     }
 
     fn ops(&self) -> Arc<dyn NodeOps> {
@@ -673,102 +709,117 @@ impl Deployer for Local {
 }
 
 impl NodeOps for Local {
-    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Kill(node.to_owned(), component.map(str::to_owned)), PROMPT)
-            .boxed()
+    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(
+            LocalRequest::Kill(node.to_owned(), component.map(str::to_owned)),
+            REQUEST_TIMEOUT,
+        )
+        .boxed()
     }
 
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>> {
-        // Nobody but trialnet starts a process of this machine again.
+    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
+        // Only trialnet restarts local processes, so a crash is the same as a kill.
         self.kill(node, component)
     }
 
-    fn remove<'a>(&'a self, node: &'a str, _how: Removal) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn remove_pod<'a>(&'a self, node: &'a str, _how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
-            Err(node_trouble(
+            Err(node_infra_error(
                 "infra/not-offered",
                 node,
                 "a pod",
-                "this backend does not offer it",
+                "the local backend has no pods",
             ))
         }
         .boxed()
     }
 
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_wipe(node).boxed()
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Corrupt(node.to_owned(), damages.to_vec()), PROMPT)
+    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(
+            LocalRequest::Corrupt(node.to_owned(), damages.to_vec()),
+            REQUEST_TIMEOUT,
+        )
+        .boxed()
+    }
+
+    fn copy<'a>(&'a self, node: &'a str, copying: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(LocalRequest::Copy(node.to_owned(), copying.clone()), START_TIMEOUT)
             .boxed()
     }
 
-    fn copy<'a>(&'a self, node: &'a str, copying: &'a Copying) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Copy(node.to_owned(), copying.clone()), START_LIMIT)
-            .boxed()
-    }
-
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
+    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         self.do_read(node, file).boxed()
     }
 
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, Trouble>> {
+    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
         self.do_digests(node, pattern).boxed()
     }
 
-    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Stop(node.to_owned(), grace), grace.duration() + PROMPT)
-            .boxed()
+    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(
+            LocalRequest::Stop(node.to_owned(), grace),
+            grace.duration() + REQUEST_TIMEOUT,
+        )
+        .boxed()
     }
 
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_start(node).boxed()
     }
 
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
         self.do_replace(spec).boxed()
     }
 
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Pause(node.to_owned()), PROMPT).boxed()
-    }
-
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Resume(node.to_owned()), PROMPT).boxed()
-    }
-
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), Trouble>> {
-        self.order(Ask::Shape(shapes.to_vec()), PROMPT).boxed()
-    }
-
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), Trouble>> {
-        // A proxy loses nothing, but what passes it can bind.
-        if shapes.iter().any(|shape| shape.loss > 0.0) {
-            return async { Err(no_packets()) }.boxed();
-        }
-        let bound = |PacketShape { from, to, rate, .. }: &PacketShape| {
-            let (from, to) = (from.clone(), to.clone());
-            rate.map(|rate| Bound { from, to, rate })
-        };
-        self.order(Ask::Bound(shapes.iter().filter_map(bound).collect()), PROMPT)
+    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(LocalRequest::Pause(node.to_owned()), REQUEST_TIMEOUT)
             .boxed()
+    }
+
+    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(LocalRequest::Resume(node.to_owned()), REQUEST_TIMEOUT)
+            .boxed()
+    }
+
+    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
+        self.send_command(LocalRequest::Shape(shapes.to_vec()), REQUEST_TIMEOUT)
+            .boxed()
+    }
+
+    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
+        // A proxy cannot drop packets, but it can limit the rate.
+        if shapes.iter().any(|shape| shape.loss > 0.0) {
+            return async { Err(packets_unsupported()) }.boxed();
+        }
+        let rate_limit = |PacketShape { from, to, rate, .. }: &PacketShape| {
+            let (from, to) = (from.clone(), to.clone());
+            rate.map(|rate| LinkRateLimit { from, to, rate })
+        };
+        self.send_command(
+            LocalRequest::Bound(shapes.iter().filter_map(rate_limit).collect()),
+            REQUEST_TIMEOUT,
+        )
+        .boxed()
     }
 
     fn probe_packets<'a>(
         &'a self,
         pairs: &'a [(NodeName, NodeName)],
-        volley: Volley,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, Trouble>> {
+        burst: ProbeBurst,
+    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
         async move {
             let none = Addresses::default();
-            meter::flood(self.shared.addresses.get().unwrap_or(&none), pairs, volley).await
+            throughput::measure_throughput(self.shared.addresses.get().unwrap_or(&none), pairs, burst).await
         }
         .boxed()
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, Trouble>> {
-        let state = self.shared.view(node, |view| NodeState {
+    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+        let state = self.shared.with_node(node, |view| NodeState {
             components: view
                 .spec
                 .components
@@ -779,8 +830,10 @@ impl NodeOps for Local {
                         name: component.name.clone(),
                         pid: last.map(|last| last.pid),
                         generation: last.map_or(0, |last| last.number),
-                        run: last.and_then(|last| last.process).map_or(RunState::Gone, Proc::state),
-                        place: None,
+                        run: last
+                            .and_then(|last| last.process)
+                            .map_or(RunState::Gone, ProcessId::state),
+                        container: None,
                     }
                 })
                 .collect(),
@@ -791,22 +844,22 @@ impl NodeOps for Local {
     fn probe_links<'a>(
         &'a self,
         links: &'a [LinkId],
-        look: LinkLook,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, Trouble>> {
+        options: LinkProbeOptions,
+    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
         async move {
             let none = Addresses::default();
-            probe::links(self.shared.addresses.get().unwrap_or(&none), links, look).await
+            probe::links(self.shared.addresses.get().unwrap_or(&none), links, options).await
         }
         .boxed()
     }
 
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
         let mut roots = BTreeMap::new();
         for (name, view) in lock(&self.shared.nodes).iter().filter(|(name, _)| nodes.contains(name)) {
             let processes = view.components.values().filter_map(|last| last.process);
             roots.extend(
                 processes
-                    .filter(|process| process.alive())
+                    .filter(|process| process.is_alive())
                     .map(|process| (process.pid, name.clone())),
             );
         }
@@ -815,25 +868,25 @@ impl NodeOps for Local {
         blocking(move || Ok(traffic::read(&addresses, &roots, &baseline))).boxed()
     }
 
-    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, Trouble> {
+    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, InfraError> {
         let none = Addresses::default();
-        address::of_port(self.shared.addresses.get().unwrap_or(&none), node, port).map(Endpoint::from)
+        address::port_address(self.shared.addresses.get().unwrap_or(&none), node, port).map(Endpoint::from)
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
         self.shared.log(node, component)
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), Trouble>> {
-        self.order(Ask::Renew, PROMPT).boxed()
+    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
+        self.send_command(LocalRequest::Renew, REQUEST_TIMEOUT).boxed()
     }
 }
 
-/// The id becomes a file name and part of an environment variable.
-fn check_run_id(id: &str) -> Result<(), Trouble> {
+/// Validates a run ID, which is used in a file name and an environment variable.
+fn check_run_id(id: &str) -> Result<(), InfraError> {
     let fine = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if id.is_empty() || id.starts_with('.') || !id.chars().all(fine) {
-        return Err(trouble(
+        return Err(infra_error(
             "infra/guard-setup",
             "a run id of letters, digits, -, _ and .",
             format!("{id:?}"),
@@ -842,7 +895,7 @@ fn check_run_id(id: &str) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// A name as part of a file name.
+/// Replaces characters that are unsafe in a file name.
 fn file_name(name: &str) -> String {
     name.chars()
         .map(|c| {
@@ -855,9 +908,15 @@ fn file_name(name: &str) -> String {
         .collect()
 }
 
-/// Runs what reads and writes files where it holds nothing up.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Trouble> + Send + 'static) -> Result<T, Trouble> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(trouble("internal/task", "work on files done", error.to_string())))
+/// Runs file I/O on the blocking thread pool.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, InfraError> + Send + 'static,
+) -> Result<T, InfraError> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+        Err(infra_error(
+            "internal/task",
+            "the file I/O task completes",
+            error.to_string(),
+        ))
+    })
 }

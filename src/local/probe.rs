@@ -1,41 +1,41 @@
-//! Looks at the links of a run on this machine.
+//! Probes the links of a local run.
 
-use trialnet_agent::reach;
-use trialnet_agent::reach::Way;
-use trialnet_model::error::Trouble;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkLook};
+use trialnet_agent::link_probe;
+use trialnet_agent::link_probe::LinkProbe;
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::spec::Addresses;
 
-use super::address::{link_source, of_port, probe_source};
-use super::trouble;
+use super::address::{link_source, port_address, probe_source};
+use super::infra_error;
 
-/// Looks at links from outside the injector.
+/// Probes links independently of the local supervisor, which injects the faults.
 ///
 /// # Errors
-/// When a link was not reserved.
+/// If a link was not reserved.
 pub(super) async fn links(
     addresses: &Addresses,
     links: &[LinkId],
-    look: LinkLook,
-) -> Result<Vec<LinkEvidence>, Trouble> {
-    let mut looks = Vec::with_capacity(links.len());
+    options: LinkProbeOptions,
+) -> Result<Vec<LinkEvidence>, InfraError> {
+    let mut routes = Vec::with_capacity(links.len());
     for link in links {
         let Some(&address) = addresses.links.get(link) else {
             let LinkId { from, to, port } = link;
-            let seen = format!("{from} -> {to} ({port}) was not reserved");
-            return Err(trouble("infra/io", "a link of the plan", seen));
+            let observed = format!("{from} -> {to} ({port}) was not reserved");
+            return Err(infra_error("infra/io", "a link of the plan", observed));
         };
-        let listener = of_port(addresses, &link.to, &link.port)?;
+        let listener = port_address(addresses, &link.to, &link.port)?;
         let from = addresses.nodes.get(&link.from).and_then(|from| link_source(from.ip));
-        looks.push(Way {
+        routes.push(LinkProbe {
             link: link.clone(),
             address,
-            past: look.past.then(|| listener.to_string()),
-            knock: look.knocks.get(&link.to).cloned().unwrap_or_default(),
+            past: options.past.then(|| listener.to_string()),
+            knock: options.knocks.get(&link.to).cloned().unwrap_or_default(),
             accepts: from.map(|from| (listener, from)),
         });
     }
-    reach::links(looks, probe_source, look.limit).await
+    link_probe::probe_links(routes, probe_source, options.limit).await
 }
 
 #[cfg(test)]
@@ -47,14 +47,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_link_that_was_not_reserved_is_named() {
+    async fn an_unreserved_link_is_reported() {
         let link = LinkId {
             from: "a".to_owned(),
             to: "b".to_owned(),
             port: "p2p".to_owned(),
         };
-        let trouble = links(&Addresses::default(), &[link], Ms(50).into()).await.unwrap_err();
-        assert!(trouble.seen.contains("a -> b (p2p)"), "{trouble}");
+        let error = links(&Addresses::default(), &[link], Ms(50).into()).await.unwrap_err();
+        assert!(error.seen.contains("a -> b (p2p)"), "{error}");
     }
 
     #[test]

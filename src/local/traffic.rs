@@ -9,7 +9,7 @@ use trialnet_model::link::LinkId;
 use trialnet_model::spec::Addresses;
 use trialnet_model::traffic::{Bypass, Socket, Traffic, Transport, direct_routes};
 
-use super::address::{link_source, meter, of_port, probe_source};
+use super::address::{link_source, meter, port_address, probe_source};
 
 /// This many closed connections to a node's link port show a peer that opens one per message. Fewer may come from a
 /// launcher script that waits for the port.
@@ -29,7 +29,7 @@ impl Baseline {
     }
 }
 
-/// Reads the routes of the nodes whose first processes are `roots`; `None` if sockets cannot be listed. Blocks.
+/// Reads the routes of the nodes whose root processes are `roots`; `None` if sockets cannot be listed. Blocks.
 pub(super) fn read(addresses: &Addresses, roots: &BTreeMap<u32, NodeName>, baseline: &Baseline) -> Option<Traffic> {
     let mut sockets = ownership::socket_table()?;
     sockets.retain(|socket| !baseline.0.contains(&(socket.local, socket.remote)));
@@ -77,7 +77,7 @@ fn classify(addresses: &Addresses, sockets: &[Socket], held: &BTreeMap<NodeName,
     let proxy_sources: BTreeSet<_> = addresses.nodes.values().filter_map(|at| link_source(at.ip)).collect();
     let dialled: BTreeSet<_> = addresses.links.keys().map(|link| (&link.to, &link.port)).collect();
     for (node, port) in dialled {
-        let Ok(address) = of_port(addresses, node, port) else {
+        let Ok(address) = port_address(addresses, node, port) else {
             continue;
         };
         // Trialnet dials the node's other ports itself.
@@ -124,7 +124,7 @@ mod tests {
     const PROXY: &str = "127.5.1.2:80";
     const NODE: &str = "127.5.0.2:80";
 
-    /// Classifies the sockets of a network in which `a` dials `b`; `holder` holds them all.
+    /// Classifies the sockets of a network in which `a` dials `b`. The node `holder` owns all of them.
     fn classified(holder: &str, sockets: &[Socket]) -> Traffic {
         let node = |last: u8| NodeAddresses {
             ip: [127, 5, 0, last].into(),

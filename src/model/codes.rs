@@ -1,4 +1,6 @@
-//! The table of all error and finding codes, which `trialnet explain` prints.
+//! The catalog of error and finding codes, with the explanations that `trialnet explain` shows.
+//!
+//! Each module defines its own codes; this module collects them.
 
 pub mod findings;
 mod kubernetes;
@@ -6,13 +8,13 @@ mod run_directory;
 pub mod scenario;
 mod session;
 
-/// A code, its one-line title, and a longer text with the way out.
+/// A code, its one-line title, and an explanation with the remedy.
 pub type Code = (&'static str, &'static str, &'static str);
 
-/// The lists of all modules.
+/// The code lists of all modules.
 const LISTS: &[&[Code]] = &[
     scenario::CODES,
-    scenario::FORECAST,
+    scenario::QUORUM_CODES,
     findings::CODES,
     crate::misbehave::CODES,
     run_directory::CODES,
@@ -20,12 +22,12 @@ const LISTS: &[&[Code]] = &[
     session::CODES,
 ];
 
-/// All codes, list by list.
+/// Returns all codes, grouped by module.
 pub fn all() -> impl Iterator<Item = &'static Code> {
     LISTS.iter().copied().flatten()
 }
 
-/// The entry of a code.
+/// Looks up a code.
 #[must_use]
 pub fn find(code: &str) -> Option<&'static Code> {
     all().find(|(known, _, _)| *known == code)
@@ -41,14 +43,14 @@ mod tests {
     fn codes_are_unique_and_documented() {
         let mut seen = BTreeSet::new();
         for (code, title, text) in all() {
-            assert!(seen.insert(code), "{code} stands twice");
-            assert!(code.contains('/'), "{code} has no family");
+            assert!(seen.insert(code), "{code} is defined twice");
+            assert!(code.contains('/'), "{code} has no category prefix");
             assert!(
                 title.len() > 8 && title.len() <= 100,
                 "{code}: title of {} characters",
                 title.len()
             );
-            assert!(text.len() > 15, "{code}: the text says too little");
+            assert!(text.len() > 15, "{code}: the explanation is too short");
         }
     }
 

@@ -17,7 +17,7 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 const TAIL_LINES: usize = 20;
 /// How many lines other than stack frames may follow a [`Kind::Crash`].
 const CRASH_DISTANCE: usize = 200;
-/// The same for a [`Kind::Error`], which a process may have survived.
+/// How many lines other than stack frames may follow a [`Kind::Error`], which a process may have survived.
 const ERROR_DISTANCE: usize = 30;
 /// How many consecutive indented lines are kept: enough for a nested message, but not for a stack trace.
 const INDENTED_LINES: usize = 4;
@@ -157,8 +157,8 @@ impl ExitLog {
             let chunk = output;
             // Reading from a slice cannot fail.
             let chunk = &chunk[..output.skip_until(b'\n').unwrap_or_default()];
-            let room = LINE_BYTES - self.partial.len();
-            self.partial.extend_from_slice(&chunk[..chunk.len().min(room)]);
+            let remaining = LINE_BYTES - self.partial.len();
+            self.partial.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
             if chunk.last() == Some(&b'\n') {
                 self.end_line();
             }
@@ -185,7 +185,7 @@ impl ExitLog {
         self.partial.clear();
     }
 
-    /// A copy in which an unterminated last line counts as complete.
+    /// Returns a copy in which an unterminated last line counts as complete.
     fn terminated(&self) -> Self {
         let mut log = self.clone();
         if !log.partial.is_empty() {
@@ -194,17 +194,17 @@ impl ExitLog {
         log
     }
 
-    /// The last 20 lines.
+    /// Returns the last 20 lines.
     #[must_use]
     pub fn tail(&self) -> Vec<String> {
         let lines = self.terminated().tail.into_iter();
         lines.map(|line| String::from_utf8_lossy(&line).into_owned()).collect()
     }
 
-    /// The line that states why the process exited, without escape sequences; `None` if no line does.
+    /// Returns the line that states why the process exited, without escape sequences; `None` if no line does.
     ///
-    /// One failure often causes others, so this is the first crash and, if it is another line, the last error, with
-    /// ` | ` between them.
+    /// One failure often causes others, so this is the first crash and, if it is another line, the last error, with ` |
+    /// ` between them.
     #[must_use]
     pub fn cause(&self) -> Option<String> {
         let plain = |line: &Vec<u8>| {
@@ -227,7 +227,8 @@ impl ExitLog {
         self.cause().filter(|_| signal != Some(nix::libc::SIGKILL))
     }
 
-    /// The cause, or else the last lines, as a suffix for a message about the exit. Empty if there was no output.
+    /// Returns the cause, or else the last lines, as a suffix for a message about the exit. Empty if there was no
+    /// output.
     #[must_use]
     pub fn explanation(&self) -> String {
         explanation(self.cause().as_deref(), &self.tail())
@@ -255,7 +256,7 @@ pub fn explanation(cause: Option<&str>, tail: &[String]) -> String {
     }
 }
 
-/// The cause that the first of `lines` states or introduces. `lines` extends to the end of the output.
+/// Returns the cause that the first of `lines` states or introduces. `lines` extends to the end of the output.
 fn cause_at(lines: &[String]) -> Option<(Kind, String)> {
     let (line, rest) = lines.split_first()?;
     let (_, kind, message) = PATTERNS[MATCHER.matches(line.as_bytes()).iter().next()?];
@@ -270,7 +271,7 @@ fn cause_at(lines: &[String]) -> Option<(Kind, String)> {
     Some((kind, text.chars().take(MESSAGE_CHARS).collect()))
 }
 
-/// Whether an unindented line belongs to a goroutine dump. The other runtimes indent their frames.
+/// Returns whether an unindented line belongs to a goroutine dump. The other runtimes indent their frames.
 fn is_go_frame(line: &[u8]) -> bool {
     let is_call = || line.iter().find(|byte| matches!(byte, b' ' | b'(')) == Some(&b'(');
     line.ends_with(b")") && is_call()
@@ -300,7 +301,8 @@ mod tests {
     const SAMPLES: &[(&str, &str)] = &[
         (
             "cometbft-error",
-            "ERROR: failed to create node: error reading GenesisDoc at c/config/genesis.json: unexpected end of JSON input",
+            "ERROR: failed to create node: error reading GenesisDoc at c/config/genesis.json: unexpected end of JSON \
+             input",
         ),
         ("geth-fatal", "Fatal: open nothing.toml: no such file or directory"),
         ("go-fatal-error", "fatal error: concurrent map writes"),
@@ -348,8 +350,8 @@ mod tests {
         ),
         (
             "rust-two-panics",
-            "thread '<unnamed>' (7403) panicked at main.rs:5:124: state root mismatch at height 7 | \
-          thread 'main' (7402) panicked at main.rs:5:191: called `Result::unwrap()` on an `Err` value: PoisonError { .. }",
+            "thread '<unnamed>' (7403) panicked at main.rs:5:124: state root mismatch at height 7 | thread 'main' \
+             (7402) panicked at main.rs:5:191: called `Result::unwrap()` on an `Err` value: PoisonError { .. }",
         ),
         ("simd-panic", "panic: bad Duration: time: invalid duration \"soon\""),
         ("simd-usage", "Error: unknown flag: --no-such-flag"),

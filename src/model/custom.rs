@@ -1,98 +1,96 @@
-//! A chain that the scenario describes itself (`chain = "custom"`): what its nodes are started with, and how they are asked.
+//! A chain defined in the scenario (`chain = "custom"`): how its nodes are started and queried.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// What the file says of its chain. Texts may hold placeholders: see [`fill`] and [`WORDS`].
+/// The definition of a custom chain. Strings may contain placeholders: see [`fill`] and [`PLACEHOLDERS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Custom {
-    /// The arguments of each node's program. One that holds `{peer}` is given once for each peer.
+    /// The arguments of each node's binary. An argument that contains `{peer}` is repeated for each peer.
     pub args: Vec<String>,
     /// Its environment.
     pub env: BTreeMap<String, String>,
-    /// Texts by their path below the node's home, written at each start.
+    /// File contents by path relative to the node's home, written at each start.
     pub files: BTreeMap<String, String>,
-    /// The ports at which a node listens, by name; `rpc` is always among them.
+    /// The ports that a node listens on, by name; always includes `rpc`.
     pub ports: BTreeMap<String, u16>,
-    /// How a peer is written in `{peer}` and `{peers}`.
+    /// The format of a peer in `{peer}` and `{peers}`.
     pub peer: String,
-    /// What stands between two peers in `{peers}`.
+    /// The separator in `{peers}`.
     pub separator: String,
-    /// What has to be said to a node at its port `p2p` before it says anything: a text, or bytes in hex after `0x`. Empty: it speaks first.
+    /// The handshake that makes a node respond on its `p2p` port: text, or hex bytes after `0x`. Empty if the node
+    /// speaks first.
     pub knock: String,
-    /// How nodes are talked to.
+    /// The RPC dialect.
     pub dialect: Dialect,
 }
 
-/// The placeholders that `args`, `env` and `files` may hold, beside the names of the ports, each with what it stands for.
-pub const WORDS: [(&str, &str); 12] = [
+/// The placeholders allowed in `args`, `env` and `files` besides the port names, with descriptions.
+pub const PLACEHOLDERS: [(&str, &str); 12] = [
     ("name", "the node's name"),
-    ("index", "its place in the network, from 0"),
-    ("ip", "the address at which it has to listen"),
-    ("home", "its own folder, which outlives the process"),
+    ("index", "its index in the network, from 0"),
+    ("ip", "the address that it must listen on"),
+    ("home", "its home directory, which outlives the process"),
     ("version", "the name of its version"),
-    ("chain_id", "a name that no other run has"),
+    ("chain_id", "an ID that is unique to the run"),
     ("seed", "the seed of the run"),
-    (
-        "block_time_s",
-        "the interval between blocks in seconds, such as 1 or 0.5",
-    ),
-    ("block_time_ms", "the same in milliseconds"),
-    ("nodekey", "a secp256k1 key of its own, 32 bytes in hex"),
-    ("peers", "those that it dials, as `peer` writes them"),
-    ("peer", "one of these; the argument is repeated for each"),
+    ("block_time_s", "the block interval in seconds, such as 1 or 0.5"),
+    ("block_time_ms", "the block interval in milliseconds"),
+    ("nodekey", "the node's secp256k1 private key, 32 bytes in hex"),
+    ("peers", "the peers that it dials, each formatted by `peer`"),
+    ("peer", "one peer; the argument is repeated for each"),
 ];
 
-/// The placeholders that `peer` may hold.
-pub const PEER_WORDS: [(&str, &str); 6] = [
-    ("address", "where this node reaches the peer, as IP:PORT"),
-    ("ip", "the first half of that"),
-    ("port", "the second half"),
+/// The placeholders allowed in `peer`.
+pub const PEER_PLACEHOLDERS: [(&str, &str); 6] = [
+    ("address", "the address at which this node reaches the peer, as IP:PORT"),
+    ("ip", "the IP of that address"),
+    ("port", "the port of that address"),
     ("name", "the peer's name"),
-    ("index", "its place in the network, from 0"),
-    ("enode", "the public half of its `{nodekey}`, 64 bytes in hex"),
+    ("index", "its index in the network, from 0"),
+    ("enode", "the public key of its `{nodekey}`, 64 bytes in hex"),
 ];
 
-/// How nodes are talked to.
+/// The RPC dialect of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(clippy::large_enum_variant, reason = "a network has one")]
 pub enum Dialect {
     /// CometBFT's RPC, which the devnode speaks too.
     Comet,
-    /// The same, where a node's version is that of its application: the Cosmos SDK.
+    /// CometBFT's RPC for the Cosmos SDK, where a node's version is that of its application.
     Cosmos,
     /// Ethereum's JSON-RPC.
     Eth,
-    /// As the file says.
-    Own(Questions),
+    /// Queries defined in the scenario.
+    Own(RpcQueries),
 }
 
-/// What is asked of a node, by what it tells. What has no question is not known of it, and so not judged.
+/// The queries for a node's data. Data without a query is unknown and is not judged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Questions {
+pub struct RpcQueries {
     /// Headers of every request, for example `Authorization`.
     pub headers: BTreeMap<String, String>,
-    /// How a height is written in a question.
-    pub numbers: Numbers,
+    /// The format of heights in requests.
+    pub numbers: HeightFormat,
     /// The latest height.
-    pub height: Question,
+    pub height: RpcQuery,
     /// The block of a height.
-    pub block: Option<Block>,
+    pub block: Option<BlockQuery>,
     /// The number of peers, or a list of them.
-    pub peers: Option<Question>,
-    /// Whether the node is catching up: `false` and nothing at all mean that it is not.
-    pub syncing: Option<Question>,
-    /// What the node calls itself.
-    pub version: Option<Question>,
+    pub peers: Option<RpcQuery>,
+    /// Whether the node is catching up; `false` or a missing value means that it is not.
+    pub syncing: Option<RpcQuery>,
+    /// The node's version string.
+    pub version: Option<RpcQuery>,
 }
 
-/// How a height is written in a question; answers are read in any of these forms.
+/// The format of heights in requests. Responses may use any of these formats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Numbers {
+pub enum HeightFormat {
     /// `16`
     #[default]
     Number,
@@ -102,20 +100,20 @@ pub enum Numbers {
     Hex,
 }
 
-/// A request, and where its answer has what is wanted.
+/// A request, and the location of the value in its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
-    /// What is asked.
-    pub ask: Ask,
-    /// A JSON pointer (RFC 6901): from the result of a method, or from the whole answer to a GET. Empty: all of it.
+pub struct RpcQuery {
+    /// The request.
+    pub ask: RpcRequest,
+    /// A JSON pointer (RFC 6901) into a method's result or a GET's response body. Empty for the whole value.
     pub at: String,
 }
 
-/// A request; `{height}` in it stands for a height.
+/// A request, in which `{height}` is a placeholder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ask {
-    /// A method of JSON-RPC 2.0.
+pub enum RpcRequest {
+    /// A JSON-RPC 2.0 call.
     Call {
         /// The method.
         method: String,
@@ -126,21 +124,21 @@ pub enum Ask {
     Get(String),
 }
 
-/// How a block is asked for, and where the answer has what is compared between nodes.
+/// The request for a block, and the locations of the values that are compared between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Block {
-    /// What is asked; a node that answers `null` has no such block.
-    pub ask: Ask,
+pub struct BlockQuery {
+    /// The request; a `null` response means that the node has no such block.
+    pub ask: RpcRequest,
     /// A JSON pointer to its hash.
     pub hash: String,
-    /// To the hash of the block before it.
+    /// A JSON pointer to its parent's hash.
     pub parent: Option<String>,
-    /// To the state after it.
+    /// A JSON pointer to the state after it.
     pub state: Option<String>,
 }
 
-impl Ask {
-    /// From how people write it: a path begins with `/`, all else is a method.
+impl RpcRequest {
+    /// Parses a request: a path if it starts with `/`, otherwise a method.
     #[must_use]
     pub fn of(text: &str, params: Value) -> Self {
         if text.starts_with('/') {
@@ -155,15 +153,15 @@ impl Ask {
 }
 
 impl Custom {
-    /// Whether its nodes are told of one another.
+    /// Returns whether nodes are configured with peers.
     #[must_use]
-    pub fn dials(&self) -> bool {
+    pub fn has_p2p(&self) -> bool {
         self.ports.contains_key("p2p")
     }
 
-    /// What has to be said to a node before it answers, as bytes; `None`: after `0x` there is something else than hex.
+    /// Returns the handshake as bytes; `None` if the text after `0x` is not hex.
     #[must_use]
-    pub fn knock_bytes(&self) -> Option<Vec<u8>> {
+    pub fn handshake_bytes(&self) -> Option<Vec<u8>> {
         match self.knock.strip_prefix("0x") {
             Some(digits) => hex::decode(digits).ok(),
             None => Some(self.knock.clone().into_bytes()),
@@ -171,22 +169,23 @@ impl Custom {
     }
 }
 
-/// The words in braces of a text: what may be placeholders.
+/// Returns the names in braces in `text`, which are potential placeholders.
 pub fn placeholders(text: &str) -> impl Iterator<Item = &str> {
     pieces(text).filter_map(|piece| match piece {
-        Piece::Word(word) => Some(word),
+        Piece::Placeholder(word) => Some(word),
         Piece::Text(_) => None,
     })
 }
 
-/// A text with its placeholders replaced. Braces around anything for which `value` has nothing stay as they are, so that JSON can be written as it is.
+/// Replaces the placeholders in `text`. Names for which `value` returns `None` keep their braces, so that JSON needs no
+/// escaping.
 #[must_use]
 pub fn fill(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut filled = String::with_capacity(text.len());
     for piece in pieces(text) {
         match piece {
             Piece::Text(text) => filled.push_str(text),
-            Piece::Word(word) => match value(word) {
+            Piece::Placeholder(word) => match value(word) {
                 Some(value) => filled.push_str(&value),
                 None => filled.extend(["{", word, "}"]),
             },
@@ -197,8 +196,8 @@ pub fn fill(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
 
 enum Piece<'a> {
     Text(&'a str),
-    /// What stood in braces.
-    Word(&'a str),
+    /// A name in braces.
+    Placeholder(&'a str),
 }
 
 fn pieces(text: &str) -> impl Iterator<Item = Piece<'_>> {
@@ -213,9 +212,9 @@ fn pieces(text: &str) -> impl Iterator<Item = Piece<'_>> {
             && inside[end..].starts_with('}')
         {
             rest = &inside[end + 1..];
-            return Some(Piece::Word(&inside[..end]));
+            return Some(Piece::Placeholder(&inside[..end]));
         }
-        // Up to the next brace, this one not counted.
+        // Take text up to the next brace, ignoring a leading one.
         let first = rest.chars().next().map_or(0, char::len_utf8);
         let end = rest[first..].find('{').map_or(rest.len(), |at| first + at);
         let (piece, after) = rest.split_at(end);
@@ -229,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn placeholders_among_other_braces() {
+    fn fill_replaces_only_known_placeholders() {
         let value = |word: &str| (word == "name").then(|| "node-0".to_owned());
         for (text, filled) in [
             ("", ""),

@@ -1,11 +1,11 @@
-//! A plan as the arithmetic of quorums sees it: who has power, who talks with whom, and what each fault takes away.
+//! Converts a plan into the input of the quorum analysis: voting powers, links, and the effect of each fault.
 
 use super::upgrade::Upgrade;
 use super::{Action, Fault, FaultKind, Plan};
-use crate::quorum::{Effect, Engine, Net};
+use crate::quorum::{ConsensusModel, Effect, NetworkModel};
 
-/// What a fault does to the quorum while it is on these nodes (indices of the plan). `None`: nothing that the arithmetic counts, for
-/// example a delay or a loss.
+/// Returns a fault's effect on the quorum when it targets these node indices; `None` if it has none, as for a delay or
+/// packet loss.
 #[must_use]
 pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect> {
     let nodes = || targets.iter().copied().collect();
@@ -20,7 +20,7 @@ pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect
         | FaultKind::Upgrade
         | FaultKind::Halt(_)
         | FaultKind::ReadOnly => Some(Effect::Down(nodes())),
-        FaultKind::Fill(fill) => fill.is_whole().then(|| Effect::Down(nodes())),
+        FaultKind::Fill(fill) => fill.is_full().then(|| Effect::Down(nodes())),
         FaultKind::Partition { sides, .. } => {
             let name = |node: usize| plan.network.nodes.get(node).map(|node| &node.name);
             let side_of = |node: usize| {
@@ -46,19 +46,19 @@ pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect
     }
 }
 
-/// The network of a plan with the powers of its genesis, every node up.
+/// Returns the plan's network with its genesis powers and every node up.
 #[must_use]
-pub fn net_of(plan: &Plan, engine: Engine) -> Net {
-    Net {
-        engine,
+pub fn net_of(plan: &Plan, engine: ConsensusModel) -> NetworkModel {
+    NetworkModel {
+        consensus: engine,
         powers: plan.network.nodes.iter().map(|node| node.power).collect(),
         links: links(plan).collect(),
     }
 }
 
-/// The network as each change of a voting power leaves it ([`Plan::power_changes`]): the first is that of the genesis.
+/// Returns the network at genesis and after each voting power change ([`Plan::power_changes`]).
 #[must_use]
-pub fn nets_of(plan: &Plan, engine: Engine) -> Vec<Net> {
+pub fn nets_of(plan: &Plan, engine: ConsensusModel) -> Vec<NetworkModel> {
     let mut nets = vec![net_of(plan, engine)];
     for (step, validator, power) in plan.power_changes() {
         let mut net = nets[nets.len() - 1].clone();
@@ -68,7 +68,7 @@ pub fn nets_of(plan: &Plan, engine: Engine) -> Vec<Net> {
             }
         };
         change(validator, power);
-        // No power is ever missing, or there twice.
+        // A key move is atomic: its power is never missing or counted twice.
         if let Action::Upgrade(Upgrade { keys: Some(keys), .. }) = &step.action {
             change(&keys.from, 0);
             change(&keys.to, keys.power);
@@ -78,22 +78,23 @@ pub fn nets_of(plan: &Plan, engine: Engine) -> Vec<Net> {
     nets
 }
 
-/// So many blocks have to stand on a block before it counts as final: with all that may vote at any time, so that it is the same all through a run.
+/// Returns the number of confirmations after which a block is final. Counts every node that ever validates, so that the
+/// depth is constant during a run.
 #[must_use]
-pub fn depth(plan: &Plan) -> u64 {
+pub fn finality_depth(plan: &Plan) -> u64 {
     let voting = plan
         .network
         .nodes
         .iter()
         .filter(|node| plan.ever_validates(node))
         .count();
-    plan.network.engine.depth(voting)
+    plan.network.engine.finality_depth(voting)
 }
 
-/// Who is a peer of whom, lower index first.
+/// Returns the pairs of peers, lower index first.
 fn links(plan: &Plan) -> impl Iterator<Item = (usize, usize)> {
     let count = plan.network.nodes.len();
-    // A plan that was read from a file may name others.
+    // A plan that was read from a file may contain invalid indices.
     let others = (plan.network.links.iter()).filter(move |&&(a, b)| a != b && a.max(b) < count);
     others.map(|&(a, b)| (a.min(b), a.max(b)))
 }

@@ -4,53 +4,57 @@ use std::path::PathBuf;
 
 use crate::{BackendKind, Ms};
 
-/// Comma-separated names of what has to be there (`chains`, `cluster`, `machines`, `browser`): tests that would be skipped without it fail instead.
+/// Comma-separated test prerequisites (`chains`, `cluster`, `machines`, `browser`). Tests that lack one fail instead of
+/// being skipped.
 pub const REQUIRE: &str = "TRIALNET_REQUIRE";
-/// The backend on which tests of scenario files run: `local` (as without it) or `kubernetes`.
+/// The backend for scenario tests: `local` (the default) or `kubernetes`.
 pub const BACKEND: &str = "TRIALNET_BACKEND";
-/// The folder in which trialnet registers what is up, so that `ps` and `gc` find it.
+/// The directory of the run registry, which `ps` and `gc` read.
 pub const STATE_DIR: &str = "TRIALNET_STATE_DIR";
-/// What trialnet logs of itself to stderr, as a filter of tracing-subscriber, for example `trialnet=debug`.
+/// A tracing-subscriber filter for trialnet's own log on stderr, for example `trialnet=debug`.
 pub const LOG: &str = "TRIALNET_LOG";
-/// `1` lets tests rewrite the generated files that they compare with.
+/// `1` makes tests update the generated files that they compare against.
 pub const BLESS: &str = "TRIALNET_BLESS";
-/// The seed of every run without `--seed`.
+/// The default seed, used without `--seed`.
 pub const SEED: &str = "TRIALNET_SEED";
-/// Set by trialnet in every process that it starts for a run: the run's id. What does not carry it is never touched.
+/// The run ID, which trialnet sets in every process that it starts for a run. Processes without it are never touched.
 pub const RUN: &str = "TRIALNET_RUN";
-/// For tests of trialnet itself: lets the guard's injector do something else than it says.
+/// For trialnet's own tests: makes the fault injector deviate from what it reports.
 pub const GUARD_TAMPER: &str = "TRIALNET_GUARD_TAMPER";
-/// For tests of trialnet itself: after how many seconds without its guard the namespace of a run counts as nobody's.
+/// For trialnet's own tests: the seconds after which a run's namespace expires without its reaper.
 pub const EXPIRY: &str = "TRIALNET_EXPIRY";
-/// For tests of trialnet itself: for how many seconds faults stay when trialnet has gone silent.
+/// For trialnet's own tests: the seconds that faults stay active without a lease renewal.
 pub const LEASE: &str = "TRIALNET_LEASE";
-/// The node image of kind clusters that trialnet makes, unless the scenario names one.
+/// The node image of the kind clusters that trialnet creates, unless the scenario sets one.
 pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
-/// kind's own variable: the container engine that its nodes run in, if it is not docker.
+/// kind's own variable: the container engine for its nodes, if not docker.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
-/// Where state goes when [`STATE_DIR`] is unset.
+/// The base of the state directory if [`STATE_DIR`] is unset.
 pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
-/// Any value turns colour off, unless `--color always` is given (no-color.org).
+/// Any value disables color, unless `--color always` is given (no-color.org).
 pub const NO_COLOR: &str = "NO_COLOR";
-/// Set by CI services: plain lines instead of moving progress.
+/// Set by CI services. Selects plain lines instead of a live progress display.
 pub const CI: &str = "CI";
-/// `dumb` means a terminal without cursor movement: plain lines.
+/// `dumb` means a terminal without cursor movement, and selects plain lines.
 pub const TERM: &str = "TERM";
 
-/// The variables that a user may set, with what each does, for `--help`.
+/// The user-facing variables with their descriptions, for `--help`.
 pub const TABLE: [(&str, &str); 9] = [
-    (SEED, "the seed of every run without --seed"),
-    (STATE_DIR, "where trialnet registers what is up"),
-    (LOG, "what trialnet logs of itself, for example trialnet=debug"),
-    (NODE_IMAGE, "the node image of kind clusters that trialnet makes"),
-    (REQUIRE, "programs without which tests fail instead of being skipped"),
-    (BACKEND, "where scenario files run as tests: local or kubernetes"),
-    (BLESS, "1: tests rewrite the generated files that they compare with"),
-    (NO_COLOR, "any value: no colour"),
-    (CI, "any value: plain lines instead of moving progress"),
+    (SEED, "the default seed, used without --seed"),
+    (STATE_DIR, "the directory of the run registry"),
+    (LOG, "the filter for trialnet's own log, for example trialnet=debug"),
+    (NODE_IMAGE, "the node image of the kind clusters that trialnet creates"),
+    (
+        REQUIRE,
+        "prerequisites without which tests fail instead of being skipped",
+    ),
+    (BACKEND, "the backend for scenario tests: local or kubernetes"),
+    (BLESS, "1: tests update the generated files that they compare against"),
+    (NO_COLOR, "any value: disable color"),
+    (CI, "any value: plain lines instead of a live progress display"),
 ];
 
-/// A variable whose value trialnet cannot use.
+/// An environment variable with an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} is {value:?}, expected {expected}")]
 pub struct EnvError {
@@ -58,110 +62,110 @@ pub struct EnvError {
     pub name: &'static str,
     /// Its value.
     pub value: String,
-    /// What it should be.
+    /// A description of the valid values.
     pub expected: &'static str,
 }
 
-/// A variable's value; `None` if it is unset, empty or not text.
+/// Returns a variable's value; `None` if it is unset, empty or not UTF-8.
 #[must_use]
 pub fn var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Cargo's target folder: where a test may leave its evidence.
+/// Returns Cargo's target directory, where tests store their run directories.
 #[must_use]
 pub fn target_dir() -> PathBuf {
     var("CARGO_TARGET_DIR").map_or_else(|| PathBuf::from("target"), PathBuf::from)
 }
 
-/// Whether [`REQUIRE`] names this program.
+/// Returns whether [`REQUIRE`] lists this prerequisite.
 #[must_use]
 pub fn requires(program: &str) -> bool {
-    var(REQUIRE).is_some_and(|list| names(&list, program))
+    var(REQUIRE).is_some_and(|list| list_contains(&list, program))
 }
 
-/// [`BACKEND`].
+/// Reads [`BACKEND`].
 ///
 /// # Errors
-/// When it is set to something else than the two names.
+/// If the value is neither `local` nor `kubernetes`.
 pub fn backend() -> Result<BackendKind, EnvError> {
     var(BACKEND).map_or(Ok(BackendKind::Local), parse_backend)
 }
 
-/// [`STATE_DIR`].
+/// Reads [`STATE_DIR`].
 #[must_use]
 pub fn state_dir() -> Option<PathBuf> {
     var(STATE_DIR).map(PathBuf::from)
 }
 
-/// [`LOG`].
+/// Reads [`LOG`].
 #[must_use]
 pub fn log_filter() -> Option<String> {
     var(LOG)
 }
 
-/// [`NODE_IMAGE`].
+/// Reads [`NODE_IMAGE`].
 #[must_use]
 pub fn node_image() -> Option<String> {
     var(NODE_IMAGE)
 }
 
-/// [`EXPIRY`].
+/// Reads [`EXPIRY`].
 ///
 /// # Errors
-/// When it is set to something else than a whole number of seconds from 1 to 86400.
+/// If the value is not a whole number of seconds from 1 to 86400.
 pub fn expiry() -> Result<Option<Ms>, EnvError> {
     seconds(EXPIRY)
 }
 
-/// [`LEASE`].
+/// Reads [`LEASE`].
 ///
 /// # Errors
-/// When it is set to something else than a whole number of seconds from 1 to 86400.
+/// If the value is not a whole number of seconds from 1 to 86400.
 pub fn lease() -> Result<Option<Ms>, EnvError> {
     seconds(LEASE)
 }
 
-/// [`KIND_PROVIDER`], or `docker`.
+/// Reads [`KIND_PROVIDER`]; the default is `docker`.
 #[must_use]
 pub fn kind_provider() -> String {
     var(KIND_PROVIDER).unwrap_or_else(|| "docker".to_owned())
 }
 
-/// Whether [`BLESS`] is `1`.
+/// Returns whether [`BLESS`] is `1`.
 #[must_use]
 pub fn bless() -> bool {
     var(BLESS).as_deref() == Some("1")
 }
 
-/// [`SEED`].
+/// Reads [`SEED`].
 ///
 /// # Errors
-/// When it is set to something else than a whole number from 0 to 2^64-1.
+/// If the value is not a whole number from 0 to 2^64-1.
 pub fn seed() -> Result<Option<u64>, EnvError> {
     var(SEED).map(parse_seed).transpose()
 }
 
-/// Whether a CI service runs us. `CI=false` and `CI=0` count as no.
+/// Returns whether trialnet runs in CI. `CI=false` and `CI=0` count as unset.
 #[must_use]
 pub fn ci() -> bool {
     var(CI).is_some_and(|value| value != "false" && value != "0")
 }
 
-/// Whether the terminal says that it cannot move its cursor.
+/// Returns whether the terminal lacks cursor movement.
 #[must_use]
 pub fn dumb_terminal() -> bool {
     var(TERM).as_deref() == Some("dumb")
 }
 
-/// The section of `--help` on environment variables.
+/// Returns the `--help` section on environment variables.
 #[must_use]
 pub fn help() -> String {
     let lines = TABLE.map(|(name, meaning)| format!("  {name:<18}  {meaning}"));
     format!("Environment variables:\n{}", lines.join("\n"))
 }
 
-fn names(list: &str, program: &str) -> bool {
+fn list_contains(list: &str, program: &str) -> bool {
     list.split(',').any(|name| name.trim() == program)
 }
 
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backend_of_another_name_is_an_error() {
+    fn unknown_backend_is_an_error() {
         assert_eq!(parse_backend("kubernetes".into()), Ok(BackendKind::Kubernetes));
         let error = parse_backend("docker".into()).unwrap_err();
         assert_eq!(
@@ -225,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_is_seconds() {
+    fn expiry_is_whole_seconds() {
         assert_eq!(parse_seconds(EXPIRY, "5".into()), Ok(Ms::secs(5)));
         assert!(parse_seconds(EXPIRY, "0".into()).is_err() && parse_seconds(LEASE, "5m".into()).is_err());
     }
 
     #[test]
     fn required_programs_are_a_list() {
-        assert!(names("geth, cometbft", "cometbft"));
-        assert!(!names("cometbft-0.38", "cometbft"));
+        assert!(list_contains("geth, cometbft", "cometbft"));
+        assert!(!list_contains("cometbft-0.38", "cometbft"));
     }
 }

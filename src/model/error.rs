@@ -5,52 +5,57 @@ use serde::{Deserialize, Serialize};
 use crate::NodeName;
 use crate::record::Record;
 
-/// Something outside the chain failed. The engine records it as [`Record::Trouble`].
+/// An infrastructure error: a failure outside the chain. The engine records it as [`Record::Trouble`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{expected}: {seen}")]
-pub struct Trouble {
-    /// Stable, for example `infra/program-missing`.
+pub struct InfraError {
+    /// A stable code, for example `infra/program-missing`.
     pub code: String,
-    /// The node, if it is about one.
+    /// The affected node, if any.
     pub node: Option<NodeName>,
-    /// What was expected.
+    /// The expected state.
     pub expected: String,
-    /// What was seen, and the way out.
+    /// The observed state, and the remedy.
     pub seen: String,
 }
 
-impl From<Trouble> for Record {
+impl From<InfraError> for Record {
     fn from(
-        Trouble {
+        InfraError {
             code,
             node,
             expected,
-            seen,
-        }: Trouble,
+            seen: observed,
+        }: InfraError,
     ) -> Self {
         Self::Trouble {
             code,
             node,
             expected,
-            seen,
+            seen: observed,
         }
     }
 }
 
-/// Trouble that is not about one node.
-pub fn trouble(code: &str, expected: impl Into<String>, seen: impl Into<String>) -> Trouble {
-    Trouble {
+/// Builds an infrastructure error that is not tied to a node.
+pub fn infra_error(code: &str, expected: impl Into<String>, observed: impl Into<String>) -> InfraError {
+    InfraError {
         code: code.to_owned(),
         node: None,
         expected: expected.into(),
-        seen: seen.into(),
+        seen: observed.into(),
     }
 }
 
-/// Trouble with a node.
-pub fn node_trouble(code: &str, node: &str, expected: impl Into<String>, seen: impl Into<String>) -> Trouble {
-    Trouble {
+/// Builds an infrastructure error for a node.
+pub fn node_infra_error(
+    code: &str,
+    node: &str,
+    expected: impl Into<String>,
+    observed: impl Into<String>,
+) -> InfraError {
+    InfraError {
         node: Some(node.to_owned()),
-        ..trouble(code, expected, seen)
+        ..infra_error(code, expected, observed)
     }
 }

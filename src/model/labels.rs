@@ -1,5 +1,5 @@
-//! Label selectors as Kubernetes writes them, for those who have the labels already. The grammar is that of its documentation ("Labels and Selectors"); the
-//! comparisons of numbers, which only machines have, are left out.
+//! Parses Kubernetes label selectors for client-side matching. The grammar follows the Kubernetes documentation
+//! ("Labels and Selectors"), without the numeric comparisons that only node selectors support.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,10 +28,10 @@ impl Selector {
     }
 }
 
-/// Reads a selector; an empty one selects everything.
+/// Parses a label selector. An empty selector matches everything.
 ///
 /// # Errors
-/// What of it is no requirement, in words.
+/// A message that quotes the invalid requirement.
 pub fn parse(text: &str) -> Result<Selector, String> {
     if text.trim().is_empty() {
         return Ok(Selector::default());
@@ -42,13 +42,13 @@ pub fn parse(text: &str) -> Result<Selector, String> {
         c == ',' && !open
     });
     parts
-        .map(|part| requirement(part.trim()))
+        .map(|part| parse_requirement(part.trim()))
         .collect::<Result<_, _>>()
         .map(Selector)
 }
 
-fn requirement(text: &str) -> Result<Expression, String> {
-    let wrong = || format!("\"{text}\" says nothing of a label");
+fn parse_requirement(text: &str) -> Result<Expression, String> {
+    let wrong = || format!("\"{text}\" is not a valid label requirement");
     let key = |key: &str| {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
         let good = !key.is_empty() && key.chars().all(plain);
@@ -64,9 +64,9 @@ fn requirement(text: &str) -> Result<Expression, String> {
             .split(',')
             .map(|one| value(one.trim()))
             .collect::<Result<_, _>>()?;
-        let (label, word) = head.trim().rsplit_once(char::is_whitespace).ok_or_else(wrong)?;
+        let (label, operator) = head.trim().rsplit_once(char::is_whitespace).ok_or_else(wrong)?;
         let label = key(label.trim())?;
-        return match word {
+        return match operator {
             "in" => Ok(Expression::In(label, values)),
             "notin" => Ok(Expression::NotIn(label, values)),
             _ => Err(wrong()),
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_match_as_the_api_server_says() {
+    fn selectors_match_like_the_api_server() {
         let labels = [("app", "tm"), ("role", "full"), ("example.com/tier", "")];
         let labels: BTreeMap<String, String> = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         for (text, matches) in [
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_selector_is_said() {
+    fn invalid_selectors_are_rejected() {
         for text in [
             "app=node;",
             "a,,b",

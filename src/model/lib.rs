@@ -1,7 +1,7 @@
-//! Plain, valid data: what a scenario means once every check has passed.
+//! The validated data model of a scenario.
 //!
-//! A [`Plan`] is all that the engine, the judge and the chain adapters see of a scenario file. It is written to
-//! `plan.json` in the run folder, so that a run can be judged again later without the file it came from.
+//! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
+//! `plan.json` in the run directory, so that a run can be judged again without that file.
 
 pub mod codes;
 pub mod crash;
@@ -32,7 +32,7 @@ use std::time::Duration;
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
-use crate::quorum::Engine;
+use crate::quorum::ConsensusModel;
 
 /// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
 pub const FORMAT: u32 = 1;
@@ -44,83 +44,83 @@ pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 /// A name such as `validator-0`: the group's name, a dash, the index in the group. Unique in a plan.
 pub type NodeName = String;
 
-/// A valid scenario: targets resolved, defaults filled in, sums done.
+/// A valid scenario with resolved targets, defaults and the results of the quorum analysis.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// Always [`FORMAT`].
     pub format: u32,
     /// The scenario's `name`.
     pub scenario: String,
-    /// What the scenario shows, in a sentence.
+    /// A one-sentence description.
     pub about: Option<String>,
-    /// Where every random choice of this run comes from; the same seed gives the same targets.
+    /// The seed of all random choices; the same seed gives the same targets.
     pub seed: u64,
     /// Where the network runs.
     pub backend: BackendKind,
-    /// How and where the Kubernetes backend runs it; what the command line says goes before.
+    /// Settings of the Kubernetes backend; command-line options take precedence.
     #[serde(default)]
     pub kubernetes: Kubernetes,
     /// The network before the first step.
     pub network: Network,
-    /// What each version that the plan mentions is, by its name.
+    /// The versions that the plan uses, by name.
     pub versions: IndexMap<String, Version>,
-    /// How long things may take.
+    /// The timeouts.
     pub limits: Limits,
-    /// What is judged all the time.
+    /// The properties that are checked throughout the run.
     pub invariants: Invariants,
-    /// What happens, strictly in this order.
+    /// The steps, in execution order.
     pub steps: Vec<Step>,
-    /// What steps do again (`every`, `times`): the second and all further times of their faults, in the order of the steps and of their
-    /// beginnings.
+    /// The second and later occurrences of repeated faults (`every`, `times`), ordered by step and start time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repeats: Vec<Repeat>,
-    /// The faults of a rehearsal, beside the steps.
+    /// The chaos schedule, which runs concurrently with the steps.
     #[serde(default)]
     pub chaos: Option<Chaos>,
-    /// What a test runner expects of this file; `run` ignores it.
+    /// The outcome that a test runner expects; `run` ignores it.
     pub outcome: Option<Outcome>,
-    /// For each step, what the quorum arithmetic says of the network then, for people to read.
-    pub sums: Vec<Sum>,
-    /// What tells this run from the others of its file: the values of its `[matrix]`, by their dotted keys.
+    /// The quorum analysis of each step, for display.
+    pub sums: Vec<StepQuorum>,
+    /// This run's `[matrix]` values, by dotted key.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub matrix: IndexMap<String, serde_json::Value>,
 }
 
-/// Which backend brings the network up.
+/// The backend that runs the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackendKind {
-    /// Plain processes on this machine.
+    /// Plain processes on the host.
     Local,
     /// Pods in a namespace of a cluster.
     Kubernetes,
-    /// The in-memory double that the tests of engine, judge and teardown use.
+    /// The in-memory test double for the engine, the judge and teardown.
     Memory,
 }
 
-/// What the file says of the Kubernetes backend (`[backend.kubernetes]`).
+/// The settings in `[backend.kubernetes]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Kubernetes {
-    /// What kind of cluster it is; `None`: as the context shows.
+    /// The type of cluster; `None` to detect it from the context.
     pub provider: Option<Provider>,
     /// The context of the kubeconfig; `None`: the current one, if it is local.
     pub context: Option<String>,
-    /// The cluster's name, for `kind` and `minikube`; `None`: from the context, or of a cluster that trialnet makes.
+    /// The cluster's name, for `kind` and `minikube`; `None` to take it from the context or from the cluster that
+    /// trialnet creates.
     pub cluster: Option<String>,
-    /// The node image of a kind cluster that trialnet makes.
+    /// The node image of a kind cluster that trialnet creates.
     pub node_image: Option<String>,
     /// The storage class of the volumes; `None`: the cluster's default.
     pub storage_class: Option<String>,
-    /// The size of each volume, as Kubernetes writes quantities; `None`: `1Gi`.
+    /// The size of each volume, as a Kubernetes quantity; `None`: `1Gi`.
     pub storage: Option<String>,
-    /// When images are pulled; `None`: never where trialnet loads them, else if they are not present.
+    /// The image pull policy; `None`: `Never` if trialnet loads the images, otherwise `IfNotPresent`.
     pub pull_policy: Option<PullPolicy>,
-    /// What trialnet's own image is called, for clusters into which nothing can be loaded.
+    /// The name of trialnet's own image, for clusters into which images cannot be loaded.
     pub own_image: Option<String>,
     /// Secrets whose registry credentials the pods may use; they are copied into the run's namespace.
     pub pull_secrets: Vec<PullSecret>,
-    /// Hard limits of the namespace's ResourceQuota over those that the plan needs, for example `requests.cpu`.
+    /// Hard limits that override those computed for the namespace's ResourceQuota, for example `requests.cpu`.
     pub quota: BTreeMap<String, String>,
     /// Where the observer runs.
     pub observe: ObserveFrom,
@@ -149,14 +149,14 @@ impl LinkFaults {
 /// A Secret with registry credentials.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PullSecret {
-    /// Where it is.
+    /// Its namespace.
     pub namespace: String,
-    /// What it is called.
+    /// Its name.
     pub name: String,
 }
 
 impl PullSecret {
-    /// As people write it: `namespace/name`, or `name` in the namespace `default`. Whether there can be such names is not checked.
+    /// Parses `namespace/name`, or `name` in the namespace `default`. Does not validate the names.
     #[must_use]
     pub fn of(text: &str) -> Self {
         let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
@@ -173,13 +173,13 @@ impl std::fmt::Display for PullSecret {
     }
 }
 
-/// Kinds of clusters.
+/// The type of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Provider {
-    /// Kubernetes in docker: images are loaded into its nodes.
+    /// kind (Kubernetes in Docker): images are loaded into its cluster nodes.
     Kind,
-    /// minikube: images are loaded by its own program.
+    /// minikube: images are loaded with its CLI.
     Minikube,
     /// Any other cluster: images come from a registry.
     Existing,
@@ -189,11 +189,11 @@ pub enum Provider {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PullPolicy {
-    /// Each time.
+    /// At every start.
     Always,
-    /// Unless the node has it.
+    /// Only if the cluster node does not have it.
     IfNotPresent,
-    /// Not at all.
+    /// Never.
     Never,
 }
 
@@ -204,11 +204,11 @@ pub enum ObserveFrom {
     /// In trialnet's own process.
     #[default]
     Here,
-    /// In a pod of the namespace: it still sees the nodes when the API server is out.
+    /// In a pod of the namespace, which can still reach the nodes during an API server outage.
     Cluster,
 }
 
-/// Which chain's adapter makes and reads the nodes.
+/// The chain adapter that configures and queries the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ChainKind {
@@ -216,11 +216,11 @@ pub enum ChainKind {
     Devnode,
     /// CometBFT with its built-in kvstore application.
     Cometbft,
-    /// Ethereum by geth, with the proof of authority of Clique.
+    /// Ethereum on geth, with Clique proof of authority.
     Ethereum,
-    /// An application of the Cosmos SDK on CometBFT.
+    /// A Cosmos SDK application on CometBFT.
     CosmosSdk,
-    /// What the file describes: [`Network::custom`].
+    /// A chain defined in the scenario: see [`Network::custom`].
     Custom,
 }
 
@@ -229,18 +229,18 @@ pub enum ChainKind {
 pub struct Network {
     /// The chain.
     pub chain: ChainKind,
-    /// How its consensus counts.
+    /// The consensus model.
     #[serde(default)]
-    pub engine: Engine,
-    /// Whether the chain takes the power of validators by itself.
+    pub engine: ConsensusModel,
+    /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
-    /// What the file says of a chain that no adapter knows.
+    /// The definition of a custom chain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub custom: Option<custom::Custom>,
-    /// The version that nodes run unless their group says otherwise; a key of [`Plan::versions`].
+    /// The default version of the nodes; a key of [`Plan::versions`].
     pub version: String,
-    /// The interval between blocks that is asked of the chain.
+    /// The configured block interval.
     pub block_time: Ms,
     /// The height of the first block. `None` if trialnet does not write the genesis, so that only the nodes know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -249,91 +249,92 @@ pub struct Network {
     pub persistence: Persistence,
     /// The chain's own configuration keys, for every node.
     pub config: BTreeMap<String, serde_json::Value>,
-    /// All nodes, started at once or later, in the order of the file.
+    /// All nodes, including those that start later, in file order.
     pub nodes: Vec<Node>,
-    /// Who dials whom: (dialling node, dialled node) as indices into `nodes`. Two nodes are peers if either dials the other.
+    /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
     pub links: Vec<(usize, usize)>,
-    /// The application, where it is a program of its own; `None`: the one that is built into the chain's program.
+    /// The out-of-process application; `None` if it is built into the chain's binary.
     #[serde(default)]
     pub app: Option<App>,
-    /// Where the validators' keys are made.
+    /// The source of the validator keys.
     #[serde(default)]
     pub keys: Keys,
-    /// The nodes are found, not made; `links` are then all pairs, for the arithmetic alone.
+    /// Set if trialnet attaches to existing pods. `links` then lists all pairs, for the quorum analysis only.
     #[serde(default)]
     pub attach: Option<Attach>,
 }
 
-/// What a node may tell of itself over RPC, beside its height.
+/// Data that a node may expose over RPC, besides its height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum RpcData {
     /// The hash of a block.
     Blocks,
-    /// The hash of the block before.
+    /// The hash of a block's parent.
     Parents,
     /// The application's state after a block.
     States,
     /// Its peers.
     Peers,
-    /// What it calls itself.
+    /// Its version string.
     Version,
-    /// Who votes.
+    /// The validator set.
     Validators,
 }
 
 impl Network {
-    /// Whether nodes tell this over RPC.
+    /// Returns whether nodes expose this data over RPC.
     #[must_use]
-    pub fn tells(&self, what: Told) -> bool {
-        use custom::{Block, Dialect, Questions};
+    pub fn exposes(&self, what: RpcData) -> bool {
+        use custom::{BlockQuery, Dialect, RpcQueries};
         match self.custom.as_ref().map(|custom| &custom.dialect) {
             None | Some(Dialect::Comet | Dialect::Cosmos) => true,
             // Only Clique names its sealers.
-            Some(Dialect::Eth) => what != Told::Validators || self.engine == Engine::Clique,
-            Some(Dialect::Own(Questions {
+            Some(Dialect::Eth) => what != RpcData::Validators || self.engine == ConsensusModel::Clique,
+            Some(Dialect::Own(RpcQueries {
                 block, peers, version, ..
             })) => match what {
-                Told::Blocks => block.is_some(),
-                Told::Parents => matches!(block, Some(Block { parent: Some(_), .. })),
-                Told::States => matches!(block, Some(Block { state: Some(_), .. })),
-                Told::Peers => peers.is_some(),
-                Told::Version => version.is_some(),
-                Told::Validators => false,
+                RpcData::Blocks => block.is_some(),
+                RpcData::Parents => matches!(block, Some(BlockQuery { parent: Some(_), .. })),
+                RpcData::States => matches!(block, Some(BlockQuery { state: Some(_), .. })),
+                RpcData::Peers => peers.is_some(),
+                RpcData::Version => version.is_some(),
+                RpcData::Validators => false,
             },
         }
     }
 
-    /// What cannot be judged, since nodes do not tell it or nobody knows how they count.
+    /// Returns the invariants that cannot be judged, because nodes do not expose the data or the consensus model is
+    /// unknown.
     #[must_use]
-    pub fn beyond_judgement(&self) -> BTreeSet<Invariant> {
-        let untold = [
-            (Told::Blocks, Invariant::Fork),
-            (Told::Blocks, Invariant::HashChange),
-            (Told::Blocks, Invariant::Coverage),
-            (Told::Parents, Invariant::ParentLink),
-            (Told::States, Invariant::AppState),
+    pub fn uncheckable_invariants(&self) -> BTreeSet<Invariant> {
+        let unexposed = [
+            (RpcData::Blocks, Invariant::Fork),
+            (RpcData::Blocks, Invariant::HashChange),
+            (RpcData::Blocks, Invariant::Coverage),
+            (RpcData::Parents, Invariant::ParentLink),
+            (RpcData::States, Invariant::AppState),
         ];
-        let untold = untold.into_iter().filter(|(what, _)| !self.tells(*what));
-        let uncounted = (self.engine == Engine::Unknown).then_some(Invariant::Minority);
-        untold.map(|(_, invariant)| invariant).chain(uncounted).collect()
+        let unexposed = unexposed.into_iter().filter(|(what, _)| !self.exposes(*what));
+        let uncounted = (self.engine == ConsensusModel::Unknown).then_some(Invariant::Minority);
+        unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
     }
 
-    /// Whether it is known which node has which consensus key.
+    /// Returns whether each node's consensus key is known.
     #[must_use]
     pub const fn knows_keys(&self) -> bool {
         self.attach.is_none() && self.custom.is_none()
     }
 }
 
-/// An application that runs beside each node as a component of its own, `app`, and is reached over a unix socket.
+/// An application that runs in each node as a separate component, `app`, and is reached over a Unix socket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct App {
-    /// A program on PATH or a path to one; see [`Version::binary`].
+    /// A name on PATH, or a path; see [`Version::binary`].
     pub binary: Option<String>,
     /// An image; see [`Version::image`].
     pub image: Option<String>,
-    /// The program's name or path in the image; `None`: the image's own entry point is not used, so `binary` says it.
+    /// The binary's name or path in the image; `None` to use `binary`. The image's entry point is never used.
     pub program: Option<String>,
     /// Its arguments; `{socket}` stands for the path of the socket.
     pub args: Vec<String>,
@@ -342,69 +343,70 @@ pub struct App {
 }
 
 impl App {
-    /// The component of a node that is its application.
+    /// The name of the application component.
     pub const COMPONENT: &str = "app";
-    /// The component beside it that runs consensus. It ends when it loses its application, and never takes up another.
+    /// The name of the consensus component. It exits when it loses its application and never reconnects.
     pub const CORE: &str = "core";
 }
 
-/// Where the validators' keys are made.
+/// The source of the validator keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Keys {
-    /// By trialnet, from the seed: the same in each run.
+    /// Derived by trialnet from the seed, so identical in each run.
     #[default]
     Seed,
-    /// By the chain's own program where the node runs; they never leave it.
+    /// Generated by the chain's binary where the node runs, and never copied from there.
     InPlace,
 }
 
-/// What has to be done on the machines of a cluster, since nobody in the pods can do it.
+/// The operations that need the node agent, because they cannot be done inside the pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Duties {
-    /// Packets are lost.
+pub struct AgentRequirements {
+    /// Dropping packets.
     pub packets: bool,
-    /// Packets wait.
+    /// Delaying packets.
     pub delays: bool,
-    /// Their rate is bound.
+    /// Rate limiting.
     pub rates: bool,
-    /// Volumes are read-only.
+    /// Making volumes read-only.
     pub locks: bool,
-    /// Processes are halted.
-    pub halts: bool,
-    /// Processes are ended.
+    /// Pausing processes.
+    pub pauses: bool,
+    /// Killing processes.
     pub kills: bool,
-    /// Processors are kept busy.
+    /// CPU stress.
     pub stresses: bool,
 }
 
-impl Duties {
-    /// Whether there is anything to do.
+impl AgentRequirements {
+    /// Returns whether any operation is required.
     #[must_use]
     pub const fn any(self) -> bool {
-        self.packets || self.delays || self.rates || self.locks || self.halts || self.kills || self.stresses
+        self.packets || self.delays || self.rates || self.locks || self.pauses || self.kills || self.stresses
     }
 }
 
-/// Which pods are the nodes of a network that somebody else made: those that match, in the natural order of their names, are the nodes
-/// of the plan in its order.
+/// The selection of existing pods to attach to. The matching pods, in natural order of their names, map to the plan's
+/// nodes in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attach {
-    /// Where they are.
+    /// The pods' namespace.
     pub namespace: String,
-    /// A label selector as Kubernetes writes it, for example `app=node,tier!=seed`. Empty: all pods, where the groups have selectors of their own.
+    /// A Kubernetes label selector, for example `app=node,tier!=seed`. If empty, all pods match and the groups have
+    /// their own selectors.
     pub selector: String,
-    /// Where their RPC listens; `None`: at the chain's usual port.
+    /// The RPC port; `None` for the chain's default.
     pub rpc_port: Option<u16>,
-    /// Which of them are the nodes of which group; empty: nothing tells them apart but their names.
+    /// The selectors of the groups; if empty, pods are assigned by name order only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub parts: Vec<Part>,
+    pub parts: Vec<AttachGroup>,
 }
 
-/// The pods that are the nodes of one group.
+/// The attached pods of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
-    /// A label selector, besides that of all of them.
+pub struct AttachGroup {
+    /// A label selector, applied in addition to the network's.
     pub selector: String,
     /// The nodes.
     pub nodes: Vec<NodeName>,
@@ -415,52 +417,52 @@ pub struct Part {
 pub struct Node {
     /// Its unique name.
     pub name: NodeName,
-    /// The group of the file that it belongs to.
+    /// Its group in the scenario.
     pub group: String,
-    /// What it does for consensus.
+    /// Its role in consensus.
     pub role: Role,
-    /// Voting power in the genesis; 0 for nodes that are no validators.
+    /// Voting power in the genesis; 0 for non-validators.
     pub power: u64,
-    /// The version that it runs at first; a key of [`Plan::versions`].
+    /// Its initial version; a key of [`Plan::versions`].
     pub version: String,
-    /// Configuration keys over those of the network.
+    /// Configuration keys that override the network's.
     pub config: BTreeMap<String, serde_json::Value>,
-    /// Whether it starts by itself.
+    /// Whether it starts with the network.
     pub start: Start,
-    /// How it comes to where the others are.
-    #[serde(default, skip_serializing_if = "SyncBy::is_blocks")]
-    pub sync: SyncBy,
-    /// What its pod may use; nothing of it counts on this machine.
+    /// How it catches up.
+    #[serde(default, skip_serializing_if = "SyncMode::is_blocks")]
+    pub sync: SyncMode,
+    /// Its pod's requests and limits; ignored on the local backend.
     #[serde(default)]
     pub resources: Resources,
-    /// It has the consensus key that this node had at first; `None`: its own.
+    /// The node whose initial consensus key it shares; `None` if it uses its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signs_as: Option<NodeName>,
 }
 
 impl Node {
-    /// Whose consensus key of the beginning it has.
+    /// Returns the node whose initial consensus key this node uses.
     #[must_use]
-    pub fn key_of(&self) -> &NodeName {
+    pub fn key_owner(&self) -> &NodeName {
         self.signs_as.as_ref().unwrap_or(&self.name)
     }
 }
 
-/// What a component of a node asks of a cluster, as Kubernetes writes quantities.
+/// A component's requests and limits, as Kubernetes quantities.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Resources {
-    /// Requested, for example `50m`.
+    /// The CPU request, for example `50m`.
     pub cpu: Option<String>,
-    /// Requested, for example `128Mi`.
+    /// The memory request, for example `128Mi`.
     pub memory: Option<String>,
-    /// At most.
+    /// The CPU limit.
     pub cpu_limit: Option<String>,
-    /// At most.
+    /// The memory limit.
     pub memory_limit: Option<String>,
 }
 
-/// What a node does for consensus.
+/// A node's role in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -480,19 +482,19 @@ pub enum Start {
     Manual,
 }
 
-/// How a node that starts later comes to where the others are.
+/// The method by which a late node catches up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum SyncBy {
-    /// It fetches every block from the first on.
+pub enum SyncMode {
+    /// Block sync: it fetches every block from the first.
     #[default]
     Blocks,
-    /// It begins with the application's state of a late height, and has no earlier blocks.
+    /// State sync: it starts from a recent application state and has no earlier blocks.
     State,
 }
 
-impl SyncBy {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+impl SyncMode {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
     fn is_blocks(&self) -> bool {
         *self == Self::Blocks
     }
@@ -502,18 +504,18 @@ impl SyncBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Persistence {
-    /// Data stays when the process is killed or replaced.
+    /// Data survives when the process is killed or replaced.
     Volume,
-    /// Data stays when the process is killed or replaced, and goes with the pod: volumes are of memory, and of the size that the plan gives them.
+    /// Data survives the process but not the pod: volumes are memory-backed, with the size set in the plan.
     Memory,
-    /// Data goes with the process.
+    /// Data is lost with the process.
     Ephemeral,
 }
 
 impl Persistence {
-    /// The word of the scenario language.
+    /// Returns the scenario keyword.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Volume => "volume",
             Self::Memory => "memory",
@@ -521,7 +523,7 @@ impl Persistence {
         }
     }
 
-    /// Whether a node's data goes with its process, or with its pod at the latest.
+    /// Returns whether data is lost when the process exits or, if `with_pod`, when the pod is removed.
     #[must_use]
     pub const fn is_lost(self, with_pod: bool) -> bool {
         match self {
@@ -532,49 +534,49 @@ impl Persistence {
     }
 }
 
-/// The size of a volume of memory where the plan gives none.
+/// The default size of a memory-backed volume.
 pub const MEMORY_STORAGE: &str = "64Mi";
 
-/// What a version name stands for.
+/// The definition of a named version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// A program on PATH or a path to one. A backend that runs images makes one from it where it is found.
+    /// A name on PATH, or a path. If it exists, a backend that runs images builds an image from it.
     pub binary: Option<String>,
-    /// An image, for backends that run images. Where the file gives one and the backend runs images, `binary` is `None`.
+    /// An image, for backends that run images. On those, `binary` is `None` if the scenario sets an image.
     pub image: Option<String>,
-    /// The program's name or path in that image; `None`: as the chain's own image has it.
+    /// The binary's name or path in that image; `None` for that of the chain's default image.
     #[serde(default)]
     pub program: Option<String>,
     /// The user that runs it in that image; `None`: 1000.
     #[serde(default)]
     pub user: Option<u32>,
-    /// What a node of this version calls itself over RPC.
+    /// The version string that its nodes report over RPC.
     pub reports: Option<String>,
 }
 
-/// How long things may take.
+/// The timeouts of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// From the first process until every node answers and there is a block.
+    /// From the first process start until every node responds and a block exists.
     pub start: Ms,
     /// From *ready* to the end of the last step.
     pub run: Ms,
-    /// For a node that was started to come up with the others, and for the recovery that is judged after the last step.
+    /// For a started node to catch up, and for the recovery after the last step.
     pub settle: Ms,
 }
 
-/// What is judged all the time.
+/// The settings of the invariants, which are checked throughout the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invariants {
     /// The longest time without growth of the quorum's height, outside declared faults.
     pub max_stall: Ms,
     /// The most blocks that a node may be behind the quorum's height, outside declared faults.
     pub max_lag: u64,
-    /// Invariants that are not judged, since the file switched them off or the chain does not tell enough; printed beside *passed*.
+    /// Invariants that the scenario disabled or for which the chain exposes too little data; printed next to *passed*.
     pub off: BTreeSet<Invariant>,
 }
 
-/// An invariant by the name with which a scenario switches it off.
+/// An invariant, by the name that a scenario uses to disable it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Invariant {
@@ -582,13 +584,13 @@ pub enum Invariant {
     Fork,
     /// Safety: one application state at a height on all nodes.
     AppState,
-    /// Safety: the hash that a node gave for a height never changes.
+    /// Safety: the hash that a node reported for a height never changes.
     HashChange,
-    /// Safety: a node's height never goes back.
+    /// Safety: a node's height never decreases.
     HeightBack,
     /// Safety: the parent of block h+1 is block h.
     ParentLink,
-    /// Safety: a side without quorum does not grow.
+    /// Safety: a side without quorum makes no progress.
     Minority,
     /// Liveness: `max_stall`.
     MaxStall,
@@ -605,53 +607,53 @@ pub enum Invariant {
 pub struct Step {
     /// Position, from 0.
     pub index: usize,
-    /// The name other steps refer to; faults without one in the file get `step-N` (N from 1).
+    /// The name that other steps refer to; faults default to `step-N` (N from 1).
     pub id: Option<String>,
-    /// For people.
+    /// A display name.
     pub name: Option<String>,
-    /// Delays the step.
-    pub when: Option<When>,
-    /// Go on with the next step although this one's expectation failed (`continue = true`).
+    /// The condition to wait for before the step starts.
+    pub when: Option<StartCondition>,
+    /// Whether the run continues if this step's expectation fails (`continue = true`).
     pub go_on: bool,
-    /// Do not wait for the step's end; a later `join` may.
+    /// Whether the next step starts immediately; a later `join` can wait for this one.
     pub background: bool,
     /// Line in the scenario file, from 1.
     pub line: usize,
-    /// What it does.
+    /// The action.
     pub action: Action,
 }
 
-/// What delays a step.
+/// A condition that delays a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum When {
+pub enum StartCondition {
     /// Until the quorum's height is at least `height`; the step fails when that takes longer than `within`.
     Height {
         /// The height.
         height: u64,
-        /// The limit.
+        /// The timeout.
         within: Ms,
     },
     /// For a duration.
     After(Ms),
-    /// Until so many nodes of an upgrade have passed their gates; the step fails when that takes longer than `within`.
+    /// Until `nodes` nodes of an upgrade have passed their gates; the step fails when that takes longer than `within`.
     Moved {
         /// The upgrade.
         of: String,
         /// How many nodes.
         nodes: usize,
-        /// The limit.
+        /// The timeout.
         within: Ms,
     },
 }
 
-/// What a step does.
+/// The action of a step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     /// Injects a fault; returns when its effect is verified.
     Fault(Fault),
-    /// Starts nodes: late ones, stopped ones, and those killed until-start (whose fault ends by it).
+    /// Starts nodes: late ones, stopped ones, and those killed `until-start` (which ends that fault).
     Start {
         /// The nodes.
         nodes: Vec<NodeName>,
@@ -661,17 +663,17 @@ pub enum Action {
         /// Ids of faults.
         faults: Vec<String>,
     },
-    /// Damages files of nodes that are down; never taken back.
+    /// Corrupts files of nodes that are down; never reverted.
     Corrupt(Corrupt),
-    /// Copies the data of nodes that are down, or puts copies in their place.
+    /// Saves or restores snapshots of nodes that are down.
     Snapshot(Snapshot),
-    /// Has the API server of the cluster answer nobody for so long.
+    /// Makes the API server unavailable for this long.
     ApiOutage(Ms),
-    /// Moves nodes to another version, batch by batch, on the data that they have.
+    /// Upgrades nodes to another version in batches, keeping their data.
     Upgrade(upgrade::Upgrade),
-    /// Changes who validates, and with which power.
+    /// Changes the validator set or voting powers.
     Membership(membership::Membership),
-    /// Lets time pass.
+    /// Waits for a duration.
     Wait(Ms),
     /// Sends transactions at a rate.
     Load(Load),
@@ -681,18 +683,19 @@ pub enum Action {
     Join {
         /// The background step's id.
         id: String,
-        /// The limit.
+        /// The timeout.
         within: Ms,
     },
-    /// Asks the platform to evict the nodes' pods, one after the other, and expects that the disruption budget refuses each.
+    /// Tries to evict the nodes' pods one at a time, and expects the disruption budget to block each eviction.
     Evict {
         /// The nodes.
         nodes: Vec<NodeName>,
-        /// As a drain does it: their machines take no more pods meanwhile, and each is asked for again for [`REFUSED`].
+        /// Whether to act like a drain: cordon their cluster nodes meanwhile, and retry each eviction for
+        /// [`BLOCKED_DRAIN_TIME`].
         #[serde(default)]
         drain: bool,
     },
-    /// Asks the judge.
+    /// Has the judge evaluate an expectation.
     Expect(Expect),
 }
 
@@ -701,204 +704,207 @@ pub enum Action {
 pub struct Fault {
     /// Unique; the step's id.
     pub id: String,
-    /// What it does.
+    /// The kind and its parameters.
     pub kind: FaultKind,
-    /// Whom it strikes; for a partition, all nodes that lose a link.
+    /// The targets; for a partition, all nodes that lose a link.
     pub targets: Targets,
     /// When it ends.
-    pub lasts: Lasts,
-    /// Only this component of each target, of a kill; `None`: all.
+    pub lasts: FaultDuration,
+    /// For a kill, the only component to kill in each target; `None` for all.
     #[serde(default)]
     pub component: Option<String>,
-    /// The data of the targets go with them: a declared loss.
+    /// Whether the targets' data is deleted (a declared data loss).
     #[serde(default)]
     pub wipe: bool,
-    /// What becomes of it where another pod or container takes a target's place.
+    /// The behavior when a target's pod or container is replaced.
     #[serde(default, skip_serializing_if = "OnRestart::is_reapply")]
     pub on_restart: OnRestart,
 }
 
-/// What becomes of a fault where another pod or container takes a target's place.
+/// The behavior of a fault when a target's pod or container is replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnRestart {
-    /// It goes on: whoever takes the target's place suffers it too.
+    /// The fault also applies to the replacement.
     #[default]
     Reapply,
-    /// It is over for that target.
+    /// The fault ends for that target.
     Drop,
 }
 
 impl OnRestart {
-    /// Whether it is what is usual.
+    /// Returns whether this is the default.
     #[must_use]
     pub const fn is_reapply(&self) -> bool {
         matches!(self, Self::Reapply)
     }
 }
 
-/// A rehearsal (`[chaos]`): a schedule of faults beside the steps, drawn from the seed or given by the file.
+/// A chaos schedule (`[chaos]`): faults that run concurrently with the steps, generated from the seed or listed in the
+/// scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Chaos {
-    /// In the order of their beginning; they are called `chaos-1`, `chaos-2`, … unless the file says otherwise.
-    pub schedule: Vec<Timed>,
-    /// The targets of each fault have to be with the others again so long after its revert.
+    /// The faults by start time. IDs default to `chaos-1`, `chaos-2`, …
+    pub schedule: Vec<ScheduledFault>,
+    /// The time in which a fault's targets must catch up after its revert.
     pub recovery: Ms,
-    /// The chain may halt by it. Otherwise never more is down or cut off at once than the chain's engine tolerates.
+    /// Whether the schedule may halt the chain. If not, it never takes down or cuts off more than consensus tolerates.
     pub halts: bool,
-    /// At most so many nodes are struck at once; `None`: as many as the engine tolerates.
+    /// The maximum number of concurrent targets; `None` for as many as consensus tolerates.
     pub most: Option<usize>,
-    /// For so long after its end a fault counted as on when the schedule was drawn; 0 where the file gives the schedule.
+    /// How long after its end the generator counted a fault as active; 0 for an explicit schedule.
     pub margin: Ms,
 }
 
-/// A fault of a rehearsal. Its targets are nodes, and it ends by itself.
+/// A fault of a chaos schedule. It has fixed targets and ends automatically.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Timed {
-    /// When it begins, from *ready*.
+pub struct ScheduledFault {
+    /// The start time, relative to *ready*.
     pub at: Ms,
-    /// What it does.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// Whom a fault strikes.
+/// The targets of a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Targets {
     /// These nodes.
     Nodes(Vec<NodeName>),
-    /// The proposer of the moment, if it is one of these; otherwise the next proposer that is.
+    /// The current proposer if it is in `among`; otherwise the next proposer that is.
     Leader {
         /// The nodes that qualify.
         among: Vec<NodeName>,
     },
 }
 
-/// One more time of a fault that a step repeats.
+/// A later occurrence of a repeated fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Repeat {
-    /// The index of the step, which injects the first.
+    /// The index of the step, which injects the first occurrence.
     pub step: usize,
-    /// When it begins, from the moment at which the effect of the first was verified.
+    /// The start time, relative to the verification of the first occurrence.
     pub after: Ms,
-    /// The same fault, under an id of its own: `flap.2` is the second `flap`.
+    /// The fault, with its own ID: `flap.2` is the second `flap`.
     pub fault: Fault,
 }
 
-/// The kinds of faults, each with what only it has.
+/// The kind of a fault, with its parameters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
-    /// SIGKILL; the process is held down.
+    /// SIGKILL; the process is not restarted.
     Kill,
-    /// The node's pod is removed, and the platform makes a new one.
+    /// The node's pod is removed, and Kubernetes recreates it.
     Remove(Removal),
-    /// The machines of the cluster on which the nodes are take no more pods, and the nodes' pods are evicted from them.
+    /// The targets' cluster nodes are cordoned, and the targets' pods are evicted.
     Drain,
-    /// The machines of the cluster on which the nodes are take no more pods; who is there stays.
+    /// The targets' cluster nodes are marked unschedulable; running pods stay.
     Cordon,
-    /// The machines of the cluster on which the nodes are fail.
+    /// The targets' cluster nodes fail.
     Machine(Outage),
     /// SIGSTOP.
     Pause,
-    /// SIGTERM with a grace, then SIGKILL; the process is held down.
+    /// SIGTERM, then SIGKILL after a grace period; the process is not restarted.
     Stop,
-    /// Stopped gracefully, started at once; ends when the node answers again.
+    /// A graceful stop and an immediate start; ends when the node responds again.
     Restart,
-    /// Stopped gracefully and started as another version: a batch of an upgrade. Ends when the batch has passed its gate.
+    /// Stopped gracefully and started as another version: a batch of an upgrade. Ends when the batch has passed its
+    /// gate.
     Upgrade,
-    /// The chain's governance passes an upgrade plan for which nobody has the program: all nodes stand still at its height, and go on to answer.
+    /// Governance passes an upgrade plan that no node's binary supports: all nodes halt at its height but keep
+    /// responding.
     Halt(upgrade::Proposal),
     /// Links between different sides are cut.
     Partition {
         /// Disjoint sides that together hold every node.
         sides: Vec<Vec<NodeName>>,
-        /// Only packets from the first side to the second are lost; there are two then.
+        /// Whether only packets from the first side to the second are dropped; requires exactly two sides.
         #[serde(default)]
         one_way: bool,
     },
     /// All links of each target are cut, also those between two targets.
     Isolate,
-    /// Adds latency, each way.
+    /// Adds latency in both directions.
     Delay {
-        /// The pairs of nodes whose links are slow; each pair once, the lower index of the plan first.
+        /// The affected pairs, each listed once, lower plan index first.
         links: Vec<(NodeName, NodeName)>,
-        /// Added to each packet or chunk, in each direction; the most, where links differ.
+        /// The latency added to each packet or chunk, in each direction; the maximum if links differ.
         latency: Ms,
-        /// Uniform in ±jitter around the latency, and at most that.
+        /// Uniform jitter, ± around the latency; at most the latency.
         jitter: Ms,
         /// The latency of each of `links`, in their order; empty: all have `latency`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         each: Vec<Ms>,
     },
-    /// Packets are lost, each way.
+    /// Drops packets in both directions.
     Loss {
-        /// The pairs of nodes between which they are; each pair once, the lower index of the plan first.
+        /// The affected pairs, each listed once, lower plan index first.
         links: Vec<(NodeName, NodeName)>,
-        /// How many of a hundred, in each direction, each packet by itself; from 1 to 90.
+        /// The independent loss probability of each packet, in percent, from 1 to 90.
         percent: f64,
     },
-    /// Packets beyond a rate are lost, each way.
+    /// Limits the rate in both directions; excess packets are dropped.
     Bandwidth {
-        /// The pairs of nodes between which they are; each pair once, the lower index of the plan first.
+        /// The affected pairs, each listed once, lower plan index first.
         links: Vec<(NodeName, NodeName)>,
-        /// Bits a second that pass from one node of a pair to the other, IP headers included; from 100,000 to 100,000,000.
+        /// Bits per second in each direction, including IP headers; from 100,000 to 100,000,000.
         rate: u64,
     },
-    /// Something beside each program of its targets uses their processors and their memory.
+    /// A stressor in each container of the targets consumes CPU and memory.
     Stress(Stress),
-    /// The volumes of its targets are so full. Where there is no room at all, they may end for it.
+    /// Fills the targets' volumes. The targets may exit if no space is left.
     Fill(Fill),
-    /// Its targets end, and start on volumes that nobody can write to. They may end for it.
+    /// Restarts the targets on read-only volumes, which may make them exit.
     ReadOnly,
-    /// The devnode is told to misbehave.
+    /// Makes a devnode misbehave.
     Misbehave {
-        /// The devnode's own words for it, for example `wrong-hash@12`.
+        /// The behavior in the devnode's syntax, for example `wrong-hash@12`.
         how: String,
-        /// Whether the target's voting power counts as faulty in the arithmetic.
+        /// Whether the quorum analysis counts the target's voting power as faulty.
         byzantine: bool,
     },
 }
 
-/// What is used beside a program, in its container and under the limits of that.
+/// A stressor that runs in a component's container, within its resource limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stress {
-    /// How many threads want a processor all the time, from 0 to 64.
+    /// The number of busy threads, from 0 to 64.
     pub cpu: u32,
-    /// How many bytes are held.
+    /// The memory to hold, in bytes.
     pub memory: u64,
-    /// How full its first volume is.
+    /// The fill level of the first volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fill: Option<Fill>,
-    /// A container that takes this one's place begins without it.
+    /// Whether the stressor ends when the container is replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops: bool,
 }
 
-/// How full a volume is that is a file system of its own.
+/// The fill level of a volume that is a separate file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
-    /// How much of it is used at least, from 1 to 100.
+    /// The minimum usage in percent, from 1 to 100.
     pub percent: u8,
-    /// How many bytes it has: one that is larger is not the one that is meant, and is left alone.
+    /// The volume's size in bytes. A larger file system is not the intended volume and is not filled.
     pub size: u64,
 }
 
 impl Fill {
-    /// Whether there is no room at all, so that a node may end for it. With less it is expected to go on.
+    /// Returns whether no space is left, so that a node may exit. Otherwise the node must keep running.
     #[must_use]
-    pub const fn is_whole(self) -> bool {
+    pub const fn is_full(self) -> bool {
         self.percent >= 100
     }
 }
 
-/// How a machine of the cluster fails.
+/// The failure mode of a cluster node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outage {
-    /// It is off: everything on it has ended.
+    /// It is powered off: all its processes are terminated.
     Stop,
-    /// It halts: nothing on it moves.
+    /// It is paused: all its processes are frozen.
     Pause,
 }
 
@@ -906,28 +912,28 @@ pub enum Outage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Removal {
-    /// Deleted: SIGTERM, and SIGKILL after the grace.
+    /// Deleted: SIGTERM, then SIGKILL after the grace period.
     Delete {
-        /// `None`: as its spec says.
+        /// The grace period; `None` for that of the pod spec.
         grace: Option<Ms>,
     },
     /// Deleted without waiting for its processes: for a moment two generations of a node may run.
     Force,
-    /// Evicted, which the disruption budget may refuse.
+    /// Evicted, which the disruption budget may block.
     Evict,
 }
 
 /// When a fault ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Lasts {
+pub enum FaultDuration {
     /// This long after its effect was verified.
     For(Ms),
     /// At `heal`, at a `start` of its targets, or at the end of the run.
     UntilHealed,
-    /// Whenever the platform ends it: see [`Plan::comes_back`].
+    /// When Kubernetes restarts the targets: see [`Plan::auto_restarts`].
     Platform,
-    /// By itself, at once (a restart).
+    /// Immediately (a restart).
     Itself,
 }
 
@@ -936,13 +942,13 @@ pub enum Lasts {
 pub struct Load {
     /// The step's id or `step-N`.
     pub id: String,
-    /// Transactions a second.
+    /// Transactions per second.
     pub rate: f64,
-    /// For how long; `None`: that of the whole run, which begins with the first step and ends when all others are over.
+    /// The duration; `None` for the whole run, from the first step until all other steps have finished.
     pub lasts: Option<Ms>,
-    /// Size of a transaction in bytes; of a call it is that of its input.
+    /// The transaction size in bytes; for a call, the size of its input.
     pub size: usize,
-    /// What each of them calls; `None`: nothing.
+    /// The contract call that each transaction makes, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
     /// The nodes that receive them, in turn.
@@ -950,8 +956,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// What the load of the whole run is called, as no step can be.
-    pub const WHOLE: &str = "[load]";
+    /// The ID of the whole-run load. It is not a valid step ID.
+    pub const WHOLE_RUN_ID: &str = "[load]";
 }
 
 /// One transaction.
@@ -959,55 +965,55 @@ impl Load {
 pub struct Tx {
     /// The step's id or `step-N`.
     pub id: String,
-    /// What it says.
+    /// The payload.
     pub body: TxBody,
     /// The node that receives it.
     pub node: NodeName,
 }
 
-/// What a transaction says.
+/// The payload of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TxBody {
-    /// These bytes, as the chain understands them (`key=value` on a kvstore).
+    /// Raw bytes in the chain's format (`key=value` on a kvstore).
     Raw(String),
     /// Gives the key of this node a voting power; 0 removes the validator.
     Power {
-        /// Whose key.
+        /// The node that owns the key.
         validator: NodeName,
         /// The new power.
         power: u64,
     },
-    /// Makes a contract: the code that constructs it, in hexadecimal.
+    /// Deploys a contract from its init code, in hex.
     Code(String),
     /// Calls a contract.
     Call(Call),
 }
 
-/// A call of a contract.
+/// A contract call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// The step that has made it.
+    /// The step that deployed the contract.
     pub contract: String,
-    /// What is handed over, in hexadecimal.
+    /// The call data, in hex.
     pub input: String,
 }
 
-/// Damage to the files of nodes that are down.
+/// Corruption of files of nodes that are down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corrupt {
-    /// The step's id or `step-N`: which bytes are struck follows from it and the seed.
+    /// The step's id or `step-N`. Together with the seed, it determines which bytes are corrupted.
     pub id: String,
-    /// The nodes, which the steps before hold down.
+    /// The nodes, which earlier steps must keep down.
     pub nodes: Vec<NodeName>,
-    /// Which files, below the node's first volume; `*` stands for any part of a name.
+    /// A file pattern relative to the node's first volume; `*` matches any part of a name.
     pub file: String,
-    /// How many bytes of each file.
+    /// The number of bytes to corrupt in each file.
     pub bytes: u64,
 }
 
 impl Corrupt {
-    /// Whether a text can name files below a folder: names with `/` between them.
+    /// Returns whether `text` is a relative path without empty, `.` or `..` segments.
     #[must_use]
     pub fn is_path(text: &str) -> bool {
         let inside = |part: &str| !part.is_empty() && part != "." && part != "..";
@@ -1015,49 +1021,48 @@ impl Corrupt {
     }
 }
 
-/// Copies of the data of nodes that are down.
+/// Snapshots of the data of nodes that are down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The id (or `step-N`) of the step that makes them.
+    /// The id (or `step-N`) of the step that saves them.
     pub id: String,
-    /// Whose.
+    /// The nodes.
     pub nodes: Vec<NodeName>,
-    /// They take the place of the data, instead of being made: heights may go back.
+    /// Whether to restore instead of save; heights may then regress.
     pub restore: bool,
 }
 
-/// What is expected, of whom, and when.
+/// An expectation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Expect {
-    /// What.
-    pub what: What,
-    /// Of which nodes; `None`: all started nodes without a declared fault, at the moment of judging.
+    /// The condition.
+    pub what: Condition,
+    /// The nodes to check; `None` for all started nodes without a declared fault at evaluation time.
     pub nodes: Option<Vec<NodeName>>,
-    /// When.
+    /// When the condition must hold.
     pub window: Window,
 }
 
-/// Whom an expectation is asked of.
+/// The scope of an expectation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked<'a> {
+pub enum ExpectScope<'a> {
     /// The network as a whole.
     Network,
     /// These nodes.
     Nodes(&'a [NodeName]),
-    /// The started nodes that are under no declared fault at the moment of judging.
-    Free,
+    /// The started nodes without a declared fault at evaluation time.
+    Unaffected,
 }
 
 impl Expect {
-    /// Whom it asks: there the judge looks, and the forecast sees to it that somebody is there.
+    /// Returns the scope that the judge evaluates. The quorum analysis checks that it is not empty.
     #[must_use]
-    pub fn asks(&self) -> Asked<'_> {
+    pub fn scope(&self) -> ExpectScope<'_> {
         match (&self.what, &self.nodes) {
-            (What::Progress { .. } | What::Halt { .. } | What::Recovery { .. }, _) | (What::Height(_), None) => {
-                Asked::Network
-            }
-            (_, Some(nodes)) => Asked::Nodes(nodes),
-            (_, None) => Asked::Free,
+            (Condition::Progress { .. } | Condition::Halt { .. } | Condition::Recovery { .. }, _)
+            | (Condition::Height(_), None) => ExpectScope::Network,
+            (_, Some(nodes)) => ExpectScope::Nodes(nodes),
+            (_, None) => ExpectScope::Unaffected,
         }
     }
 }
@@ -1068,15 +1073,15 @@ impl Expect {
 pub enum Window {
     /// At the first complete observation after the step began.
     Now,
-    /// At some moment before the limit.
+    /// At some moment before the timeout.
     Within(Ms),
-    /// All the time for this long.
+    /// Continuously for this long.
     For(Ms),
-    /// At no moment to the end of the run.
+    /// Never, until the end of the run.
     Never,
 }
 
-/// A number that is expected.
+/// The expected range of a number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
     /// Inclusive.
@@ -1085,23 +1090,23 @@ pub struct Bounds {
     pub at_most: Option<u64>,
 }
 
-/// What can be expected.
+/// The condition of an expectation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum What {
+pub enum Condition {
     /// Each node's height; without `nodes`, the quorum's height Q.
     Height(Bounds),
     /// Q grows by this many blocks from the step's start, while the faults that were active then are still active.
     Progress {
-        /// How many.
+        /// The number of blocks.
         blocks: u64,
     },
-    /// No growth anywhere: see the meanings in the scenario reference.
+    /// No node makes progress; the scenario reference has the exact definition.
     Halt {
         /// The fault that causes it.
         of: String,
     },
-    /// The targets of a fault are with the others again.
+    /// The targets of a fault have caught up.
     Recovery {
         /// The fault.
         of: String,
@@ -1110,16 +1115,16 @@ pub enum What {
     Lag(Bounds),
     /// Number of peers.
     Peers(Bounds),
-    /// What the node calls itself.
+    /// The version string that the node reports.
     Version {
-        /// Exactly this.
+        /// The exact string.
         is: String,
     },
     /// The validator set as the nodes report it.
     Validators {
-        /// How many.
+        /// The number of validators.
         count: Option<u64>,
-        /// Power by node name; others may be in the set unless `count` says otherwise.
+        /// Power by node name; the set may have other members unless `count` excludes that.
         powers: BTreeMap<NodeName, u64>,
     },
     /// A line of a node's log.
@@ -1134,11 +1139,12 @@ pub enum What {
         /// The `tx` step.
         of: String,
     },
-    /// All balances add up to what there is by the chain's own rules, and to the same on every node, after one and the same block.
+    /// At one common block, the balances add up to the supply under the chain's rules, and to the same total on every
+    /// node.
     Balances,
 }
 
-/// What a test runner expects of a scenario file.
+/// The outcome that a test runner expects of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The verdict.
@@ -1147,61 +1153,61 @@ pub struct Outcome {
     pub code: Option<String>,
     /// … on this node.
     pub node: Option<NodeName>,
-    /// … that has seen this text.
+    /// … whose observed text contains this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// All other codes that may be found, on that node; every step that no finding is about has to succeed then. `None`: anything else may happen.
+    /// The other codes allowed on that node; if set, every step without a finding must succeed. `None` allows anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub also: Option<Vec<String>>,
 }
 
 /// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.
 pub const STOP_GRACE: Ms = Ms::secs(10);
-/// How long a pod may take to go, beyond its grace.
-pub const REMOVAL: Ms = Ms::secs(15);
-/// How long the evictions of a drain may take that the disruption budget does not let go at once.
-pub const DRAIN: Ms = Ms::secs(30);
-/// How long a machine may take to fail.
-pub const OUTAGE: Ms = Ms::secs(15);
-/// For how long a drain that has to be refused is refused.
-pub const REFUSED: Ms = Ms::secs(10);
-/// How much longer than its own time one of a series of faults has for its effect and its end to be seen.
-pub const REPEAT_ROOM: Ms = Ms::secs(1);
-/// See [`Plan::repeat_slip`].
-const REPEAT_SLIP: Ms = Ms::secs(5);
+/// The timeout for a pod's removal, in addition to its grace period.
+pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
+/// How long a drain retries evictions that the disruption budget blocks.
+pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
+/// The timeout for a cluster node to fail.
+pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
+/// How long a drain that is expected to be blocked must stay blocked.
+pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
+/// The extra time that each occurrence of a repeated fault gets for verifying its effect and its revert.
+pub const REPEAT_MARGIN: Ms = Ms::secs(1);
+/// See [`Plan::max_repeat_delay`].
+const MAX_REPEAT_DELAY: Ms = Ms::secs(5);
 /// How long a `pick = "leader"` may wait for a proposer that qualifies.
-pub const FIND_LEADER: Ms = Ms::secs(30);
+pub const LEADER_TIMEOUT: Ms = Ms::secs(30);
 
-/// What the quorum arithmetic says while a step runs.
+/// The result of the quorum analysis for one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sum {
+pub struct StepQuorum {
     /// The step's index.
     pub step: usize,
-    /// `must go on`, `must halt` or `undetermined`.
-    pub forecast: crate::quorum::Forecast,
-    /// The sum that shows why, for example `30 of 40 is more than two thirds (26.7)`.
+    /// Whether the chain must make progress, must halt, or is undetermined.
+    pub forecast: crate::quorum::ExpectedLiveness,
+    /// The calculation behind the result, for display.
     pub why: String,
 }
 
-/// A duration or a moment in whole milliseconds; moments count from the start of the run unless said otherwise.
+/// A duration or a timestamp in whole milliseconds. Timestamps count from the start of the run unless stated otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Ms(pub u64);
 
 impl Ms {
-    /// As a `std` duration.
+    /// Converts to a `std` duration.
     #[must_use]
     pub const fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
 
-    /// Whole seconds.
+    /// Creates a value from whole seconds.
     #[must_use]
     pub const fn secs(secs: u64) -> Self {
         Self(secs * 1000)
     }
 
-    /// The time from `earlier` to `self`; zero if it is later.
+    /// Returns the time from `earlier` to `self`, saturating at zero.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Self {
         Self(self.0.saturating_sub(earlier.0))
@@ -1232,13 +1238,13 @@ impl fmt::Display for Ms {
 }
 
 impl Plan {
-    /// The index of a node in `network.nodes`.
+    /// Returns the index of a node in `network.nodes`.
     #[must_use]
     pub fn node_index(&self, name: &str) -> Option<usize> {
         self.network.nodes.iter().position(|node| node.name == name)
     }
 
-    /// Every fault of the plan in the order of its steps.
+    /// Returns the faults of the steps, in order.
     pub fn faults(&self) -> impl Iterator<Item = (&Step, &Fault)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Fault(fault) => Some((step, fault)),
@@ -1246,17 +1252,17 @@ impl Plan {
         })
     }
 
-    /// Every fault of the plan: those of the steps, their repetitions, the batches of upgrades, then those of the rehearsal.
+    /// Returns all faults: those of the steps, their repetitions, the upgrade batches, then the chaos schedule.
     pub fn every_fault(&self) -> impl Iterator<Item = &Fault> {
-        let rehearsed = self.chaos.iter().flat_map(|chaos| &chaos.schedule);
+        let scheduled = self.chaos.iter().flat_map(|chaos| &chaos.schedule);
         let of_steps = self.faults().map(|(_, fault)| fault);
-        let again = self.repeats.iter().map(|repeat| &repeat.fault);
+        let repeats = self.repeats.iter().map(|repeat| &repeat.fault);
         let batches = self.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
         let batches = batches.flat_map(|batch| [&batch.forth, &batch.back]);
-        (of_steps.chain(again).chain(batches)).chain(rehearsed.map(|timed| &timed.fault))
+        (of_steps.chain(repeats).chain(batches)).chain(scheduled.map(|timed| &timed.fault))
     }
 
-    /// Every upgrade of the plan in the order of its steps.
+    /// Returns the upgrades in step order.
     pub fn upgrades(&self) -> impl Iterator<Item = (&Step, &upgrade::Upgrade)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Upgrade(upgrade) => Some((step, upgrade)),
@@ -1264,7 +1270,7 @@ impl Plan {
         })
     }
 
-    /// Every upgrade plan on which the chain decides, each with its step and that one's id, in the order of the steps.
+    /// Returns the governance upgrade proposals in step order, each with its step and that step's ID.
     pub fn proposals(&self) -> impl Iterator<Item = (&Step, &str, &upgrade::Proposal)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Upgrade(upgrade) => Some((step, upgrade.id.as_str(), upgrade.proposal.as_ref()?)),
@@ -1277,7 +1283,7 @@ impl Plan {
         })
     }
 
-    /// The version that a node runs when an upgrade begins.
+    /// Returns the version that a node runs when an upgrade begins.
     #[must_use]
     pub fn version_before(&self, node: &str, upgrade: &str) -> Option<&str> {
         let earlier = self.upgrades().take_while(|(_, other)| other.id != upgrade);
@@ -1289,7 +1295,7 @@ impl Plan {
         }
     }
 
-    /// Every step that changes who validates.
+    /// Returns the steps that change the validator set.
     pub fn memberships(&self) -> impl Iterator<Item = (&Step, &membership::Membership)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Membership(membership) => Some((step, membership)),
@@ -1297,14 +1303,14 @@ impl Plan {
         })
     }
 
-    /// The load of the whole run, which stands behind the other steps.
+    /// Returns the whole-run load, which is stored as the last step.
     #[must_use]
-    pub fn whole_load(&self) -> Option<&Step> {
+    pub fn whole_run_load(&self) -> Option<&Step> {
         let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.lasts.is_none());
         self.steps.last().filter(whole)
     }
 
-    /// Every change of a voting power, in the order of the steps: whose, and what it is from then on.
+    /// Returns every voting power change in step order: the step, the validator and its new power.
     pub fn power_changes(&self) -> impl Iterator<Item = (&Step, &NodeName, u64)> {
         self.steps.iter().flat_map(|step| {
             let changes: Vec<(&NodeName, u64)> = match &step.action {
@@ -1327,34 +1333,36 @@ impl Plan {
         })
     }
 
-    /// Whether a node validates at any time of the plan.
+    /// Returns whether a node is a validator at any point of the plan.
     #[must_use]
     pub fn ever_validates(&self, node: &Node) -> bool {
         let promoted = |(_, validator, power): (&Step, &NodeName, u64)| *validator == node.name && power > 0;
         node.power > 0 || self.power_changes().any(promoted)
     }
 
-    /// How many times a step strikes again, and how long after the first time the last of them begins; `None` for a step that repeats nothing.
+    /// Returns the number of a step's repetitions and the start offset of the last one; `None` if the step does not
+    /// repeat.
     #[must_use]
-    pub fn repeated(&self, step: usize) -> Option<(usize, Ms)> {
+    pub fn repetitions(&self, step: usize) -> Option<(usize, Ms)> {
         let of_step = || self.repeats.iter().filter(move |repeat| repeat.step == step);
         Some((of_step().count(), of_step().next_back()?.after))
     }
 
-    /// For so long a fault whose time has come again waits for the one before it to be over; what takes longer is an infrastructure failure.
+    /// Returns how long a due repetition may wait for the previous one to end. A longer wait is an infrastructure
+    /// error.
     #[must_use]
-    pub fn repeat_slip(&self, fault: &Fault) -> Ms {
-        if self.comes_back(fault) {
+    pub fn max_repeat_delay(&self, fault: &Fault) -> Ms {
+        if self.auto_restarts(fault) {
             self.limits.start
         } else {
-            REPEAT_SLIP
+            MAX_REPEAT_DELAY
         }
     }
 
-    /// The nodes that a fault takes out of the network that goes on: of a partition those that are not on the side with the most power,
-    /// of all others the targets.
+    /// Returns the nodes that a fault removes from the live network: for a partition, those outside the side with the
+    /// most power; otherwise the targets.
     #[must_use]
-    pub fn struck(&self, fault: &Fault) -> BTreeSet<usize> {
+    pub fn affected_nodes(&self, fault: &Fault) -> BTreeSet<usize> {
         let index = |name: &NodeName| self.node_index(name);
         let FaultKind::Partition { sides, .. } = &fault.kind else {
             return fault.targets.nodes().iter().filter_map(index).collect();
@@ -1369,41 +1377,42 @@ impl Plan {
         others.flat_map(|(_, side)| side).filter_map(index).collect()
     }
 
-    /// Whether the platform by itself brings the targets of this fault back, at a moment that nobody knows beforehand and within
-    /// `limits.start`: removed pods are made anew and containers that died are started again. A dead process of this machine stays dead.
+    /// Returns whether Kubernetes restarts this fault's targets automatically, at some time within `limits.start`. It
+    /// recreates removed pods and restarts dead containers; a local process stays dead.
     #[must_use]
-    pub fn comes_back(&self, fault: &Fault) -> bool {
+    pub fn auto_restarts(&self, fault: &Fault) -> bool {
         let pods = matches!(fault.kind, FaultKind::Remove(_)) || self.backend == BackendKind::Kubernetes;
-        fault.lasts == Lasts::Platform && pods
+        fault.lasts == FaultDuration::Platform && pods
     }
 
-    /// How often the observer polls each node for its height.
+    /// Returns the interval at which the observer polls each node's height.
     #[must_use]
     pub fn poll_interval(&self) -> Ms {
         let least = if self.network.nodes.len() > 20 { Ms(200) } else { Ms(50) };
         Ms((self.network.block_time.0 / 3).clamp(least.0, 500))
     }
 
-    /// Whether a fault has other pods or containers take the places of those that its targets have.
+    /// Returns whether a fault causes its targets' pods or containers to be replaced.
     #[must_use]
-    pub fn replaces(&self, fault: &Fault) -> bool {
+    pub fn replaces_containers(&self, fault: &Fault) -> bool {
         let stopped = matches!(fault.kind, FaultKind::Drain | FaultKind::Machine(Outage::Stop));
-        stopped || self.comes_back(fault)
+        stopped || self.auto_restarts(fault)
     }
 
-    /// What its faults need of the machines of a cluster. In pods that somebody else made nobody but their machines can cut a link or halt a process.
+    /// Returns the operations that the faults need from the node agent. In attached pods, only the node agent can cut a
+    /// link or pause a process.
     #[must_use]
-    pub fn duties(&self) -> Duties {
-        let found = self.network.attach.is_some();
+    pub fn agent_requirements(&self) -> AgentRequirements {
+        let attached = self.network.attach.is_some();
         let any = |is: fn(&FaultKind) -> bool| self.every_fault().any(|fault| is(&fault.kind));
-        Duties {
-            packets: any(FaultKind::loses_packets) || self.has_packet_links() && any(FaultKind::is_of_links),
+        AgentRequirements {
+            packets: any(FaultKind::loses_packets) || self.has_packet_links() && any(FaultKind::is_link_fault),
             delays: self.has_packet_links() && any(|kind| matches!(kind, FaultKind::Delay { .. })),
             rates: any(|kind| matches!(kind, FaultKind::Bandwidth { .. })),
             locks: any(|kind| *kind == FaultKind::ReadOnly),
-            halts: found && any(|kind| *kind == FaultKind::Pause),
-            kills: found && any(|kind| *kind == FaultKind::Kill),
-            stresses: found && any(|kind| matches!(kind, FaultKind::Stress(_))),
+            pauses: attached && any(|kind| *kind == FaultKind::Pause),
+            kills: attached && any(|kind| *kind == FaultKind::Kill),
+            stresses: attached && any(|kind| matches!(kind, FaultKind::Stress(_))),
         }
     }
 
@@ -1413,8 +1422,8 @@ impl Plan {
         self.network.attach.is_some() || self.kubernetes.link_faults == LinkFaults::Packets
     }
 
-    /// The pairs of node indices on which link faults can act. Packet rules also cover the pairs that are not planned as
-    /// peers, because those may find each other by discovery.
+    /// The pairs of node indices on which link faults can act. Packet rules also cover the pairs that are not planned
+    /// as peers, because those may find each other by discovery.
     #[must_use]
     pub fn fault_links(&self) -> Vec<(usize, usize)> {
         if !self.has_packet_links() {
@@ -1424,21 +1433,21 @@ impl Plan {
         (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect()
     }
 
-    /// The nodes whose machines are struck by a step: each has one on which no other node of the network is, so that it is known before the run
-    /// whom that strikes.
+    /// Returns the nodes whose cluster nodes a step disrupts. Each gets a dedicated cluster node, so that the affected
+    /// nodes are known before the run.
     #[must_use]
-    pub fn alone(&self) -> BTreeSet<NodeName> {
+    pub fn dedicated_nodes(&self) -> BTreeSet<NodeName> {
         let of_step = |step: &Step| match &step.action {
-            Action::Fault(fault) if fault.kind.strikes_machines() => fault.targets.nodes().to_vec(),
+            Action::Fault(fault) if fault.kind.is_kube_node_fault() => fault.targets.nodes().to_vec(),
             Action::Evict { nodes, drain: true } => nodes.clone(),
             _ => Vec::new(),
         };
         self.steps.iter().flat_map(of_step).collect()
     }
 
-    /// Whether it makes machines of the cluster or its API server fail, which only those of some clusters can be made to.
+    /// Returns whether the plan makes cluster nodes or the API server fail, which only some clusters support.
     #[must_use]
-    pub fn fails_machines(&self) -> bool {
+    pub fn has_cluster_outage(&self) -> bool {
         let fails = |step: &Step| match &step.action {
             Action::Fault(fault) => matches!(fault.kind, FaultKind::Machine(_)),
             action => matches!(action, Action::ApiOutage(_)),
@@ -1446,16 +1455,16 @@ impl Plan {
         self.steps.iter().any(fails)
     }
 
-    /// The fault with this id.
+    /// Returns the fault with this id.
     #[must_use]
     pub fn fault(&self, id: &str) -> Option<&Fault> {
         self.every_fault().find(|fault| fault.id == id)
     }
 }
 
-/// A rate in the words of the scenario language: `1mbit`, `500kbit`.
+/// Formats a rate in scenario syntax: `1mbit`, `500kbit`.
 #[must_use]
-pub fn bits(rate: u64) -> String {
+pub fn format_rate(rate: u64) -> String {
     if rate.is_multiple_of(1_000_000) {
         format!("{}mbit", rate / 1_000_000)
     } else {
@@ -1463,9 +1472,9 @@ pub fn bits(rate: u64) -> String {
     }
 }
 
-/// A number of bytes for people, in whole mebibytes where it is one or more.
+/// Formats a size in whole MiB, or in bytes if it is smaller than 1 MiB.
 #[must_use]
-pub fn mebibytes(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     const MEBI: u64 = 1 << 20;
     if bytes < MEBI {
         format!("{bytes} bytes")
@@ -1475,17 +1484,18 @@ pub fn mebibytes(bytes: u64) -> String {
 }
 
 impl FaultKind {
-    /// Whether its targets go on as ever, at most slower: they answer, take part and have to come back from whatever else strikes them.
+    /// Returns whether the targets are at most slowed down: they still respond, take part in consensus and must recover
+    /// from other faults.
     #[must_use]
     pub const fn only_slows(&self) -> bool {
         match self {
             Self::Delay { .. } | Self::Loss { .. } | Self::Bandwidth { .. } | Self::Stress(_) | Self::Cordon => true,
-            Self::Fill(fill) => !fill.is_whole(),
+            Self::Fill(fill) => !fill.is_full(),
             _ => false,
         }
     }
 
-    /// Whether it makes packets be lost.
+    /// Returns whether the fault drops packets.
     #[must_use]
     pub const fn loses_packets(&self) -> bool {
         matches!(
@@ -1494,9 +1504,9 @@ impl FaultKind {
         )
     }
 
-    /// Whether the processes of its targets end with it, without a word of theirs; no misbehaviour is meant.
+    /// Returns whether the fault terminates its targets' processes externally. Misbehavior does not count.
     #[must_use]
-    pub const fn ends_processes(&self) -> bool {
+    pub const fn terminates_processes(&self) -> bool {
         match self {
             Self::Kill
             | Self::Remove(_)
@@ -1520,19 +1530,20 @@ impl FaultKind {
         }
     }
 
-    /// Whether its targets cannot write, and may end for that: what they say meanwhile may never be kept.
+    /// Returns whether the targets cannot write. They may exit, and the state that they report meanwhile may never be
+    /// persisted.
     #[must_use]
-    pub const fn stops_writing(&self) -> bool {
+    pub const fn blocks_writes(&self) -> bool {
         match self {
-            Self::Fill(fill) => fill.is_whole(),
+            Self::Fill(fill) => fill.is_full(),
             Self::ReadOnly => true,
             _ => false,
         }
     }
 
-    /// What is used beside the programs of its targets, if that is what it does.
+    /// Returns the stressor that implements this fault, if any.
     #[must_use]
-    pub const fn beside(&self) -> Option<Stress> {
+    pub const fn stressor(&self) -> Option<Stress> {
         match *self {
             Self::Stress(stress) => Some(stress),
             Self::Fill(fill) => Some(Stress {
@@ -1545,22 +1556,22 @@ impl FaultKind {
         }
     }
 
-    /// Whether it is one of the links between nodes, and not of nodes.
+    /// Returns whether the fault acts on links rather than nodes.
     #[must_use]
-    pub const fn is_of_links(&self) -> bool {
+    pub const fn is_link_fault(&self) -> bool {
         matches!(
             self,
             Self::Partition { .. } | Self::Isolate | Self::Delay { .. } | Self::Loss { .. } | Self::Bandwidth { .. }
         )
     }
 
-    /// Whether it is one of the machines of the cluster on which its targets are.
+    /// Returns whether the fault acts on its targets' cluster nodes.
     #[must_use]
-    pub const fn strikes_machines(&self) -> bool {
+    pub const fn is_kube_node_fault(&self) -> bool {
         matches!(self, Self::Drain | Self::Cordon | Self::Machine(_))
     }
 
-    /// What a delay adds to the links between two nodes, each way; nothing for any other kind.
+    /// Returns the one-way latency that a delay adds between two nodes; zero for other kinds.
     #[must_use]
     pub fn latency(&self, one: &str, other: &str) -> Ms {
         let Self::Delay {
@@ -1576,18 +1587,18 @@ impl FaultKind {
         }
     }
 
-    /// The least latency that a delay adds to a link; `None` for any other kind.
+    /// Returns the smallest latency that a delay adds to a link; `None` for other kinds.
     #[must_use]
-    pub fn least_latency(&self) -> Option<Ms> {
+    pub fn min_latency(&self) -> Option<Ms> {
         let Self::Delay { latency, each, .. } = self else {
             return None;
         };
         Some(each.iter().min().copied().unwrap_or(*latency))
     }
 
-    /// The word of the scenario language.
+    /// Returns the scenario keyword.
     #[must_use]
-    pub const fn word(&self) -> &'static str {
+    pub const fn keyword(&self) -> &'static str {
         match self {
             Self::Kill | Self::Remove(_) => "kill",
             Self::Drain => "drain",
@@ -1612,7 +1623,7 @@ impl FaultKind {
 }
 
 impl Targets {
-    /// The nodes that it strikes or may strike.
+    /// Returns the targets or, for a leader, the candidates.
     #[must_use]
     pub fn nodes(&self) -> &[NodeName] {
         match self {

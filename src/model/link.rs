@@ -9,42 +9,43 @@ use crate::{Ms, NodeName};
 /// A directed link: `from` dials `to` at one of its ports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LinkId {
-    /// Who dials.
+    /// The dialing node.
     pub from: NodeName,
-    /// Who is dialled.
+    /// The dialed node.
     pub to: NodeName,
     /// The port's name, usually `p2p`.
     pub port: String,
 }
 
-/// The state of a link, computed from the set of faults that are on.
+/// The state of a link, computed from the active faults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkShape {
-    /// Which link.
+    /// The link.
     pub link: LinkId,
-    /// Nothing passes, either way: bytes are held as a packet-level cut would hold them, and go on when the link is clear again.
+    /// Whether both directions are blocked. As with a packet-level cut, bytes are held back and delivered when the link
+    /// heals.
     pub cut: bool,
-    /// Added latency each way.
+    /// Added latency in each direction.
     pub latency: Ms,
-    /// Uniform in ± around the latency.
+    /// Uniform jitter, ± around the latency.
     pub jitter: Ms,
-    /// A container that takes the place of the dialling one begins with a clear link.
+    /// Whether the link is cleared when the dialing container is replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops: bool,
 }
 
-/// How links are looked at.
+/// The settings of a link probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LinkLook {
-    /// How long a new connection may take to bring its first byte.
+pub struct LinkProbeOptions {
+    /// The timeout for the first byte of a new connection.
     pub limit: Ms,
-    /// Whether another is tried at the same time to the same node past what injects faults into links, for a comparison.
+    /// Whether to open a concurrent baseline connection to the same node that bypasses the injector.
     pub past: bool,
-    /// What a new connection says first to these nodes, since they say nothing themselves before.
+    /// Handshake bytes to send to the nodes that do not speak first.
     pub knocks: BTreeMap<NodeName, Vec<u8>>,
 }
 
-impl From<Ms> for LinkLook {
+impl From<Ms> for LinkProbeOptions {
     fn from(limit: Ms) -> Self {
         Self {
             limit,
@@ -53,93 +54,93 @@ impl From<Ms> for LinkLook {
     }
 }
 
-/// What can be seen of a link from outside the injector.
+/// The result of probing a link independently of the injector.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkEvidence {
-    /// Which link.
+    /// The link.
     pub link: LinkId,
-    /// The time until a new connection brought its first byte; `None`: not within the limit.
+    /// The time to the first byte of a new connection; `None` on timeout.
     pub first_byte: Option<Ms>,
-    /// The same of the one past what injects faults, where that was asked for: how slow the machine itself is.
+    /// The time to the first byte of the baseline connection, if requested. It shows the host's own delay.
     pub past: Option<Ms>,
-    /// Bytes received so far by the dialling node on each open connection of this link, by local port. Empty where there is none;
-    /// `None` where the operating system does not tell.
+    /// Bytes received so far by the dialing node on each open connection of this link, by local port. Empty if there
+    /// are no connections; `None` if the operating system does not report them.
     pub open: Option<BTreeMap<u16, u64>>,
-    /// The same of the dialled node, by the port at which the connection comes from; `None` also where its end cannot be looked at from
-    /// where the dialling one is.
+    /// Bytes received by the dialed node, by source port; also `None` if that end is not visible from the dialing side.
     pub accepted: Option<BTreeMap<u16, u64>>,
 }
 
-/// What becomes of the packets from one node to another, computed from the set of faults that are on.
+/// The rules for packets from one node to another, computed from the active faults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PacketShape {
-    /// Who sends.
+    /// The sender.
     pub from: NodeName,
-    /// Who does not hear all of it.
+    /// The receiver.
     pub to: NodeName,
-    /// How probably each packet is lost, from 0 to 1.
+    /// The probability of losing each packet, from 0 to 1.
     pub loss: f64,
-    /// Bits a second that pass at most, IP headers included. More bytes may pass at once ([`rate_burst`]), more packets wait ([`rate_queue`]); the rest is lost.
+    /// The rate limit in bits per second, including IP headers. Packets that exceed both the burst ([`rate_burst`]) and
+    /// the queue ([`rate_queue`]) are dropped.
     pub rate: Option<u64>,
 }
 
-/// What can be seen of the packets from one node to another.
+/// The result of a packet probe from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PacketEvidence {
-    /// Who sent.
+    /// The sender.
     pub from: NodeName,
-    /// Where they were counted.
+    /// The receiver.
     pub to: NodeName,
-    /// How many left.
+    /// Datagrams sent.
     pub sent: u32,
-    /// How many arrived.
+    /// Datagrams received.
     pub received: u32,
-    /// How long it took until all had left.
+    /// The time until all were sent.
     pub took: Ms,
-    /// How long it took until those that had arrived were counted.
+    /// The time until the received ones were counted.
     pub counted: Ms,
 }
 
-/// Datagrams that a probe sends.
+/// A burst of datagrams that a probe sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Volley {
-    /// How many to each receiver.
+pub struct ProbeBurst {
+    /// Datagrams per receiver.
     pub count: u32,
-    /// How many bytes each has, without its headers.
+    /// Payload size in bytes.
     pub size: u32,
-    /// Over which time they leave; `None`: slowly enough for any queue on the way.
+    /// The time over which they are sent; `None` to send slowly enough for any queue.
     pub spread: Option<Ms>,
 }
 
-/// The code of trouble with a probe that was not counted in time; slower ones may be.
+/// The error code of a probe that was not counted in time; a slower probe may succeed.
 pub const PROBER: &str = "infra/prober";
 
-/// How many bytes pass at once after a pause where the rate in bits a second is bound: what it is in ten milliseconds, or a packet.
+/// Returns the burst size in bytes for a rate limit in bits per second: 10 ms of traffic, and at least one packet.
 #[must_use]
 pub const fn rate_burst(rate: u64) -> u64 {
     let bytes = rate / 8 / 100;
     if bytes < 1600 { 1600 } else { bytes }
 }
 
-/// How many packets wait at most where the rate in bits a second is bound: of full ones what it is in a fifth of a second, and no fewer than 16. They are
-/// not counted by their bytes, since one that a host hands over before it is split may be larger than a short queue, and would never pass.
+/// Returns the queue length in packets for a rate limit in bits per second: 200 ms of full packets, and at least 16.
+/// The limit is not in bytes, because a packet before segmentation may exceed a short queue and would never pass.
 #[must_use]
 pub const fn rate_queue(rate: u64) -> u64 {
-    let packets = rate / 8 / 5 / FULL_PACKET;
+    let packets = rate / 8 / 5 / TYPICAL_MTU;
     if packets < 16 { 16 } else { packets }
 }
 
-/// What so many bytes of a stream come to in packets as large as most networks let pass, headers included.
+/// Returns the size of a TCP stream on the wire, in MTU-sized packets with headers.
 #[must_use]
-pub const fn in_packets(bytes: u64) -> u64 {
-    bytes + bytes.div_ceil(FULL_PACKET - STREAM_HEADERS) * STREAM_HEADERS
+pub const fn wire_size(bytes: u64) -> u64 {
+    bytes + bytes.div_ceil(TYPICAL_MTU - STREAM_HEADERS) * STREAM_HEADERS
 }
 
-/// The bytes of a packet that is as large as most networks let pass.
-pub const FULL_PACKET: u64 = 1500;
+/// The usual MTU, in bytes.
+pub const TYPICAL_MTU: u64 = 1500;
 
-/// The bytes of the IP and TCP headers of a packet.
+/// The size of a packet's IP and TCP headers, in bytes.
 pub const STREAM_HEADERS: u64 = 52;
 
-/// The bytes of the IP and UDP headers of a datagram.
+/// The size of a datagram's IP and UDP headers, in bytes.
 pub const DATAGRAM_HEADERS: u32 = 28;

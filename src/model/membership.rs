@@ -1,51 +1,52 @@
-//! Membership: who validates, and with which power, from a step on.
+//! Changes of the validator set.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Ms, NodeName};
 
-/// Validators that come, go, or get another power.
+/// A step that adds validators, removes them or changes their power.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The step's id or `step-N`.
     pub id: String,
-    /// How they come about.
-    #[serde(default, skip_serializing_if = "By::is_request")]
-    pub by: By,
-    /// In this order: each is in force before the next is asked for, so that every validator set in between is known beforehand.
+    /// The mechanism of the changes.
+    #[serde(default, skip_serializing_if = "ChangeMethod::is_request")]
+    pub by: ChangeMethod,
+    /// The changes in order. Each takes effect before the next is requested, so that every intermediate validator set
+    /// is known in advance.
     pub changes: Vec<PowerChange>,
-    /// The nodes that may be asked for it.
+    /// The nodes to which requests may be sent.
     pub through: Vec<NodeName>,
-    /// Until the chain's own validator set says so, for all of them together.
+    /// The timeout for all changes to appear in the chain's validator set.
     pub within: Ms,
 }
 
-/// How validators change.
+/// The mechanism of a validator change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum By {
-    /// The chain is asked for another power.
+pub enum ChangeMethod {
+    /// Trialnet requests the new power.
     #[default]
     Request,
-    /// The chain takes the power of who signs too few blocks, by itself.
+    /// The chain jails a validator that signs too few blocks.
     Jail,
-    /// Who was jailed asks for the power back.
+    /// A jailed validator requests its power back.
     Unjail,
 }
 
-impl By {
-    /// Whether it is what is usual.
+impl ChangeMethod {
+    /// Returns whether this is the default.
     #[must_use]
     pub const fn is_request(&self) -> bool {
         matches!(self, Self::Request)
     }
 }
 
-/// Another voting power for the key of a node.
+/// A new voting power for a node's key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PowerChange {
-    /// Whose key.
+    /// The node that owns the key.
     pub validator: NodeName,
-    /// The new power; 0: it is no validator any more.
+    /// The new power; 0 removes the validator.
     pub power: u64,
 }

@@ -1,7 +1,7 @@
-//! What a devnode can be told to do wrong, so that every verdict of trialnet is proven both ways.
+//! The misbehaviors that can be enabled on a devnode, so that every verdict can be tested both passing and failing.
 //!
-//! An order is written as `NAME[=VALUE][:PEER+PEER][@HEIGHT]`, for example `go-back=3@20` or `withhold-votes:validator-1`. It can stand in the
-//! configuration, on the command line, or come by RPC.
+//! A spec has the form `NAME[=VALUE][:PEER+PEER][@HEIGHT]`, for example `go-back=3@20` or `withhold-votes:validator-1`.
+//! It can be set in the configuration, on the command line or by RPC.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,23 +10,23 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Defines the misbehaviours, what each takes, and what `trialnet explain` says of it, from one list.
+/// Defines the misbehaviors, their parameters and their `trialnet explain` texts from one list.
 macro_rules! misbehaviours {
     ($($what:ident = $name:literal, $value:expr, $peers:ident, $byzantine:literal, $title:literal, $text:literal;)*) => {
-        /// A way to misbehave.
+        /// A kind of misbehavior.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Misbehaviour {
             $(#[doc = $title] $what,)*
         }
 
-        /// All of them.
+        /// All misbehaviors.
         pub const ALL: &[Misbehaviour] = &[$(Misbehaviour::$what),*];
 
-        /// The same for `trialnet explain`: code, title, text.
+        /// The `trialnet explain` entries of all misbehaviors: code, title and text.
         pub const CODES: &[(&str, &str, &str)] = &[$((concat!("misbehave/", $name), $title, $text)),*];
 
         impl Misbehaviour {
-            /// The name in a [`Spec`].
+            /// Returns the name used in a [`Spec`].
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -34,7 +34,7 @@ macro_rules! misbehaviours {
                 }
             }
 
-            /// Whether the node's voting power can then not be counted on.
+            /// Returns whether the misbehavior makes the node's voting power unreliable.
             #[must_use]
             pub const fn byzantine(self) -> bool {
                 match self {
@@ -42,10 +42,10 @@ macro_rules! misbehaviours {
                 }
             }
 
-            /// The value that is taken where none is given, and whether peers can be named.
-            fn takes(self) -> (Value, Named) {
+            /// Returns the default value, and whether the spec can name peers.
+            fn takes(self) -> (Value, PeerRule) {
                 match self {
-                    $(Self::$what => ($value, Named::$peers),)*
+                    $(Self::$what => ($value, PeerRule::$peers),)*
                 }
             }
         }
@@ -54,193 +54,213 @@ macro_rules! misbehaviours {
 
 misbehaviours! {
     // Consensus.
-    StallAsProposer = "stall-as-proposer", Value::None, Nobody, false,
-        "never proposes when it is its turn; votes as it should",
-        "Each of its turns costs the others a round. One such node slows the chain down and breaks no promise.";
-    Silent = "silent", Value::None, Nobody, true,
-        "signs and sends no votes; still proposes and follows",
-        "Its power is missing like that of a dead node. With a third of the power or more silent the chain stands still, which is `liveness/stall`.";
-    WithholdVotes = "withhold-votes", Value::None, Needed, true,
-        "keeps its votes from the named peers; what the others get they do not pass on",
-        "`withhold-votes:validator-1+validator-2`. The victims see less power vote than there is. They take the blocks from others, a little later.";
-    WithholdProposals = "withhold-proposals", Value::None, Needed, false,
-        "keeps its proposals from the named peers; what the others get they do not pass on",
-        "`withhold-proposals:validator-1`. The victims vote for nothing in its turns, and take the blocks from others afterwards.";
+    StallAsProposer = "stall-as-proposer", Value::None, Forbidden, false,
+        "never proposes in its turn, but votes normally",
+        "Each of its turns costs the other validators a round. One such node slows the chain down but violates no \
+         invariant.";
+    Silent = "silent", Value::None, Forbidden, true,
+        "signs and sends no votes, but still proposes and follows the chain",
+        "Its voting power is missing as if the node were down. If a third or more of the power is silent, the chain \
+         halts, which is reported as `liveness/stall`.";
+    WithholdVotes = "withhold-votes", Value::None, Required, true,
+        "withholds its votes from the named peers; other peers do not forward them",
+        "`withhold-votes:validator-1+validator-2`. The named peers see less voting power than actually voted. They \
+         sync the blocks from other nodes a little later.";
+    WithholdProposals = "withhold-proposals", Value::None, Required, false,
+        "withholds its proposals from the named peers; other peers do not forward them",
+        "`withhold-proposals:validator-1`. The named peers vote nil in its turns and sync the blocks from other nodes \
+         afterwards.";
     DelayVotes = "delay-votes", Value::Time(Duration::from_millis(300)), Allowed, false,
-        "sends its votes so much later, to all or to the named peers",
-        "`delay-votes=300ms`, `delay-votes=1s:validator-1`. Blocks are slower where its vote is needed.";
+        "delays its votes to all peers or to the named ones",
+        "`delay-votes=300ms`, `delay-votes=1s:validator-1`. Blocks are slower whenever its vote is needed.";
     DelayProposals = "delay-proposals", Value::Time(Duration::from_millis(300)), Allowed, false,
-        "sends its proposals so much later, to all or to the named peers",
-        "`delay-proposals=300ms`. Above the time-out for proposals each of its turns costs a round.";
+        "delays its proposals to all peers or to the named ones",
+        "`delay-proposals=300ms`. If the delay exceeds the propose timeout, each of its turns costs a round.";
     EquivocateVotes = "equivocate-votes", Value::None, Allowed, true,
-        "votes for the block and, to the named peers or every second one, for nothing",
-        "Honest nodes notice and log \"voted twice\". Below a third of the power it does no harm to safety; the chain may need more rounds.";
+        "votes for the block, but sends nil votes to the named peers or to every second peer",
+        "Honest nodes detect this and log \"voted twice\". With less than a third of the power it cannot violate \
+         safety, but the chain may need more rounds.";
     EquivocateProposals = "equivocate-proposals", Value::None, Allowed, false,
-        "proposes another block to the named peers, or to every second one",
-        "The others' votes are split in its turns, so that each may cost a round. Below a third of the power it does no harm to safety.";
-    BadBlock = "bad-block", Value::None, Nobody, false,
-        "proposes blocks whose transactions are not those of their headers",
-        "Honest nodes vote for nothing, and the next proposer's block is decided, a round later.";
-    BadAppHash = "bad-app-hash", Value::None, Nobody, false,
+        "proposes a different block to the named peers or to every second peer",
+        "The votes are split in its turns, so each turn may cost a round. With less than a third of the power it \
+         cannot violate safety.";
+    BadBlock = "bad-block", Value::None, Forbidden, false,
+        "proposes blocks whose transactions do not match their headers",
+        "Honest nodes vote nil, and the next proposer's block is committed a round later.";
+    BadAppHash = "bad-app-hash", Value::None, Forbidden, false,
         "proposes blocks with a wrong application hash",
-        "Honest nodes vote for nothing, and the next proposer's block is decided, a round later.";
-    Diverge = "diverge", Value::None, Nobody, true,
-        "its application comes to another state, so that it refuses the others' blocks",
-        "What happens when an application is not deterministic. It shows as `safety/app-state` at the height from which it began, and then as `liveness/lag`.";
-    Fork = "fork", Value::None, Needed, false,
-        "conspires with all who have the same order to let the named peers commit another block",
-        "`fork:validator-2@8`. A committed fork: those who conspire need more than a third of the power, and more than two thirds together with the victims, and \
-         with the others. All have to be linked with one another. The victims are lied to in the first turn of a conspirator after the height; they cannot follow \
-         any more, and give another block than the others, which is `safety/fork`.";
-    Alone = "alone", Value::None, Nobody, true,
-        "goes on by itself, as if there were no other validator",
-        "It commits blocks that nobody else has voted for: `safety/fork`, or on a side without a quorum `safety/minority-growth`.";
-    Freeze = "freeze", Value::None, Nobody, true,
-        "consensus and gossip stop, nothing is passed on; the RPC goes on answering",
-        "It stays at its height, which is `liveness/lag`.";
-    Lag = "lag", Value::None, Nobody, true,
-        "stops following and voting, passes messages on, and claims not to be catching up",
-        "It stays at its height, which is `liveness/lag` whatever it says of itself.";
-    Deadlock = "deadlock", Value::Pair(0, 1), Nobody, true,
-        "stops for good once the links to two validators have ended within one second",
-        "`deadlock=1+4` names them by their place in the genesis, from 0. Consensus stops as when both crash at once; the RPC goes on answering.";
-    // What the RPC says.
-    WrongHash = "wrong-hash", Value::None, Nobody, false,
-        "the RPC serves another block hash for that one height (default: the next)",
-        "`safety/fork`; of a height that it gave rightly before, `safety/hash-change`.";
-    WrongParent = "wrong-parent", Value::None, Nobody, false,
-        "the RPC serves another parent hash for that one height (default: the next)",
-        "`safety/parent-link`.";
-    AppHash = "app-hash", Value::None, Nobody, false,
-        "the RPC serves a wrong application hash from that height on",
-        "`safety/app-state`.";
-    GoBack = "go-back", Value::Count(3), Nobody, false,
-        "the RPC reports so many blocks fewer from that height on",
-        "`go-back=3@20`. `safety/height-back`.";
-    ForgetTxs = "forget-txs", Value::None, Nobody, false,
-        "the RPC knows no transaction any more",
-        "Of one that a `tx` step sent and this node had reported as committed, `safety/tx-lost`.";
-    SaysVersion = "says-version", Value::Word(Cow::Borrowed("0.0.0")), Nobody, false,
-        "the RPC claims another version",
-        "`says-version=1.2.3`. `expect.version` finds it.";
-    SaysChain = "says-chain", Value::Word(Cow::Borrowed("another-chain")), Nobody, false,
-        "the RPC claims to be of another chain",
-        "`says-chain=mainnet`. `infra/other-chain`: most often the address belongs to somebody else.";
-    SaysPeers = "says-peers", Value::Count(99), Nobody, false,
-        "the RPC claims so many peers",
-        "`says-peers=99`. `expect.peers` finds a number that is not as expected.";
-    NoValidators = "no-validators", Value::None, Nobody, false,
-        "the RPC claims that nobody validates",
-        "`liveness/garbage`: under such a set nothing could be decided, so it is not believed.";
-    // How the RPC answers.
-    Hang = "hang", Value::None, Nobody, false,
-        "the RPC accepts requests and never answers; consensus goes on",
-        "`liveness/hang`.";
-    SlowStart = "slow-start", Value::Time(Duration::from_secs(3)), Nobody, false,
-        "the RPC opens only so long after the start",
-        "`slow-start=3s`. A network is ready only when all answer; above `limits.start` that is `infra/start-timeout`.";
-    Garbage = "garbage", Value::None, Nobody, false,
-        "the RPC answers with a page that is no JSON",
-        "`liveness/silent`: something that is no answer is none.";
-    EndlessBody = "endless-body", Value::None, Nobody, false,
-        "the RPC's answers never end",
-        "`liveness/silent`. Trialnet reads only so much of an answer.";
-    HalfBody = "half-body", Value::None, Nobody, false,
-        "the RPC breaks the connection in the middle of each answer",
-        "`liveness/silent`.";
-    WrongTypes = "wrong-types", Value::None, Nobody, false,
-        "the RPC's answers have the right keys, and values of other types",
-        "`liveness/silent`.";
-    Redirect = "redirect", Value::None, Nobody, false,
-        "the RPC sends whoever asks elsewhere",
-        "`liveness/silent`. Trialnet follows no redirect, since what answers there is another node.";
+        "Honest nodes vote nil, and the next proposer's block is committed a round later.";
+    Diverge = "diverge", Value::None, Forbidden, true,
+        "its application state diverges, so it rejects the other nodes' blocks",
+        "Simulates a nondeterministic application. It is reported as `safety/app-state` at the height where it began, \
+         and then as `liveness/lag`.";
+    Fork = "fork", Value::None, Required, false,
+        "colludes with the other forking nodes to make the named peers commit a different block",
+        "`fork:validator-2@8`. Causes a committed fork. The colluding nodes need more than a third of the power, and \
+         more than two thirds together with either the named peers or the remaining nodes. All nodes must be linked to \
+         one another. The named peers receive the other block in the first turn of a colluding node after the height. \
+         They can then no longer follow the chain and report a different block than the rest, which is reported as \
+         `safety/fork`.";
+    Alone = "alone", Value::None, Forbidden, true,
+        "commits blocks on its own, as if it were the only validator",
+        "It commits blocks that no other validator voted for. This is reported as `safety/fork`, or as \
+         `safety/minority-growth` on a side of a partition that has no quorum.";
+    Freeze = "freeze", Value::None, Forbidden, true,
+        "consensus and gossip stop and no messages are forwarded; the RPC still responds",
+        "It stays at its height, which is reported as `liveness/lag`.";
+    Lag = "lag", Value::None, Forbidden, true,
+        "stops following and voting, still forwards messages, and claims not to be catching up",
+        "It stays at its height, which is reported as `liveness/lag` regardless of the status that it claims.";
+    Deadlock = "deadlock", Value::Pair(0, 1), Forbidden, true,
+        "stops permanently once its links to two validators close within one second",
+        "`deadlock=1+4` names the validators by their zero-based index in the genesis. Consensus on this node stops \
+         if both crash at the same time; the RPC still responds.";
+    // The content of RPC responses.
+    WrongHash = "wrong-hash", Value::None, Forbidden, false,
+        "the RPC returns a wrong block hash for one height (default: the next)",
+        "Reported as `safety/fork`, or as `safety/hash-change` if it returned the correct hash for that height before.";
+    WrongParent = "wrong-parent", Value::None, Forbidden, false,
+        "the RPC returns a wrong parent hash for one height (default: the next)",
+        "Reported as `safety/parent-link`.";
+    AppHash = "app-hash", Value::None, Forbidden, false,
+        "the RPC returns a wrong application hash from the given height on",
+        "Reported as `safety/app-state`.";
+    GoBack = "go-back", Value::Count(3), Forbidden, false,
+        "the RPC reports a height that is too low by the given number of blocks",
+        "`go-back=3@20` subtracts 3 from height 20 on. Reported as `safety/height-back`.";
+    ForgetTxs = "forget-txs", Value::None, Forbidden, false,
+        "the RPC no longer finds any transaction",
+        "Reported as `safety/tx-lost` if this node had reported the transaction of a `tx` step as committed.";
+    SaysVersion = "says-version", Value::Word(Cow::Borrowed("0.0.0")), Forbidden, false,
+        "the RPC reports a different version",
+        "`says-version=1.2.3`. `expect.version` detects it.";
+    SaysChain = "says-chain", Value::Word(Cow::Borrowed("another-chain")), Forbidden, false,
+        "the RPC reports a different chain ID",
+        "`says-chain=mainnet`. Reported as `infra/other-chain`, because the usual cause is that the address belongs \
+         to another network's node.";
+    SaysPeers = "says-peers", Value::Count(99), Forbidden, false,
+        "the RPC reports the given number of peers",
+        "`says-peers=99`. `expect.peers` detects an unexpected number.";
+    NoValidators = "no-validators", Value::None, Forbidden, false,
+        "the RPC reports an empty validator set",
+        "Reported as `liveness/garbage`: an empty set could not commit any block, so the response is treated as \
+         invalid.";
+    // The delivery of RPC responses.
+    Hang = "hang", Value::None, Forbidden, false,
+        "the RPC accepts requests but never responds; consensus continues",
+        "Reported as `liveness/hang`.";
+    SlowStart = "slow-start", Value::Time(Duration::from_secs(3)), Forbidden, false,
+        "the RPC starts listening only after the given delay",
+        "`slow-start=3s`. A network is ready only when all nodes respond, so a delay above `limits.start` is reported \
+         as `infra/start-timeout`.";
+    Garbage = "garbage", Value::None, Forbidden, false,
+        "the RPC responds with an HTML page instead of JSON",
+        "Reported as `liveness/silent`, because an invalid response counts as no response.";
+    EndlessBody = "endless-body", Value::None, Forbidden, false,
+        "the RPC sends response bodies that never end",
+        "Reported as `liveness/silent`. Trialnet limits the size of the responses that it reads.";
+    HalfBody = "half-body", Value::None, Forbidden, false,
+        "the RPC closes the connection halfway through each response",
+        "Reported as `liveness/silent`.";
+    WrongTypes = "wrong-types", Value::None, Forbidden, false,
+        "RPC responses have the right keys but values of the wrong types",
+        "Reported as `liveness/silent`.";
+    Redirect = "redirect", Value::None, Forbidden, false,
+        "the RPC responds with an HTTP redirect",
+        "Reported as `liveness/silent`. Trialnet does not follow redirects, because the response would come from \
+         another node.";
     // The process.
-    Crash = "crash", Value::None, Nobody, true,
-        "the process ends with exit code 13 when that height is committed",
-        "`liveness/exit`. It does so again after each restart.";
-    CrashLoop = "crash-loop", Value::Time(Duration::from_secs(2)), Nobody, true,
-        "the process ends with exit code 13 so long after each start",
-        "`crash-loop=2s`. `liveness/exit`; before the network is ready `infra/exit-at-start`; where a platform starts it again and again `infra/crash-loop`.";
-    IgnoreTerm = "ignore-term", Value::None, Nobody, false,
-        "the process goes on when it is asked to end, and has to be killed",
-        "A `stop`, a `restart` and the end of a run kill it after their grace, and nothing is left behind.";
-    CrashOnTerm = "crash-on-term", Value::None, Nobody, false,
-        "the process crashes when it is asked to end",
-        "It ends with exit code 13 at a SIGTERM. What it had committed is there when it starts again.";
-    LeakMemory = "leak-memory", Value::Count(8), Nobody, false,
-        "the process keeps so many MiB more with each block",
-        "`leak-memory=8`. In a container with a `memory_limit` the kernel ends it in the end: `infra/out-of-memory`.";
-    SlowDisk = "slow-disk", Value::Time(Duration::from_millis(20)), Nobody, false,
-        "each write to its disk takes so long, and the node waits for it",
-        "`slow-disk=20ms`. A block takes about ten writes. A node that cannot keep up is `liveness/lag`, one that does not answer meanwhile `liveness/hang`.";
-    Clock = "clock", Value::Shift(false, Duration::from_secs(3600)), Nobody, false,
-        "the process takes the time to be so much later, or earlier",
-        "`clock=1h`, `clock=-10m`. It shows in the times of the blocks that it proposes; nothing else of the chain depends on it.";
+    Crash = "crash", Value::None, Forbidden, true,
+        "the process exits with code 13 when the given height is committed",
+        "Reported as `liveness/exit`. The node crashes again after each restart.";
+    CrashLoop = "crash-loop", Value::Time(Duration::from_secs(2)), Forbidden, true,
+        "the process exits with code 13 the given time after each start",
+        "`crash-loop=2s`. Reported as `liveness/exit`, as `infra/exit-at-start` before the network is ready, or as \
+         `infra/crash-loop` if the kubelet keeps restarting it.";
+    IgnoreTerm = "ignore-term", Value::None, Forbidden, false,
+        "the process ignores SIGTERM and has to be killed",
+        "A `stop`, a `restart` and the end of a run kill it after their grace period, so no process is left behind.";
+    CrashOnTerm = "crash-on-term", Value::None, Forbidden, false,
+        "the process crashes on SIGTERM",
+        "It exits with code 13 on SIGTERM. Its committed blocks are intact after a restart.";
+    LeakMemory = "leak-memory", Value::Count(8), Forbidden, false,
+        "the process leaks the given number of MiB with each block",
+        "`leak-memory=8`. In a container with a `memory_limit` the kernel eventually kills it, which is reported as \
+         `infra/out-of-memory`.";
+    SlowDisk = "slow-disk", Value::Time(Duration::from_millis(20)), Forbidden, false,
+        "each disk write blocks the node for the given time",
+        "`slow-disk=20ms`. A block takes about ten writes. A node that cannot keep up is reported as `liveness/lag`, \
+         and one that stops responding as `liveness/hang`.";
+    Clock = "clock", Value::Shift(false, Duration::from_secs(3600)), Forbidden, false,
+        "the process's clock is ahead or behind by the given time",
+        "`clock=1h`, `clock=-10m`. It affects the timestamps of the blocks that the node proposes; nothing else in \
+         the chain depends on the clock.";
 }
 
-/// So close to each other two losses of links are one deadlock.
-pub const DEADLOCK: Duration = Duration::from_secs(1);
+/// The window within which two link losses trigger the `deadlock` misbehavior.
+pub const DEADLOCK_WINDOW: Duration = Duration::from_secs(1);
 
-/// What stands after the name of a misbehaviour.
+/// The parameter of a misbehavior.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// It takes none.
+    /// No parameter.
     None,
     /// A number, at least 1.
     Count(u64),
     /// A duration.
     Time(Duration),
-    /// A duration into the past (`true`) or the future.
+    /// A clock offset into the past (`true`) or the future.
     Shift(bool, Duration),
-    /// Two validators by their place in the genesis, from 0.
+    /// Two validators, by their zero-based index in the genesis.
     Pair(usize, usize),
     /// Letters, digits, dots, dashes and underscores.
     Word(Cow<'static, str>),
 }
 
-/// Whether a misbehaviour can be one towards some peers only.
+/// Whether a misbehavior's spec may or must name peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Named {
-    Nobody,
+enum PeerRule {
+    Forbidden,
     Allowed,
-    Needed,
+    Required,
 }
 
-/// An order to misbehave.
+/// A misbehavior with its parameter, target peers and start height.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
-    /// What.
-    pub what: Misbehaviour,
-    /// What stands after its name.
+    /// The kind of misbehavior.
+    pub kind: Misbehaviour,
+    /// The parameter.
     pub value: Value,
-    /// Towards these peers, by their names; towards all when none.
+    /// The names of the target peers. Empty means all peers.
     pub peers: Vec<String>,
-    /// From which committed height on (for `wrong-hash` and `wrong-parent`: at which height); at once when none.
+    /// The committed height at which the misbehavior starts, or `None` to start immediately. For `wrong-hash` and
+    /// `wrong-parent`, the only affected height.
     pub at: Option<u64>,
 }
 
 impl Misbehaviour {
-    /// The misbehaviour with this name.
+    /// Returns the misbehavior with this name.
     #[must_use]
     pub fn find(name: &str) -> Option<Self> {
         ALL.iter().copied().find(|known| known.name() == name)
     }
 
-    /// Whether it counts only when the process starts.
+    /// Returns whether the misbehavior only takes effect at process startup.
     #[must_use]
-    pub const fn at_start(self) -> bool {
+    pub const fn is_startup_only(self) -> bool {
         matches!(self, Self::SlowStart | Self::CrashLoop)
     }
 
-    /// The order for it with the value that is taken where none is given.
-    fn plain(self) -> Spec {
-        let (value, named) = self.takes();
-        let peers = match named {
-            Named::Needed => vec!["validator-0".to_owned()],
-            Named::Nobody | Named::Allowed => Vec::new(),
+    /// Returns a spec for this misbehavior with its default value.
+    fn default_spec(self) -> Spec {
+        let (value, peer_rule) = self.takes();
+        let peers = match peer_rule {
+            PeerRule::Required => vec!["validator-0".to_owned()],
+            PeerRule::Forbidden | PeerRule::Allowed => Vec::new(),
         };
         Spec {
-            what: self,
+            kind: self,
             value,
             peers,
             at: None,
@@ -264,8 +284,8 @@ impl fmt::Display for Value {
 
 impl fmt::Display for Spec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { what, value, peers, at } = self;
-        write!(f, "{}{value}", what.name())?;
+        let Self { kind, value, peers, at } = self;
+        write!(f, "{}{value}", kind.name())?;
         if !peers.is_empty() {
             write!(f, ":{}", peers.join("+"))?;
         }
@@ -276,20 +296,20 @@ impl fmt::Display for Spec {
     }
 }
 
-/// Why a text is no [`Spec`].
+/// An error in parsing a [`Spec`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("misbehaviour '{text}': {problem}; {help}")]
+#[error("misbehavior '{text}': {problem}; {help}")]
 pub struct SpecError {
     text: String,
-    /// What is wrong.
+    /// A description of the problem.
     pub problem: String,
-    /// The way out.
+    /// A suggested fix.
     pub help: String,
 }
 
 impl Value {
-    /// Reads a value of the same kind.
-    fn read(&self, text: &str) -> Option<Self> {
+    /// Parses a value of the same kind as `self`.
+    fn parse_same_kind(&self, text: &str) -> Option<Self> {
         let time = |text: &str| crate::duration::parse(text).ok().filter(|time| !time.is_zero());
         match self {
             Self::None => None,
@@ -335,49 +355,55 @@ impl FromStr for Spec {
             Some((name, value)) => (name, Some(value)),
             None => (rest, None),
         };
-        let Some(what) = Misbehaviour::find(name) else {
+        let Some(kind) = Misbehaviour::find(name) else {
             let names: Vec<&str> = ALL.iter().map(|known| known.name()).collect();
-            return Err(fail("unknown".into(), format!("there are {}", names.join(", "))));
+            return Err(fail(
+                "unknown".into(),
+                format!("valid misbehaviors: {}", names.join(", ")),
+            ));
         };
-        let (default, named) = what.takes();
-        let example = || format!("it is written as \"{}\"", what.plain());
+        let (default, peer_rule) = kind.takes();
+        let example = || format!("for example \"{}\"", kind.default_spec());
         let value = match value {
             None => default,
             Some(_) if default == Value::None => return Err(fail(format!("`{name}` takes no value"), example())),
             Some(value) => default
-                .read(value)
-                .ok_or_else(|| fail(format!("`{name}` cannot take the value \"{value}\""), example()))?,
+                .parse_same_kind(value)
+                .ok_or_else(|| fail(format!("invalid value \"{value}\" for `{name}`"), example()))?,
         };
         let peers: Vec<String> = peers
             .iter()
             .flat_map(|peers| peers.split('+'))
             .map(str::to_owned)
             .collect();
-        match named {
-            Named::Nobody if !peers.is_empty() => {
-                return Err(fail(format!("`{name}` is the same towards all peers"), example()));
+        match peer_rule {
+            PeerRule::Forbidden if !peers.is_empty() => {
+                return Err(fail(format!("`{name}` takes no peers"), example()));
             }
-            Named::Needed if peers.is_empty() => {
-                return Err(fail(format!("`{name}` has to say towards which peers"), example()));
+            PeerRule::Required if peers.is_empty() => {
+                return Err(fail(format!("`{name}` needs target peers"), example()));
             }
             _ => {}
         }
         if let Some(wrong) = peers.iter().find(|peer| !is_word(peer)) {
-            return Err(fail(format!("\"{wrong}\" is no name of a node"), example()));
+            return Err(fail(format!("\"{wrong}\" is not a valid node name"), example()));
         }
         let at = match height.map(str::parse::<u64>) {
             None => None,
-            Some(_) if what.at_start() => {
-                let help = "it counts from the start of the process".to_owned();
+            Some(_) if kind.is_startup_only() => {
+                let help = "it applies from the start of the process".to_owned();
                 return Err(fail(format!("`{name}` takes no height"), help));
             }
             Some(Ok(height)) if height > 0 => Some(height),
             Some(_) => {
-                let help = format!("after `@` stands the height at which it begins, at least 1, as in \"{name}@12\"");
-                return Err(fail(format!("\"{}\" is no height", height.unwrap_or_default()), help));
+                let help = format!("put the start height, at least 1, after `@`, as in \"{name}@12\"");
+                return Err(fail(
+                    format!("\"{}\" is not a valid height", height.unwrap_or_default()),
+                    help,
+                ));
             }
         };
-        Ok(Self { what, value, peers, at })
+        Ok(Self { kind, value, peers, at })
     }
 }
 
@@ -400,16 +426,23 @@ mod tests {
 
     #[test]
     fn specs_round_trip() {
-        for what in ALL.iter().copied() {
+        for kind in ALL.iter().copied() {
             for at in [None, Some(20)] {
-                let spec = Spec { at, ..what.plain() };
-                if at.is_some() && what.at_start() {
+                let spec = Spec {
+                    at,
+                    ..kind.default_spec()
+                };
+                if at.is_some() && kind.is_startup_only() {
                     continue;
                 }
                 assert_eq!(spec.to_string().parse(), Ok(spec));
             }
-            if what.takes().1 != Named::Needed {
-                assert_eq!(what.name().parse(), Ok(what.plain()), "the value may be left out");
+            if kind.takes().1 != PeerRule::Required {
+                assert_eq!(
+                    kind.name().parse(),
+                    Ok(kind.default_spec()),
+                    "the value may be left out"
+                );
             }
         }
         for text in [
@@ -423,24 +456,24 @@ mod tests {
     }
 
     #[test]
-    fn bad_specs_say_what_is_wrong() {
+    fn invalid_specs_give_specific_errors() {
         for (text, part) in [
-            ("wrong-hsh", "there are stall-as-proposer"),
-            ("crash@0", "\"0\" is no height"),
-            ("crash@x", "\"x\" is no height"),
-            ("go-back=0", "it is written as \"go-back=3\""),
-            ("slow-start=soon", "it is written as \"slow-start=3s\""),
-            ("slow-disk=0s", "cannot take the value"),
+            ("wrong-hsh", "valid misbehaviors: stall-as-proposer"),
+            ("crash@0", "\"0\" is not a valid height"),
+            ("crash@x", "\"x\" is not a valid height"),
+            ("go-back=0", "for example \"go-back=3\""),
+            ("slow-start=soon", "for example \"slow-start=3s\""),
+            ("slow-disk=0s", "invalid value"),
             ("hang=3", "takes no value"),
             ("slow-start=3s@10", "takes no height"),
-            ("deadlock=1", "cannot take the value"),
-            ("deadlock=1+1", "it is written as \"deadlock=0+1\""),
-            ("deadlock=a+b", "cannot take the value"),
-            ("says-chain=a b", "cannot take the value"),
-            ("hang:validator-1", "the same towards all"),
-            ("fork", "towards which peers"),
-            ("fork:", "is no name"),
-            ("fork:a++b", "is no name"),
+            ("deadlock=1", "invalid value"),
+            ("deadlock=1+1", "for example \"deadlock=0+1\""),
+            ("deadlock=a+b", "invalid value"),
+            ("says-chain=a b", "invalid value"),
+            ("hang:validator-1", "takes no peers"),
+            ("fork", "needs target peers"),
+            ("fork:", "is not a valid node name"),
+            ("fork:a++b", "is not a valid node name"),
         ] {
             let error = text.parse::<Spec>().unwrap_err().to_string();
             assert!(error.contains(part) && error.contains(text), "{error}");

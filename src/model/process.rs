@@ -4,70 +4,70 @@ use serde::{Deserialize, Serialize};
 
 use crate::Ms;
 
-/// What the operating system says of a node.
+/// The state of a node, as the operating system reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeState {
     /// By component, in the spec's order.
     pub components: Vec<ComponentState>,
 }
 
-/// What the operating system says of a process.
+/// The state of a component's process, as the operating system reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ComponentState {
     /// Its name.
     pub name: String,
-    /// The process id of the last generation, if there was one.
+    /// The PID of the latest generation, if any.
     pub pid: Option<u32>,
-    /// How many generations there were.
+    /// The number of generations (starts) so far.
     pub generation: u32,
-    /// What the process does.
+    /// The run state.
     pub run: RunState,
-    /// Which pod and container it is in; `None` where there are none.
-    pub place: Option<Incarnation>,
+    /// Its pod and container; `None` if the backend has no containers.
+    pub container: Option<ContainerIdentity>,
 }
 
-/// A container, as the platform knows it.
+/// The identity of a container, as the kubelet reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Incarnation {
-    /// Of its pod.
+pub struct ContainerIdentity {
+    /// The pod's UID.
     pub pod_uid: String,
-    /// Its own.
+    /// The container's ID.
     pub container_id: String,
-    /// How often the platform has started it again in this pod.
+    /// The container's restart count in this pod.
     pub restarts: u32,
 }
 
-/// What a process does.
+/// The run state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunState {
-    /// It runs or sleeps.
+    /// Running or sleeping.
     Running,
-    /// It is halted by a signal.
+    /// Paused by a signal.
     Paused,
-    /// There is none.
+    /// No process exists.
     Gone,
 }
 
-/// What can be seen of what is used beside a program.
+/// The result of probing the stressor of one component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StressEvidence {
-    /// The component whose program it is.
+    /// The component's name.
     pub component: String,
-    /// `None`: there is no such process.
-    pub seen: Option<Stressed>,
+    /// `None` if no stressor is running.
+    pub observed: Option<StressUsage>,
 }
 
-/// What the operating system says of a process that stresses.
+/// The resource usage of a stressor process, as the operating system reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stressed {
-    /// How many of its threads wanted a processor, at the beginning and at the end of the look.
+pub struct StressUsage {
+    /// Threads that were runnable at both the start and the end of the measurement.
     pub busy: u32,
-    /// How long they had one, all together.
+    /// Total CPU time of those threads.
     pub used: Ms,
-    /// How long the look took.
+    /// The duration of the measurement.
     pub took: Ms,
-    /// How many bytes it holds.
+    /// Memory in use, in bytes.
     pub memory: u64,
-    /// How full the file system is that it works in, in percent.
+    /// Usage of the file system of its working directory, in percent.
     pub full: u8,
 }

@@ -1,8 +1,8 @@
-//! What may fail: the arithmetic of quorums, used by validation, `pick`, disruption budgets, upgrades and the judge.
+//! Quorum calculations, used by validation, `pick`, disruption budgets, upgrades and the judge.
 //!
-//! A pure module over plain numbers: nodes are indices, powers are integers, effects are sets. Messages are relayed, so what
-//! counts is the power of a *connected part*: nodes that are up and reach each other over links that are not cut, be it through
-//! other nodes. At most one part can hold a quorum of a BFT, Clique or Raft chain.
+//! All functions are pure: nodes are indices, voting powers are integers, and fault effects are sets. Nodes relay
+//! messages, so a quorum is measured per *connected component*: a set of online nodes that reach each other over uncut
+//! links, directly or through other nodes. At most one component can hold a quorum of a BFT, Clique or Raft chain.
 
 #[cfg(test)]
 mod tests;
@@ -12,39 +12,41 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How a chain's consensus counts.
+/// The quorum rule of a chain's consensus protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Engine {
-    /// More than two thirds of the power.
+pub enum ConsensusModel {
+    /// BFT: more than two thirds of the voting power.
     #[default]
     Bft,
-    /// Clique: ⌊n/2⌋+1 of the sealers, one each. The sealers are the nodes with power above 0.
+    /// Clique: ⌊n/2⌋+1 of the sealers, with one vote each. Sealers are the nodes with power above 0.
     Clique,
-    /// Raft: a majority of the members, one each. The members are the nodes with power above 0.
+    /// Raft: a majority of the members, with one vote each. Members are the nodes with power above 0.
     Raft,
-    /// Longest chain: any block producer goes on; final below this depth.
+    /// Longest chain: a single block producer is enough to make progress.
     LongestChain {
-        /// Blocks until a block counts as final.
+        /// Number of confirmations after which a block is final.
         depth: u64,
     },
-    /// Nobody has said: only that a network from which nothing was taken has to go on. Its height is the highest on any node.
+    /// Not specified. The chain is only required to make progress while no voting node is affected and no link is cut.
+    /// Its height is the highest on any node.
     Unknown,
 }
 
-impl Engine {
-    /// Whether every node that votes counts one, whatever its power.
+impl ConsensusModel {
+    /// Returns whether each voting node has one vote, regardless of its power.
     #[must_use]
-    pub fn counts_heads(self) -> bool {
+    pub fn has_equal_votes(self) -> bool {
         self != Self::Bft
     }
 
-    /// So many blocks have to stand on a block before it counts as final, with so many nodes that vote; 0: at once.
+    /// Returns the number of confirmations that make a block final, given `voting` voting nodes; 0 means instant
+    /// finality.
     ///
-    /// Clique: any ⌊n/2⌋+1 blocks in a row are by different sealers (EIP-225), so a majority has built on such a block; and sealers without a
-    /// majority make at most ⌊n/2⌋ blocks among themselves, so that nothing they do in a partition replaces it.
+    /// Clique: any ⌊n/2⌋+1 consecutive blocks come from different sealers (EIP-225), so a majority has built on a block
+    /// at that depth. A minority can seal at most ⌊n/2⌋ blocks during a partition, which cannot replace it.
     #[must_use]
-    pub fn depth(self, voting: usize) -> u64 {
+    pub fn finality_depth(self, voting: usize) -> u64 {
         match self {
             Self::Bft | Self::Raft | Self::Unknown => 0,
             Self::Clique => voting as u64 / 2 + 1,
@@ -52,105 +54,107 @@ impl Engine {
         }
     }
 
-    /// So many blocks may still appear after a cut, with so many nodes that vote: out of messages that were already under way, and those that sealers
-    /// may make without the others.
+    /// Returns how many blocks may still appear after quorum is lost, given `voting` voting nodes. They come from
+    /// in-flight messages, or from a minority of sealers.
     #[must_use]
-    pub fn slack(self, voting: usize) -> u64 {
+    pub fn max_trailing_blocks(self, voting: usize) -> u64 {
         match self {
             Self::Bft | Self::Raft | Self::Unknown => 1,
-            Self::Clique | Self::LongestChain { .. } => self.depth(voting),
+            Self::Clique | Self::LongestChain { .. } => self.finality_depth(voting),
         }
     }
 }
 
-/// What the arithmetic says of a network under a set of effects.
+/// The liveness expected of a chain under a set of fault effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Forecast {
-    /// It has to grow.
+pub enum ExpectedLiveness {
+    /// The chain must make progress.
     MustGoOn,
-    /// It cannot grow.
+    /// The chain cannot make progress.
     MustHalt,
-    /// Either may happen.
+    /// The chain may either make progress or halt.
     Undetermined,
 }
 
-/// A network as the arithmetic sees it.
+/// The properties of a network that quorum calculations need.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Net {
-    /// How it counts.
-    pub engine: Engine,
-    /// Voting power by node; 0 for nodes that do not vote. Everybody's power counts in the total, also of nodes that are down.
+pub struct NetworkModel {
+    /// The quorum rule.
+    pub consensus: ConsensusModel,
+    /// Voting power by node index; 0 for non-voting nodes. Nodes that are down still count toward the total.
     pub powers: Vec<u64>,
-    /// Undirected peer links, lower index first; messages are relayed along them by every node that is up.
+    /// Undirected peer links, lower index first. Every online node relays messages along them.
     pub links: BTreeSet<(usize, usize)>,
 }
 
-/// What a fault does, as sets.
+/// The effect of a fault on the quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// These nodes are down or silent.
+    /// These nodes are down or unresponsive.
     Down(BTreeSet<usize>),
-    /// Some `count` of these nodes are down, nobody knows which (the leader of the moment).
+    /// `count` of these nodes are down, but it is not known which (for example, the current leader).
     SomeDown {
-        /// The nodes that qualify.
+        /// The candidate nodes.
         among: BTreeSet<usize>,
-        /// How many of them.
+        /// The number of candidates that are down.
         count: usize,
     },
-    /// These links (lower index first) carry nothing.
+    /// These links (lower index first) drop all traffic.
     Cut(BTreeSet<(usize, usize)>),
-    /// These nodes may say anything or nothing, and relay or not: their power cannot be counted on, and counts against f.
+    /// These nodes behave arbitrarily and may not relay. Their power cannot be relied on and counts against the fault
+    /// tolerance f.
     Byzantine(BTreeSet<usize>),
 }
 
-/// A forecast and the sum that shows why.
+/// The result of a quorum calculation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reckoned {
-    /// What must happen.
-    pub forecast: Forecast,
-    /// For example `30 of 40 is more than two thirds (26.7)`.
-    pub why: String,
+pub struct QuorumAnalysis {
+    /// The expected liveness.
+    pub liveness: ExpectedLiveness,
+    /// The calculation as text, for example `30 of 40 voting power online (27 needed)`.
+    pub explanation: String,
 }
 
-/// How many nodes a `pick` takes.
+/// The number of nodes that a `pick` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pick {
-    /// So many.
+    /// A fixed number.
     Count(usize),
     /// Half of the candidates, rounded down.
     Half,
-    /// As many as may fail, by power, over and above what has failed already: along the order, each candidate whose loss the network
-    /// still survives, until no further one can be added.
+    /// As many as the chain tolerates by voting power, on top of existing failures. Takes each candidate, in order,
+    /// whose loss still leaves a quorum.
     F,
-    /// The fewest that make the network halt; of several such sets the first one along the order.
+    /// The smallest set whose loss halts the chain. Ties go to the first such set in candidate order.
     FPlusOne,
-    /// Candidates that together hold less than half of the power: along the order, until no further one can be added.
+    /// A maximal set with less than half of the voting power, chosen greedily in candidate order.
     Minority,
 }
 
-/// What must happen in a network while all of these effects are on.
+/// Evaluates the liveness of a network while all `effects` are active.
 ///
-/// Goes on: whatever misbehaving nodes do and whichever of the uncertain nodes are down, some connected part of well-behaved nodes holds
-/// a quorum. Halts: whatever they do, no connected part does. Exact, except that of very many possibilities at once (several
-/// [`Effect::SomeDown`] on a large, sparse graph) only bounds are known; then it may say *undetermined* too often, never anything else.
+/// The chain must make progress if some connected component of honest nodes holds a quorum, regardless of what
+/// Byzantine nodes do and which of the uncertain nodes are down. It must halt if no component can hold one. The result
+/// is exact unless there are too many combinations (several [`Effect::SomeDown`] on a large, sparse graph). Bounds are
+/// used then, which can only err toward *undetermined*.
 #[must_use]
-pub fn reckon(net: &Net, effects: &[Effect]) -> Reckoned {
-    if net.engine == Engine::Unknown {
-        return reckon_unknown(net, effects);
+pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
+    if net.consensus == ConsensusModel::Unknown {
+        return evaluate_unknown(net, effects);
     }
-    let rule = Rule::of(net);
-    let scene = Scene::new(net, effects);
-    let range = scene.range(&rule);
-    let forecast = range.forecast(&rule);
-    Reckoned {
-        forecast,
-        why: why(&rule, &scene, range, forecast),
+    let rule = QuorumRule::new(net);
+    let state = NetworkState::new(net, effects);
+    let range = state.power_range(&rule);
+    let forecast = range.liveness(&rule);
+    QuorumAnalysis {
+        liveness: forecast,
+        explanation: explain(&rule, &state, range, forecast),
     }
 }
 
-/// What is known of a network whose engine is not.
-fn reckon_unknown(net: &Net, effects: &[Effect]) -> Reckoned {
+/// Evaluates a network whose consensus model is unknown.
+fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.powers[*node] > 0);
     let harmless = |effect: &Effect| match effect {
         Effect::Down(nodes) | Effect::Byzantine(nodes) => !vote(nodes),
@@ -158,57 +162,60 @@ fn reckon_unknown(net: &Net, effects: &[Effect]) -> Reckoned {
         Effect::Cut(links) => links.is_empty(),
     };
     if effects.iter().all(harmless) {
-        return Reckoned {
-            forecast: Forecast::MustGoOn,
-            why: "nothing that votes is missing".to_owned(),
+        return QuorumAnalysis {
+            liveness: ExpectedLiveness::MustGoOn,
+            explanation: "all voting nodes online".to_owned(),
         };
     }
-    Reckoned {
-        forecast: Forecast::Undetermined,
-        why: UNKNOWN.to_owned(),
+    QuorumAnalysis {
+        liveness: ExpectedLiveness::Undetermined,
+        explanation: UNKNOWN_MODEL.to_owned(),
     }
 }
 
-/// Why nothing is said of a network whose engine is unknown.
-const UNKNOWN: &str = "nobody has said how this chain counts";
+/// The explanation for a network whose consensus model is unknown.
+const UNKNOWN_MODEL: &str = "the chain's consensus model is not specified";
 
-/// Chooses nodes. `order` is a random permutation of the candidates (from the seed); the choice prefers its beginning. Only nodes that vote
-/// and are not down already are chosen by [`Pick::F`], [`Pick::FPlusOne`] and [`Pick::Minority`].
+/// Selects nodes. `order` is a seeded random permutation of the candidates; earlier ones are preferred. [`Pick::F`],
+/// [`Pick::FPlusOne`] and [`Pick::Minority`] select only voting nodes that are online.
 ///
 /// # Errors
-/// Why there is no such choice, with the sum.
-pub fn pick(net: &Net, effects: &[Effect], order: &[usize], pick: Pick) -> Result<Vec<usize>, String> {
-    let scene = Scene::new(net, effects);
+/// A message with the quorum calculation, if no such selection exists.
+pub fn pick(net: &NetworkModel, effects: &[Effect], order: &[usize], pick: Pick) -> Result<Vec<usize>, String> {
+    let state = NetworkState::new(net, effects);
     let voters: Vec<usize> = order
         .iter()
         .copied()
-        .filter(|node| scene.up[*node] && net.powers[*node] > 0)
+        .filter(|node| state.up[*node] && net.powers[*node] > 0)
         .collect();
     match pick {
-        Pick::Count(0) => Err("at least one node has to be picked".into()),
+        Pick::Count(0) => Err("at least one node must be picked".into()),
         Pick::Count(count) if count > order.len() => Err(format!(
-            "{count} nodes are asked for, and there {}",
-            are(order.len(), "candidate")
+            "{count} nodes were requested, but there {}",
+            pluralize_with_verb(order.len(), "candidate")
         )),
         Pick::Count(count) => Ok(order[..count].to_vec()),
-        Pick::Half if order.len() < 2 => Err(format!("half of {} is none", counted(order.len(), "candidate"))),
+        Pick::Half if order.len() < 2 => Err(format!(
+            "half of {} rounds down to zero",
+            pluralize(order.len(), "candidate")
+        )),
         Pick::Half => Ok(order[..order.len() / 2].to_vec()),
         Pick::F | Pick::FPlusOne | Pick::Minority if voters.is_empty() => {
-            Err("none of the candidates both votes and is up".into())
+            Err("no candidate is an online voting node".into())
         }
-        Pick::F | Pick::FPlusOne if net.engine == Engine::Unknown => Err(UNKNOWN.into()),
+        Pick::F | Pick::FPlusOne if net.consensus == ConsensusModel::Unknown => Err(UNKNOWN_MODEL.into()),
         Pick::F => pick_f(net, effects, &voters),
         Pick::FPlusOne => pick_f_plus_one(net, effects, &voters),
         Pick::Minority => pick_minority(net, &voters),
     }
 }
 
-/// How many of the nodes in `present` may be gone at once, whichever they are, so that those left still hold a quorum of all: reckoned
-/// for the most powerful of them. `None`: they hold none to begin with. Only power counts here, not who relays to whom.
+/// Returns how many of the nodes in `present` can fail at once, in the worst case (highest power first), while the rest
+/// still hold a quorum of the whole network. Returns `None` if `present` holds no quorum. Ignores the topology.
 #[must_use]
-pub fn spare(net: &Net, present: &[usize]) -> Option<usize> {
-    let rule = Rule::of(net);
-    let mut left = rule.weigh(present).checked_sub(rule.need)?;
+pub fn fault_tolerance(net: &NetworkModel, present: &[usize]) -> Option<usize> {
+    let rule = QuorumRule::new(net);
+    let mut left = rule.weight_of(present).checked_sub(rule.threshold)?;
     let mut weights: Vec<u128> = present.iter().map(|node| u128::from(rule.weights[*node])).collect();
     weights.sort_unstable_by(|one, other| other.cmp(one));
     let mut count = 0;
@@ -222,26 +229,27 @@ pub fn spare(net: &Net, present: &[usize]) -> Option<usize> {
     Some(count)
 }
 
-impl fmt::Display for Forecast {
+impl fmt::Display for ExpectedLiveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::MustGoOn => "must go on",
+            Self::MustGoOn => "must make progress",
             Self::MustHalt => "must halt",
             Self::Undetermined => "undetermined",
         })
     }
 }
 
-/// In a network that goes on, another loss never helps, so that walking the order once finds a set that cannot be extended.
-fn pick_f(net: &Net, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
-    let now = reckon(net, effects);
-    if now.forecast != Forecast::MustGoOn {
-        return Err(format!("no node may fail: {}", now.why));
+/// Selects a maximal set of nodes whose loss is tolerated. An additional failure never restores a quorum, so one greedy
+/// pass is enough.
+fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
+    let now = evaluate(net, effects);
+    if now.liveness != ExpectedLiveness::MustGoOn {
+        return Err(format!("the chain cannot tolerate a node failure: {}", now.explanation));
     }
     let mut chosen = Vec::new();
     for &node in voters {
         chosen.push(node);
-        if reckon_without(net, effects, &chosen).forecast != Forecast::MustGoOn {
+        if evaluate_without(net, effects, &chosen).liveness != ExpectedLiveness::MustGoOn {
             chosen.pop();
         }
     }
@@ -249,33 +257,36 @@ fn pick_f(net: &Net, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>,
         return Ok(chosen);
     }
     let least = voters.iter().copied().min_by_key(|node| net.powers[*node]);
-    let loss = reckon_without(net, effects, least.as_slice());
+    let loss = evaluate_without(net, effects, least.as_slice());
     Err(format!(
-        "no node may fail: without any one of them, at best {}",
-        loss.why
+        "the chain cannot tolerate a node failure: losing any candidate leaves at best {}",
+        loss.explanation
     ))
 }
 
-fn pick_f_plus_one(net: &Net, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
-    let halts = |chosen: &[usize]| reckon_without(net, effects, chosen).forecast == Forecast::MustHalt;
+fn pick_f_plus_one(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
+    let halts = |chosen: &[usize]| evaluate_without(net, effects, chosen).liveness == ExpectedLiveness::MustHalt;
     if halts(&[]) {
-        return Err(format!("the network must halt already: {}", reckon(net, effects).why));
+        return Err(format!(
+            "the chain is already halted: {}",
+            evaluate(net, effects).explanation
+        ));
     }
     if !halts(voters) {
-        let left = reckon_without(net, effects, voters);
+        let left = evaluate_without(net, effects, voters);
         return Err(format!(
-            "not even the loss of all {} halts the network: {}",
-            counted(voters.len(), "candidate"),
-            left.why
+            "losing all {} does not halt the chain: {}",
+            pluralize(voters.len(), "candidate"),
+            left.explanation
         ));
     }
     let by_power = fewest_by_power(net, effects, voters, &halts);
-    // Where nodes also relay, losing a few in the right place may cut the network apart.
-    let scene = Scene::new(net, effects);
-    if scene.some.is_empty() && scene.holds_together(by_power.len()) {
+    // Nodes also relay messages, so losing fewer of them may partition the network.
+    let state = NetworkState::new(net, effects);
+    if state.uncertain.is_empty() && state.stays_connected(by_power.len()) {
         return Ok(by_power);
     }
-    let mut budget = BUDGET / scene.cost();
+    let mut budget = SEARCH_BUDGET / state.cost();
     for size in 1..=by_power.len() {
         budget = budget.saturating_sub(combinations(voters.len(), size));
         if budget == 0 {
@@ -288,15 +299,21 @@ fn pick_f_plus_one(net: &Net, effects: &[Effect], voters: &[usize]) -> Result<Ve
     Ok(by_power)
 }
 
-/// The fewest voters whose power is what it takes, as if the network could not fall apart; of several such sets the first along the order.
-fn fewest_by_power(net: &Net, effects: &[Effect], voters: &[usize], halts: &dyn Fn(&[usize]) -> bool) -> Vec<usize> {
-    let scene = Scene::new(net, effects);
-    let rule = Rule::of(net);
-    let parts = scene.parts(&|node| scene.up[node]);
-    // Only losses in a part that holds a quorum help.
+/// Returns the smallest set of voters whose loss halts the chain by voting power alone, ignoring partitions that the
+/// loss may cause. Ties go to the first such set in candidate order.
+fn fewest_by_power(
+    net: &NetworkModel,
+    effects: &[Effect],
+    voters: &[usize],
+    halts: &dyn Fn(&[usize]) -> bool,
+) -> Vec<usize> {
+    let state = NetworkState::new(net, effects);
+    let rule = QuorumRule::new(net);
+    let components = state.components(&|node| state.up[node]);
+    // Only failures in a component that holds a quorum contribute to a halt.
     let helps = |node: usize| {
-        let part = parts.iter().find(|part| part.contains(&node));
-        part.is_some_and(|part| rule.weigh(part) >= rule.need)
+        let component = components.iter().find(|component| component.contains(&node));
+        component.is_some_and(|component| rule.weight_of(component) >= rule.threshold)
     };
     let mut greatest: Vec<usize> = voters.to_vec();
     greatest.sort_by_key(|node| (!helps(*node), std::cmp::Reverse(rule.weights[*node])));
@@ -322,103 +339,88 @@ fn fewest_by_power(net: &Net, effects: &[Effect], voters: &[usize], halts: &dyn 
     chosen
 }
 
-fn pick_minority(net: &Net, voters: &[usize]) -> Result<Vec<usize>, String> {
-    let rule = Rule::of(net);
+fn pick_minority(net: &NetworkModel, voters: &[usize]) -> Result<Vec<usize>, String> {
+    let rule = QuorumRule::new(net);
     let mut chosen = Vec::new();
     for &node in voters {
         chosen.push(node);
-        if 2 * rule.weigh(&chosen) >= rule.total {
+        if 2 * rule.weight_of(&chosen) >= rule.total {
             chosen.pop();
         }
     }
     if chosen.is_empty() {
         let least = voters.iter().map(|node| rule.weights[*node]).min().unwrap_or(0);
         return Err(format!(
-            "no candidate holds less than half of the power: {least} of {} is the least",
+            "no candidate has less than half of the voting power: the smallest has {least} of {}",
             rule.total
         ));
     }
     Ok(chosen)
 }
 
-fn reckon_without(net: &Net, effects: &[Effect], lost: &[usize]) -> Reckoned {
+fn evaluate_without(net: &NetworkModel, effects: &[Effect], lost: &[usize]) -> QuorumAnalysis {
     let mut effects = effects.to_vec();
     effects.push(Effect::Down(lost.iter().copied().collect()));
-    reckon(net, &effects)
+    evaluate(net, &effects)
 }
 
-/// How an engine counts, as numbers. Sums are wider than powers, so that nothing overflows.
-struct Rule {
-    engine: Engine,
-    /// What each node counts.
+/// A consensus model as vote weights and a threshold. Sums are `u128` so that they cannot overflow.
+struct QuorumRule {
+    consensus: ConsensusModel,
+    /// The vote weight of each node.
     weights: Vec<u64>,
     /// The sum of all weights.
     total: u128,
-    /// The least sum that is a quorum.
-    need: u128,
+    /// The smallest total weight that is a quorum.
+    threshold: u128,
 }
 
-impl Rule {
-    fn of(net: &Net) -> Self {
-        let one_each = net.engine.counts_heads();
+impl QuorumRule {
+    fn new(net: &NetworkModel) -> Self {
+        let one_each = net.consensus.has_equal_votes();
         let weights: Vec<u64> = net
             .powers
             .iter()
             .map(|power| if one_each { (*power).min(1) } else { *power })
             .collect();
         let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
-        let need = match net.engine {
-            Engine::Bft => 2 * total / 3 + 1,
-            Engine::Clique | Engine::Raft => total / 2 + 1,
-            Engine::LongestChain { .. } => 1,
-            Engine::Unknown => total,
+        let need = match net.consensus {
+            ConsensusModel::Bft => 2 * total / 3 + 1,
+            ConsensusModel::Clique | ConsensusModel::Raft => total / 2 + 1,
+            ConsensusModel::LongestChain { .. } => 1,
+            ConsensusModel::Unknown => total,
         };
         Self {
-            engine: net.engine,
+            consensus: net.consensus,
             weights,
             total,
-            need,
+            threshold: need,
         }
     }
 
-    fn weigh(&self, nodes: &[usize]) -> u128 {
+    fn weight_of(&self, nodes: &[usize]) -> u128 {
         nodes.iter().map(|node| u128::from(self.weights[*node])).sum()
     }
 
-    /// `30 of 40 is more than two thirds (26.7)`.
-    fn compare(&self, sum: u128) -> String {
-        let Self { total, need, .. } = self;
-        let enough = sum >= *need;
-        let verb = if sum == 1 { "is" } else { "are" };
-        match self.engine {
-            _ if *total == 0 => "no node votes".into(),
-            Engine::Bft => {
-                let compared = if enough { "is" } else { "is not" };
-                format!(
-                    "{sum} of {total} {compared} more than two thirds ({})",
-                    self.two_thirds()
-                )
-            }
-            Engine::Clique if enough => format!("{sum} of {total} sealers {verb} enough ({need})"),
-            Engine::Clique => format!("{sum} of {total} sealers {verb} too few ({need} are needed)"),
-            Engine::Raft if enough => format!("{sum} of {total} members {verb} a majority ({need})"),
-            Engine::Raft => format!("{sum} of {total} members {verb} not a majority ({need})"),
-            Engine::LongestChain { .. } if enough => {
-                format!("{sum} of {total} block producers {verb} up (1 is enough)")
-            }
-            Engine::LongestChain { .. } => format!("none of {total} block producers is up"),
-            Engine::Unknown => UNKNOWN.into(),
-        }
-    }
-
-    /// Two thirds of the total with one decimal, which is never wrong about the whole numbers on either side.
-    fn two_thirds(&self) -> String {
-        thirds(2 * self.total)
+    /// Describes `sum` relative to the quorum threshold, for example `30 of 40 voting power online (27 needed)`.
+    fn describe(&self, sum: u128) -> String {
+        let Self {
+            total, threshold: need, ..
+        } = self;
+        let unit = match self.consensus {
+            _ if *total == 0 => return "no voting nodes".into(),
+            ConsensusModel::Bft => "voting power",
+            ConsensusModel::Clique => "sealers",
+            ConsensusModel::Raft => "members",
+            ConsensusModel::LongestChain { .. } => "block producers",
+            ConsensusModel::Unknown => return UNKNOWN_MODEL.into(),
+        };
+        format!("{sum} of {total} {unit} online ({need} needed)")
     }
 }
 
-/// A third of a number with at most one decimal.
-fn thirds(number: u128) -> String {
+/// Formats `number / 3` with at most one decimal.
+fn format_third(number: u128) -> String {
     let whole = number / 3;
     match number % 3 {
         0 => whole.to_string(),
@@ -427,172 +429,180 @@ fn thirds(number: u128) -> String {
     }
 }
 
-/// A network under effects.
-struct Scene {
-    neighbours: Vec<Vec<usize>>,
+/// A network with fault effects applied.
+struct NetworkState {
+    neighbors: Vec<Vec<usize>>,
     up: Vec<bool>,
     byzantine: Vec<bool>,
-    /// Nodes of which some are down, and how many.
-    some: Vec<(Vec<usize>, usize)>,
+    /// The candidates and the count of each [`Effect::SomeDown`].
+    uncertain: Vec<(Vec<usize>, usize)>,
     weights: Vec<u64>,
 }
 
-/// The power of the greatest part that can be counted on at worst, and that may help at best.
+/// The voting power of the strongest connected component, in the worst and the best case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Range {
-    least: u128,
-    most: u128,
-    /// Whether the protocol stands what misbehaves: one member of a raft is enough to break it.
+struct PowerRange {
+    worst: u128,
+    best: u128,
+    /// Whether the protocol tolerates the Byzantine nodes. Raft tolerates none.
     tolerated: bool,
 }
 
-impl Range {
-    fn forecast(self, rule: &Rule) -> Forecast {
-        if self.most < rule.need {
-            Forecast::MustHalt
-        } else if self.least >= rule.need && self.tolerated {
-            Forecast::MustGoOn
+impl PowerRange {
+    fn liveness(self, rule: &QuorumRule) -> ExpectedLiveness {
+        if self.best < rule.threshold {
+            ExpectedLiveness::MustHalt
+        } else if self.worst >= rule.threshold && self.tolerated {
+            ExpectedLiveness::MustGoOn
         } else {
-            Forecast::Undetermined
+            ExpectedLiveness::Undetermined
         }
     }
 }
 
-/// How many steps along links an exact answer may take.
-const BUDGET: usize = 20_000_000;
+/// The maximum number of link traversals to spend on an exact result.
+const SEARCH_BUDGET: usize = 20_000_000;
 
-impl Scene {
-    fn new(net: &Net, effects: &[Effect]) -> Self {
+impl NetworkState {
+    fn new(net: &NetworkModel, effects: &[Effect]) -> Self {
         let nodes = net.powers.len();
-        let mut scene = Self {
-            neighbours: vec![Vec::new(); nodes],
+        let mut state = Self {
+            neighbors: vec![Vec::new(); nodes],
             up: vec![true; nodes],
             byzantine: vec![false; nodes],
-            some: Vec::new(),
-            weights: Rule::of(net).weights,
+            uncertain: Vec::new(),
+            weights: QuorumRule::new(net).weights,
         };
         let mut cuts = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Down(set) => set.iter().for_each(|node| scene.up[*node] = false),
-                Effect::Byzantine(set) => set.iter().for_each(|node| scene.byzantine[*node] = true),
+                Effect::Down(set) => set.iter().for_each(|node| state.up[*node] = false),
+                Effect::Byzantine(set) => set.iter().for_each(|node| state.byzantine[*node] = true),
                 Effect::Cut(links) => cuts.push(links),
                 Effect::SomeDown { among, count } => {
                     let among: Vec<usize> = among.iter().copied().collect();
                     let count = (*count).min(among.len());
-                    scene.some.push((among, count));
+                    state.uncertain.push((among, count));
                 }
             }
         }
         for link in &net.links {
             let (a, b) = *link;
             if !cuts.iter().any(|cut| cut.contains(link)) {
-                scene.neighbours[a].push(b);
-                scene.neighbours[b].push(a);
+                state.neighbors[a].push(b);
+                state.neighbors[b].push(a);
             }
         }
-        scene
+        state
     }
 
-    /// The connected parts of the nodes that are `in_play`.
-    fn parts(&self, in_play: &dyn Fn(usize) -> bool) -> Vec<Vec<usize>> {
-        let mut seen = vec![false; self.up.len()];
-        let mut parts = Vec::new();
+    /// Returns the connected components of the nodes for which `in_play` is true.
+    fn components(&self, include: &dyn Fn(usize) -> bool) -> Vec<Vec<usize>> {
+        let mut visited = vec![false; self.up.len()];
+        let mut components = Vec::new();
         for start in 0..self.up.len() {
-            if seen[start] || !in_play(start) {
+            if visited[start] || !include(start) {
                 continue;
             }
-            seen[start] = true;
-            let mut part = vec![start];
+            visited[start] = true;
+            let mut component = vec![start];
             let mut next = 0;
-            while let Some(&node) = part.get(next) {
+            while let Some(&node) = component.get(next) {
                 next += 1;
-                for &other in &self.neighbours[node] {
-                    if !seen[other] && in_play(other) {
-                        seen[other] = true;
-                        part.push(other);
+                for &other in &self.neighbors[node] {
+                    if !visited[other] && include(other) {
+                        visited[other] = true;
+                        component.push(other);
                     }
                 }
             }
-            parts.push(part);
+            components.push(component);
         }
-        parts
+        components
     }
 
-    fn range(&self, rule: &Rule) -> Range {
-        if self.some.is_empty() {
-            return self.exactly(rule, &self.mask(&[]));
+    fn power_range(&self, rule: &QuorumRule) -> PowerRange {
+        if self.uncertain.is_empty() {
+            return self.exact_range(rule, &self.mask(&[]));
         }
         let bounds = self.bounds(rule);
-        let decided = bounds.forecast(rule) != Forecast::Undetermined;
-        let possibilities = self.some.iter().map(|(among, count)| combinations(among.len(), *count));
+        let decided = bounds.liveness(rule) != ExpectedLiveness::Undetermined;
+        let possibilities = self
+            .uncertain
+            .iter()
+            .map(|(among, count)| combinations(among.len(), *count));
         let work = possibilities.fold(self.cost(), usize::saturating_mul);
-        if decided || work > BUDGET {
+        if decided || work > SEARCH_BUDGET {
             return bounds;
         }
-        let mut range = Range {
-            least: u128::MAX,
-            most: 0,
+        let mut range = PowerRange {
+            worst: u128::MAX,
+            best: 0,
             tolerated: true,
         };
-        self.each_choice(&self.some, &mut self.mask(&[]), &mut |lost| {
-            let one = self.exactly(rule, lost);
-            range.least = range.least.min(one.least);
-            range.most = range.most.max(one.most);
+        self.for_each_combination(&self.uncertain, &mut self.mask(&[]), &mut |lost| {
+            let one = self.exact_range(rule, lost);
+            range.worst = range.worst.min(one.worst);
+            range.best = range.best.max(one.best);
             range.tolerated &= one.tolerated;
         });
         range
     }
 
-    /// The range with these nodes down besides.
-    fn exactly(&self, rule: &Rule, lost: &[bool]) -> Range {
+    /// Returns the exact range when the nodes in `lost` are also down.
+    fn exact_range(&self, rule: &QuorumRule, lost: &[bool]) -> PowerRange {
         let greatest = |in_play: &dyn Fn(usize) -> bool| {
-            let parts = self.parts(in_play);
-            parts.iter().map(|part| rule.weigh(part)).max().unwrap_or(0)
+            let components = self.components(in_play);
+            components
+                .iter()
+                .map(|component| rule.weight_of(component))
+                .max()
+                .unwrap_or(0)
         };
-        Range {
-            least: greatest(&|node| self.up[node] && !lost[node] && !self.byzantine[node]),
-            most: greatest(&|node| self.up[node] && !lost[node]),
-            tolerated: rule.engine != Engine::Raft || self.misbehaving(lost) == 0,
+        PowerRange {
+            worst: greatest(&|node| self.up[node] && !lost[node] && !self.byzantine[node]),
+            best: greatest(&|node| self.up[node] && !lost[node]),
+            tolerated: rule.consensus != ConsensusModel::Raft || self.byzantine_power(lost) == 0,
         }
     }
 
-    /// Bounds without going through the possibilities: the uncertain nodes with the greatest power are lost, or those with the least.
-    fn bounds(&self, rule: &Rule) -> Range {
-        let uncertain: usize = self.some.iter().map(|(_, count)| *count).sum();
+    /// Bounds the range without enumerating combinations, by assuming that the strongest or the weakest uncertain nodes
+    /// fail.
+    fn bounds(&self, rule: &QuorumRule) -> PowerRange {
+        let uncertain: usize = self.uncertain.iter().map(|(_, count)| *count).sum();
         let at_worst = self
-            .parts(&|node| self.up[node] && !self.byzantine[node])
+            .components(&|node| self.up[node] && !self.byzantine[node])
             .into_iter()
-            .map(|part| {
-                if !self.part_holds_together(&part, uncertain) {
+            .map(|component| {
+                if !self.component_stays_connected(&component, uncertain) {
                     return 0;
                 }
-                let losses = self.some.iter().map(|(among, count)| {
-                    let inside = self.inside(&part, among, true);
-                    rule.weigh(&inside[..inside.len().min(*count)])
+                let losses = self.uncertain.iter().map(|(among, count)| {
+                    let inside = self.sorted_intersection(&component, among, true);
+                    rule.weight_of(&inside[..inside.len().min(*count)])
                 });
                 let loss: u128 = losses.sum();
-                rule.weigh(&part).saturating_sub(loss)
+                rule.weight_of(&component).saturating_sub(loss)
             });
-        let at_best = self.parts(&|node| self.up[node]).into_iter().map(|part| {
-            let losses = self.some.iter().map(|(among, count)| {
-                let inside = self.inside(&part, among, false);
+        let at_best = self.components(&|node| self.up[node]).into_iter().map(|component| {
+            let losses = self.uncertain.iter().map(|(among, count)| {
+                let inside = self.sorted_intersection(&component, among, false);
                 let outside = among.len() - inside.len();
-                rule.weigh(&inside[..count.saturating_sub(outside)])
+                rule.weight_of(&inside[..count.saturating_sub(outside)])
             });
-            rule.weigh(&part) - losses.max().unwrap_or(0)
+            rule.weight_of(&component) - losses.max().unwrap_or(0)
         });
-        Range {
-            least: at_worst.max().unwrap_or(0),
-            most: at_best.max().unwrap_or(0),
-            tolerated: rule.engine != Engine::Raft || self.misbehaving(&self.mask(&[])) == 0,
+        PowerRange {
+            worst: at_worst.max().unwrap_or(0),
+            best: at_best.max().unwrap_or(0),
+            tolerated: rule.consensus != ConsensusModel::Raft || self.byzantine_power(&self.mask(&[])) == 0,
         }
     }
 
-    /// The nodes of `part` that are `among`, by weight.
-    fn inside(&self, part: &[usize], among: &[usize], greatest_first: bool) -> Vec<usize> {
-        let part = self.mask(part);
-        let mut inside: Vec<usize> = among.iter().copied().filter(|node| part[*node]).collect();
+    /// Returns the nodes that are in both `part` and `among`, sorted by weight.
+    fn sorted_intersection(&self, component: &[usize], among: &[usize], greatest_first: bool) -> Vec<usize> {
+        let component = self.mask(component);
+        let mut inside: Vec<usize> = among.iter().copied().filter(|node| component[*node]).collect();
         inside.sort_by_key(|node| self.weights[*node]);
         if greatest_first {
             inside.reverse();
@@ -600,111 +610,124 @@ impl Scene {
         inside
     }
 
-    /// Whether no loss of so many nodes cuts any part in two. May say no too often.
-    fn holds_together(&self, losses: usize) -> bool {
-        let parts = self.parts(&|node| self.up[node]);
-        parts.iter().all(|part| self.part_holds_together(part, losses))
+    /// Returns whether every component stays connected after any `losses` node failures. May return false negatives.
+    fn stays_connected(&self, losses: usize) -> bool {
+        let components = self.components(&|node| self.up[node]);
+        components
+            .iter()
+            .all(|component| self.component_stays_connected(component, losses))
     }
 
-    /// A graph of n nodes with at least (n + k − 2)/2 neighbours each is k-connected (Chartrand and Harary, 1968): no k − 1 losses cut it.
-    fn part_holds_together(&self, part: &[usize], losses: usize) -> bool {
-        let losses = losses.min(part.len().saturating_sub(1));
-        let inside = self.mask(part);
-        let neighbours = |node: &usize| self.neighbours[*node].iter().filter(|other| inside[**other]).count();
-        let fewest = part.iter().map(neighbours).min();
-        fewest.is_none_or(|fewest| 2 * fewest + 1 >= part.len() + losses)
+    /// Returns whether `part` is guaranteed to stay connected after any `losses` node failures.
+    ///
+    /// A graph of n nodes with minimum degree at least (n + k − 2)/2 is k-connected (Chartrand and Harary, 1968), so it
+    /// survives k − 1 failures.
+    fn component_stays_connected(&self, component: &[usize], losses: usize) -> bool {
+        let losses = losses.min(component.len().saturating_sub(1));
+        let inside = self.mask(component);
+        let neighbours = |node: &usize| self.neighbors[*node].iter().filter(|other| inside[**other]).count();
+        let fewest = component.iter().map(neighbours).min();
+        fewest.is_none_or(|fewest| 2 * fewest + 1 >= component.len() + losses)
     }
 
-    /// A set of nodes, by node.
+    /// Converts a list of nodes to one flag per node index.
     fn mask(&self, nodes: &[usize]) -> Vec<bool> {
         let mut mask = vec![false; self.up.len()];
         nodes.iter().for_each(|node| mask[*node] = true);
         mask
     }
 
-    fn each_choice(&self, some: &[(Vec<usize>, usize)], lost: &mut Vec<bool>, see: &mut dyn FnMut(&[bool])) {
-        let Some(((among, count), rest)) = some.split_first() else {
-            return see(lost);
+    fn for_each_combination(
+        &self,
+        uncertain: &[(Vec<usize>, usize)],
+        lost: &mut Vec<bool>,
+        visit: &mut dyn FnMut(&[bool]),
+    ) {
+        let Some(((among, count), rest)) = uncertain.split_first() else {
+            return visit(lost);
         };
         for set in subsets(among, *count) {
             let before = lost.clone();
             set.iter().for_each(|node| lost[*node] = true);
-            self.each_choice(rest, lost, see);
+            self.for_each_combination(rest, lost, visit);
             *lost = before;
         }
     }
 
-    /// The power of the nodes that misbehave and are neither down nor lost besides.
-    fn misbehaving(&self, lost: &[bool]) -> u128 {
-        let liars = (0..self.up.len()).filter(|node| self.up[*node] && !lost[*node] && self.byzantine[*node]);
-        liars.map(|node| u128::from(self.weights[node])).sum()
+    /// Returns the total power of the Byzantine nodes that are online and not in `lost`.
+    fn byzantine_power(&self, lost: &[bool]) -> u128 {
+        let byzantine = (0..self.up.len()).filter(|node| self.up[*node] && !lost[*node] && self.byzantine[*node]);
+        byzantine.map(|node| u128::from(self.weights[node])).sum()
     }
 
-    /// Steps along links to find the parts, about.
+    /// Estimates the link traversals needed to find the connected components.
     fn cost(&self) -> usize {
-        self.up.len() + self.neighbours.iter().map(Vec::len).sum::<usize>() + 1
+        self.up.len() + self.neighbors.iter().map(Vec::len).sum::<usize>() + 1
     }
 }
 
-fn why(rule: &Rule, scene: &Scene, range: Range, forecast: Forecast) -> String {
-    let parts = scene.parts(&|node| scene.up[node]);
-    let voting = parts.iter().filter(|part| rule.weigh(part) > 0).count();
-    let misbehaving = scene.misbehaving(&scene.mask(&[]));
+fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, forecast: ExpectedLiveness) -> String {
+    let components = state.components(&|node| state.up[node]);
+    let voting = components
+        .iter()
+        .filter(|component| rule.weight_of(component) > 0)
+        .count();
+    let misbehaving = state.byzantine_power(&state.mask(&[]));
     let mut why = vec![match forecast {
-        Forecast::MustGoOn => rule.compare(range.least),
-        Forecast::MustHalt => rule.compare(range.most),
-        Forecast::Undetermined if range.least >= rule.need => rule.compare(range.least),
-        Forecast::Undetermined => format!(
+        ExpectedLiveness::MustGoOn => rule.describe(range.worst),
+        ExpectedLiveness::MustHalt => rule.describe(range.best),
+        ExpectedLiveness::Undetermined if range.worst >= rule.threshold => rule.describe(range.worst),
+        ExpectedLiveness::Undetermined => format!(
             "at worst {}, at best {}",
-            rule.compare(range.least),
-            rule.compare(range.most)
+            rule.describe(range.worst),
+            rule.describe(range.best)
         ),
     }];
-    if voting > 1 && !matches!(rule.engine, Engine::LongestChain { .. }) {
-        why.push(format!(", in the greatest of {voting} connected parts"));
+    if voting > 1 && !matches!(rule.consensus, ConsensusModel::LongestChain { .. }) {
+        why.push(format!(", in the largest of {voting} partitions"));
     }
-    if scene.some.iter().any(|(_, count)| *count > 0) {
+    if state.uncertain.iter().any(|(_, count)| *count > 0) {
         why.push(match forecast {
-            Forecast::Undetermined => ", depending on which nodes fail".into(),
-            Forecast::MustGoOn | Forecast::MustHalt => ", whichever nodes fail".into(),
+            ExpectedLiveness::Undetermined => ", depending on which nodes fail".into(),
+            ExpectedLiveness::MustGoOn | ExpectedLiveness::MustHalt => ", whichever nodes fail".into(),
         });
     }
     if misbehaving > 0 {
         why.push(match forecast {
-            Forecast::MustGoOn => format!(", without the {misbehaving} that may misbehave"),
-            Forecast::MustHalt => format!(", even with the {misbehaving} that may misbehave"),
-            Forecast::Undetermined if rule.engine == Engine::Raft => {
-                format!(", but {misbehaving} may misbehave, which raft does not tolerate")
+            ExpectedLiveness::MustGoOn => format!(", excluding {misbehaving} that may misbehave"),
+            ExpectedLiveness::MustHalt => format!(", including {misbehaving} that may misbehave"),
+            ExpectedLiveness::Undetermined if rule.consensus == ConsensusModel::Raft => {
+                format!(", but {misbehaving} may misbehave, which Raft does not tolerate")
             }
-            Forecast::Undetermined => format!(", depending on the {misbehaving} that may misbehave"),
+            ExpectedLiveness::Undetermined => format!(", depending on the {misbehaving} that may misbehave"),
         });
     }
-    if rule.engine == Engine::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
-        let third = thirds(rule.total);
+    if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
+        let third = format_third(rule.total);
         why.push(format!(
-            "; {misbehaving} is not less than a third ({third}), so that safety is not given either"
+            "; {misbehaving} is at least one third ({third}), so safety is not guaranteed either"
         ));
     }
     why.concat()
 }
 
-/// All subsets of a size, in the order of the items.
+/// Iterates over all subsets of `size` items, in lexicographic order of position.
 fn subsets(items: &[usize], size: usize) -> impl Iterator<Item = Vec<usize>> {
-    let mut places: Option<Vec<usize>> = (size <= items.len()).then(|| (0..size).collect());
+    let mut positions: Option<Vec<usize>> = (size <= items.len()).then(|| (0..size).collect());
     std::iter::from_fn(move || {
-        let now = places.take()?;
+        let now = positions.take()?;
         let set = now.iter().map(|place| items[*place]).collect();
         if let Some(moving) = (0..size).rev().find(|at| now[*at] < items.len() - size + at) {
             let mut next = now;
             let from = next[moving] + 1;
             (moving..size).for_each(|at| next[at] = from + at - moving);
-            places = Some(next);
+            positions = Some(next);
         }
         Some(set)
     })
 }
 
-/// How many subsets of a size there are; saturates.
+/// Returns the binomial coefficient, saturating on overflow.
 fn combinations(items: usize, size: usize) -> usize {
     let size = size.min(items.saturating_sub(size));
     (0..size)
@@ -714,10 +737,10 @@ fn combinations(items: usize, size: usize) -> usize {
         .unwrap_or(usize::MAX)
 }
 
-fn counted(count: usize, noun: &str) -> String {
+fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn are(count: usize, noun: &str) -> String {
-    format!("{} {}", if count == 1 { "is" } else { "are" }, counted(count, noun))
+fn pluralize_with_verb(count: usize, noun: &str) -> String {
+    format!("{} {}", if count == 1 { "is" } else { "are" }, pluralize(count, noun))
 }

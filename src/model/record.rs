@@ -1,8 +1,8 @@
-//! The records of a run: the one stream that everything else is made from.
+//! The records of a run: the single event stream from which all output is derived.
 //!
-//! Observer, engine and backend write records; the judge folds them, the terminal shows them, `records.jsonl` keeps them.
-//! The judge is fed exactly what is written, in the written order, so that judging the file again gives the same verdict.
-//! Equal samples are written once a second only (a heartbeat).
+//! The observer, engine and backend write records; the judge evaluates them, the terminal shows them, and
+//! `records.jsonl` stores them. The judge receives exactly the stored records in the stored order, so judging the file
+//! again gives the same verdict. Unchanged samples are written only once per second, as a heartbeat.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use serde::{Deserialize, Serialize};
 use crate::verdict::{Finding, Report};
 use crate::{BackendKind, Ms, NodeName};
 
-/// What the engine tells the reporters of a run.
+/// An event that the engine sends to a run's reporters.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A record, after the judge was fed with it.
-    Record(Stamped),
-    /// The judge found something; follows the record that showed it.
+    /// A record, after the judge has processed it.
+    Record(TimedRecord),
+    /// A finding of the judge; follows the record that caused it.
     Finding(Finding),
     /// The run is over; the last event.
     Done(Report),
 }
 
-/// A value as a line of JSON, as every stream and file of ours has them.
+/// Serializes a value as one line of JSON, the format of all of trialnet's streams and files.
 ///
 /// # Errors
-/// When it cannot be JSON: a map whose keys are no texts.
+/// If the value is not representable in JSON, such as a map with non-string keys.
 pub fn json_line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
@@ -34,14 +34,14 @@ pub fn json_line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
 
 /// One line of `records.jsonl`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Stamped {
-    /// When the dispatcher took it in, in milliseconds since the start of the run, by a monotonic clock. Never decreases.
+pub struct TimedRecord {
+    /// When the dispatcher received the record, in monotonic milliseconds since the start of the run. Never decreases.
     pub at: Ms,
-    /// What happened.
+    /// The record.
     pub record: Record,
 }
 
-/// Everything that can be recorded.
+/// An entry in a run's record stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Record {
@@ -51,7 +51,7 @@ pub enum Record {
         format: u32,
         /// The version of trialnet.
         trialnet: String,
-        /// Unique among all runs.
+        /// The unique run ID.
         run: String,
         /// The scenario's name.
         scenario: String,
@@ -64,106 +64,107 @@ pub enum Record {
     },
     /// The run enters a phase.
     Phase(Phase),
-    /// Time zero of the verdict: Q ≥ 1, and every node that starts by itself answers.
+    /// Time zero of the verdict: the quorum height is at least 1, and every node that starts automatically responds.
     Ready,
-    /// A node's process.
+    /// An event of a node's process.
     Node {
-        /// Which node.
+        /// The node.
         node: NodeName,
-        /// What happened to it.
+        /// The event.
         event: NodeEvent,
     },
-    /// A node answered the status request.
+    /// A node responded to the status request.
     Sample(Sample),
-    /// A node did not answer the status request.
+    /// A node did not respond to the status request.
     Silent {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
-        /// Why there is no answer.
-        cause: Silence,
-        /// The error in words.
+        /// The kind of failure.
+        cause: RpcFailure,
+        /// The error message.
         detail: String,
     },
     /// A node gave an error or an invalid response to a request other than the status request. Repetitions are not
     /// recorded until the request has succeeded again.
     InvalidResponse {
-        /// Which node.
+        /// The node.
         node: NodeName,
-        /// What was requested.
+        /// The requested data.
         query: Query,
         /// The response, and what is wrong with it.
         detail: String,
     },
-    /// Headers that a node gave, each recorded once per node unless it changed.
+    /// Headers that a node returned. Each is recorded once per node, unless it changes.
     Headers {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
-        /// Ascending.
+        /// The headers, in ascending order of height.
         headers: Vec<Header>,
     },
-    /// The application's state at a height as a node gave it.
+    /// The application state that a node reported for a height.
     AppState {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
-        /// After the block of this height.
+        /// The height of the block after which the state was taken.
         height: u64,
-        /// Upper-case hex.
+        /// The state hash, in upper-case hex.
         hash: String,
     },
     /// A node's peers, recorded when they change.
     Peers {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
-        /// How many it has.
+        /// The number of peers.
         count: u64,
         /// Their names (monikers), sorted.
         names: Vec<String>,
     },
     /// The validator set that a node reports, recorded when it changes.
     Validators {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// When the request was sent.
         sent: Ms,
         /// The height that the set belongs to.
         height: u64,
-        /// Power by node name; by the key where no node of the plan has it.
+        /// Voting power by node name, or by key if no node of the plan has that key.
         powers: BTreeMap<String, u64>,
     },
-    /// A poll came late: trialnet did not get the CPU in time, on this machine or as the supervisor of a container. Recorded when above a tenth of the interval.
+    /// A poll was delayed because trialnet, on the host or as a container's supervisor, did not get CPU time. Recorded
+    /// if the delay exceeds a tenth of the interval.
     Late {
-        /// By how much.
+        /// The delay.
         by: Ms,
-        /// The interval that was meant.
+        /// The intended interval.
         interval: Ms,
     },
-    /// Trialnet's line to an observer that runs beside the nodes came up, or broke. The observations of the time without it follow it, with
-    /// their own times.
+    /// The connection to the in-cluster observer was established or lost. Observations made while disconnected follow,
+    /// with their original times.
     Observer {
-        /// Whether the line is up.
+        /// Whether the connection is up.
         connected: bool,
-        /// How well its clock is known, or why the line is down.
+        /// The precision of the observer's clock offset, or the reason for the disconnect.
         detail: String,
     },
     /// A line of a node's log that matches an expectation, a fatal log pattern or an error about an exhausted resource.
     Log {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// Its component.
         component: String,
-        /// The text that was looked for.
+        /// The pattern that matched.
         pattern: String,
-        /// The line, cut at 400 characters.
+        /// The line, truncated to 400 characters.
         line: String,
-        /// When the line was first seen to be in the file, which may be long before it was read.
+        /// When the line was first known to be in the file, which may be long before it was read.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         written: Option<Ms>,
     },
@@ -180,74 +181,74 @@ pub enum Record {
     Step {
         /// Its index in the plan.
         step: usize,
-        /// What happens.
+        /// The step's new state.
         state: StepState,
     },
-    /// A fault enters a state of its life.
+    /// A fault changes state.
     Fault {
-        /// Its id.
+        /// The fault's ID.
         id: String,
-        /// Which state.
+        /// The new state.
         state: FaultState,
-        /// The nodes that it strikes, as resolved.
+        /// The resolved target nodes.
         targets: Vec<NodeName>,
-        /// The evidence in words: the signal, the pid, the bytes that did not move.
+        /// A description of the evidence, such as the signal, the PID or the bytes that were blocked.
         detail: String,
     },
     /// A node moves to another version.
     Upgrade {
         /// The step's id.
         id: String,
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// The version that it ran before; a key of [`crate::Plan::versions`].
         from: String,
         /// The version to which it moves.
         to: String,
-        /// Whether it goes back, because the upgrade has failed.
+        /// Whether this is a rollback after a failed upgrade.
         back: bool,
-        /// How far it has come.
+        /// The upgrade's progress.
         state: UpgradeState,
     },
-    /// A node gets another voting power by a `validators` step.
+    /// A `validators` step changes a node's voting power.
     Membership {
         /// The step's id.
         id: String,
-        /// Whose key.
+        /// The node that owns the validator key.
         node: NodeName,
-        /// The power that it is to have; 0: it is to be no validator any more.
+        /// The new voting power; 0 removes the node from the validator set.
         power: u64,
-        /// How far that has come.
+        /// The change's progress.
         state: MembershipState,
     },
     /// A chain's governance decides on an upgrade plan.
     Proposal {
         /// The step's id.
         id: String,
-        /// What the plan is called.
+        /// The upgrade plan's name.
         plan: String,
-        /// The height at which it stops the nodes.
+        /// The height at which the plan stops the nodes.
         height: u64,
-        /// How far it has come.
+        /// The proposal's progress.
         state: ProposalState,
     },
     /// A transaction of a `tx` step.
     Tx {
         /// The step's id.
         id: String,
-        /// What happened.
+        /// The event.
         event: TxEvent,
     },
-    /// What a node says of all balances, for an expectation.
+    /// The total balances that a node reports, for an expectation.
     Balances {
         /// The index of its step in the plan.
         step: usize,
-        /// Which node.
+        /// The node.
         node: NodeName,
-        /// After the block of this height, which is the same for all nodes.
+        /// The height of the block after which the balances were read; the same for all nodes.
         height: u64,
-        /// What it says.
-        told: BalancesTold,
+        /// The node's response.
+        told: BalancesResult,
     },
     /// A summary of a `load` step, once a second and at its end.
     Load {
@@ -257,46 +258,47 @@ pub enum Record {
         sent: u64,
         /// Accepted so far.
         accepted: u64,
-        /// Refused or failed so far.
+        /// Rejected or failed so far.
         refused: u64,
     },
-    /// A transaction of a load is looked at until it is committed: the node that took it has answered a first question about it.
+    /// A sampled load transaction is being tracked until it is committed: the node that accepted it has responded to a
+    /// first query about it.
     Followed {
         /// The step's id.
         id: String,
     },
-    /// One of the few transactions of a load that are looked at is committed, on the node that took it.
+    /// A sampled load transaction was committed on the node that accepted it.
     Committed {
         /// The step's id.
         id: String,
-        /// How long after it was sent that was seen; at most a tenth of a second too long.
+        /// The time from sending to observing the commit; at most 100 ms too high.
         after: Ms,
     },
-    /// A moment at which something of the judge falls due; nothing else happened.
+    /// One of the judge's deadlines was reached; nothing else happened.
     Tick,
-    /// Something outside the chain failed. The judge makes it a finding of class *infrastructure*.
+    /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
     Trouble {
-        /// Stable, for example `infra/program-missing`.
+        /// The stable code, for example `infra/program-missing`.
         code: String,
-        /// The node, if it is about one.
+        /// The affected node, if any.
         node: Option<NodeName>,
-        /// What was expected.
+        /// The expected state.
         expected: String,
-        /// What was seen, and the way out.
+        /// The observed state, and the remedy.
         seen: String,
     },
-    /// Somebody asked trialnet to stop.
+    /// Trialnet was asked to stop.
     Interrupted {
         /// For example `SIGINT`.
         signal: String,
     },
-    /// The last record; a file without it belongs to a run that was cut off.
+    /// The last record. A file without it belongs to an incomplete run.
     End,
 }
 
 impl Record {
-    /// Changes the time of sending that an observation tells: from the clock of whoever observed to another one.
-    pub fn on_clock(&mut self, other: impl FnOnce(Ms) -> Ms) {
+    /// Converts an observation's send time from the observer's clock to another clock.
+    pub fn map_sent_time(&mut self, other: impl FnOnce(Ms) -> Ms) {
         match self {
             Self::Sample(Sample { sent, .. })
             | Self::Silent { sent, .. }
@@ -332,20 +334,20 @@ impl Record {
     }
 }
 
-/// What a node says of all balances.
+/// The total balances that a node reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum BalancesTold {
-    /// How much there is, in the smallest unit of the chain's money; in decimal digits, since numbers of JSON are too short for some.
+pub enum BalancesResult {
+    /// Amounts in the chain's smallest currency unit, as decimal strings because they may exceed JSON's number range.
     Known {
-        /// What all accounts hold together.
+        /// The sum of all account balances.
         sum: String,
-        /// What there is by the chain's own rules.
+        /// The total supply according to the chain's own rules.
         supply: String,
     },
-    /// It has not said it; asked again until it does.
+    /// The node has not returned the balances; the query is retried until it does.
     Unknown {
-        /// Why not, in its words.
+        /// The node's error message.
         why: String,
     },
 }
@@ -354,19 +356,19 @@ pub enum BalancesTold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// Keys, genesis, homes.
+    /// Keys, genesis and home directories are being generated.
     Preparing,
     /// Processes are being started.
     Starting,
-    /// Steps.
+    /// The steps are running.
     Running,
-    /// After the last step: faults end, recovery is judged.
+    /// After the last step: faults are reverted, and recovery is judged.
     Settling,
-    /// Everything is being removed. What is observed from here on is not judged.
+    /// Everything is being removed. Later observations are not judged.
     TearingDown,
 }
 
-/// What happened to a node's process.
+/// An event of a node's process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeEvent {
@@ -381,72 +383,73 @@ pub enum NodeEvent {
         /// The version that it was started with.
         version: String,
     },
-    /// A process ended.
+    /// A process exited.
     Exited {
         /// The component.
         component: String,
         /// Its process id.
         pid: u32,
-        /// Which generation.
+        /// The process generation.
         generation: u32,
         /// Its exit code.
         code: Option<i32>,
-        /// The signal that ended it.
+        /// The signal that terminated it.
         signal: Option<i32>,
-        /// Whether trialnet ended it, for a step or for teardown.
+        /// Whether trialnet terminated it, for a step or for teardown.
         asked: bool,
-        /// The last lines of its log, at most 20; empty when it was asked to end.
+        /// The last lines of its log, at most 20; empty if the exit was requested.
         tail: Vec<String>,
-        /// The line of its log that states why it exited, if there is one; see [`crate::crash`].
+        /// The line of its log that states why it exited, if there is one; see [`crate::crash_at`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },
-    /// The node's data was removed on purpose: its height may begin anew.
+    /// The node's data was deleted deliberately, so its height may restart.
     Wiped,
-    /// A file of the node was damaged on purpose while it was down: its height may begin anew, and it may not start.
+    /// A file of the node was corrupted deliberately while it was down, so its height may restart, or it may fail to
+    /// start.
     Damaged {
-        /// Which one, below the node's first volume.
+        /// The file's path, relative to the node's first volume.
         file: String,
-        /// Where its bits were turned over, in bytes from the beginning.
+        /// The byte offsets at which bits were flipped.
         offsets: Vec<u64>,
-        /// The digest (SHA-256) of what stood there before, read by another than who damaged it.
+        /// The SHA-256 digest before the corruption, read independently of the injector.
         before: String,
-        /// What stands there since.
+        /// The digest after the corruption.
         after: String,
     },
 }
 
-/// A node's answer to the status request.
+/// A node's response to the status request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// Which node.
+    /// The node.
     pub node: NodeName,
     /// When the request was sent; samples of a node are ordered by it.
     pub sent: Ms,
-    /// How long the answer took.
+    /// The response time.
     pub took: Ms,
     /// The latest height; 0 before the first block.
     pub height: u64,
     /// The hash at that height, upper-case hex; empty before the first block.
     pub hash: String,
-    /// Whether the node says that it is catching up.
+    /// Whether the node reports that it is catching up.
     pub catching_up: bool,
-    /// What it calls itself.
+    /// The version that it reports.
     pub version: String,
     /// The chain id that it reports.
     pub chain: String,
 }
 
-/// A block header as a node gave it.
+/// A block header that a node returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The height.
     pub height: u64,
-    /// Upper-case hex.
+    /// The block hash, in upper-case hex.
     pub hash: String,
-    /// The hash of the block before, upper-case hex; empty at the first height.
+    /// The parent block's hash, in upper-case hex; empty at the first height.
     pub parent: String,
-    /// The block's own time, as the chain writes it.
+    /// The block's timestamp, in the chain's own format.
     pub time: String,
 }
 
@@ -464,21 +467,21 @@ pub enum Query {
     Validators,
 }
 
-/// Why a node did not answer.
+/// The reason why a request to a node failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Silence {
-    /// Nobody listens.
+pub enum RpcFailure {
+    /// The connection was refused.
     Refused,
-    /// No answer within the limit.
+    /// The request timed out.
     Timeout,
     /// The connection broke.
     Broken,
-    /// An answer that is not what the dialect says.
+    /// The response is invalid for the chain's RPC dialect.
     Garbage,
-    /// Trialnet's own tunnel to the node is down; the node may be well.
+    /// Trialnet's port-forward to the node is down; the node may be healthy.
     Tunnel,
-    /// Trialnet's own tunnel to the node is not open yet although the cluster answers, which is busy; the node may be well.
+    /// Trialnet's port-forward to the node is still opening because the cluster is busy; the node may be healthy.
     Opening,
 }
 
@@ -486,145 +489,146 @@ pub enum Silence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepState {
-    /// It waits for its `when`.
+    /// The step is waiting for its `when` condition.
     Waiting,
     /// Its action begins; expectations count from here.
     Began,
-    /// It is over. For `expect` the judge's answer is what counts.
+    /// The step has ended. For `expect`, the judge determines the result.
     Ended,
-    /// It could not be done.
+    /// The step failed.
     Failed {
         /// The finding's code.
         code: String,
-        /// The verdict that it gives.
+        /// The resulting verdict class.
         class: crate::verdict::Class,
-        /// What was expected.
+        /// The expected state.
         expected: String,
-        /// What was seen.
+        /// The observed state.
         seen: String,
     },
 }
 
-/// How far an upgrade plan has come.
+/// The progress of an upgrade proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProposalState {
-    /// It is on the chain, and the validators vote.
+    /// The proposal is on the chain and open for voting.
     Open,
-    /// It counts: from its height on no node goes on that does not know it.
+    /// The proposal has passed: nodes that do not know the plan stop at its height.
     Passed,
 }
 
-/// The states of a fault's life, in their order; `NoEffect`, `Stronger` and `RevertFailed` may come at any point, `ByHand` only where somebody asks for it.
+/// The states of a fault, in order. `NoEffect`, `Stronger` and `RevertFailed` may occur at any point; `ByHand` occurs
+/// only on a manual heal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultState {
     /// The step began and the targets are known.
     Planned,
-    /// The injector said done.
+    /// The injector reported success.
     Injected,
-    /// A probe from outside the injector saw the effect.
+    /// A probe that is independent of the injector confirmed the effect.
     Verified,
-    /// Somebody ends it before its time, and not a step of the file.
+    /// The fault is being healed manually, not by a step.
     ByHand,
-    /// The injector said undone.
+    /// The injector reported the revert.
     Reverted,
-    /// A probe saw that the effect is gone.
+    /// A probe confirmed that the effect is gone.
     RevertVerified,
-    /// No probe saw the effect in time, or it vanished before its end.
+    /// No probe confirmed the effect in time, or the effect disappeared early.
     NoEffect,
-    /// A probe saw more struck than was asked: the record's targets are those that the fault does not name.
+    /// The fault affected more nodes than requested; the record's targets are the unintended ones.
     Stronger,
-    /// The effect could not be taken back.
+    /// The fault could not be reverted.
     RevertFailed,
     /// Healing a fault that has already ended: nothing to do.
     AlreadyEnded,
-    /// A fault of a rehearsal was left out: there was no room for it when its time came.
+    /// A fault of a chaos schedule was skipped because it exceeded the fault budget when it was due.
     Skipped,
-    /// Others have taken the places of these targets, for whom it is over, as the plan says (`on_restart = "drop"`).
+    /// These targets were replaced, which ends the fault for them (`on_restart = "drop"`).
     Dropped,
 }
 
-/// How far a node has come on its way to another version, in this order; `Failed` may come after any but the first.
+/// The progress of a node's upgrade, in order. `Failed` may follow any state but the first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UpgradeState {
-    /// It is about to be stopped.
+    /// The node is about to be stopped.
     Begun,
-    /// It has been started as the other version.
+    /// The node has been started with the new version.
     Replaced,
-    /// It answers, and says that it is the version that was wanted.
+    /// The node responds and reports the expected version.
     Verified {
-        /// What it calls itself.
+        /// The version that it reports.
         reports: String,
     },
-    /// It was given another genesis, and says that it runs by that.
+    /// The node was given a new genesis and reports that it uses it.
     Genesis {
-        /// What it says of it.
+        /// The node's report about its genesis.
         reports: String,
     },
-    /// It is with the others again, and the network has grown.
+    /// The node has caught up, and the network has made progress.
     Gated {
-        /// The quorum's height then.
+        /// The quorum height at that time.
         height: u64,
     },
-    /// It did not get further.
+    /// The upgrade failed.
     Failed {
         /// The finding's code.
         code: String,
-        /// What was expected.
+        /// The expected state.
         expected: String,
-        /// What was seen.
+        /// The observed state.
         seen: String,
     },
 }
 
-/// How far a change of a voting power has come.
+/// The progress of a voting power change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MembershipState {
-    /// These nodes took the transaction or the vote.
+    /// The transaction or vote was submitted.
     Asked {
-        /// Which nodes.
+        /// The nodes that accepted it.
         through: Vec<NodeName>,
     },
-    /// The chain's own validator set says so.
+    /// The chain's validator set reflects the change.
     InForce {
         /// The height that the set belongs to.
         height: u64,
     },
 }
 
-/// What happened to a transaction.
+/// An event of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TxEvent {
-    /// A node took it.
+    /// A node accepted it.
     Accepted {
-        /// Which node.
+        /// The node.
         node: NodeName,
         /// The transaction's hash, upper-case hex.
         hash: String,
     },
-    /// A node refused it.
+    /// A node rejected it.
     Refused {
-        /// Which node.
+        /// The node.
         node: NodeName,
-        /// Its words.
+        /// The node's error message.
         why: String,
     },
     /// A node reports it as committed.
     Committed {
-        /// Which node.
+        /// The node.
         node: NodeName,
-        /// In the block of this height.
+        /// The height of the block that includes it.
         height: u64,
         /// The application's result code; 0 is success.
         code: u64,
     },
-    /// A node that had reported it does not know it any more.
+    /// A node that had reported it no longer knows it.
     Lost {
-        /// Which node.
+        /// The node.
         node: NodeName,
     },
 }

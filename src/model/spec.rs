@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::link::LinkId;
 use crate::{Ms, NodeName, Resources};
 
-/// Everything a node is made of.
+/// The complete specification of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSpec {
     /// Its name.
     pub name: NodeName,
     /// Where it runs.
-    pub place: Place,
+    pub placement: Placement,
     /// Its processes; usually one.
     pub components: Vec<Component>,
     /// Its volumes by name.
@@ -25,10 +25,10 @@ pub struct NodeSpec {
     pub started: bool,
 }
 
-/// Where a node runs. On this machine both are `None`.
+/// The location of a node. Both fields are `None` on the local backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
-    /// The cluster's context.
+pub struct Placement {
+    /// The kubeconfig context.
     pub context: Option<String>,
     /// The namespace.
     pub namespace: Option<String>,
@@ -39,56 +39,58 @@ pub struct Place {
 pub struct Component {
     /// Its name, unique in the node.
     pub name: String,
-    /// What runs.
+    /// The binary or image to run.
     pub program: Program,
     /// The name of the version, for records.
     pub version: String,
     /// Its arguments.
     pub args: Vec<String>,
-    /// Its environment; nothing else of trialnet's own environment is passed on but PATH. HOME and TMPDIR are the node's.
-    /// In a pod it is added to the image's environment.
+    /// Its environment. Only PATH is inherited from trialnet; HOME and TMPDIR are set per node. In a pod, it extends
+    /// the image's environment.
     pub env: BTreeMap<String, String>,
-    /// The names of the ports at which it listens.
+    /// The names of the ports that it listens on.
     pub ports: Vec<String>,
     /// Files that it needs.
     pub files: Vec<File>,
-    /// Who runs it; `None`: whoever runs trialnet, or in a pod the user 1000.
+    /// The user ID; `None` for the current user, or for 1000 in a pod.
     pub user: Option<u32>,
-    /// What it may use.
+    /// Its resource requests and limits.
     pub resources: Resources,
 }
 
-/// The program of a component.
+/// The executable that a component runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Program {
     /// Trialnet's own executable.
     Trialnet,
-    /// Somebody else's: the pod was found, not made.
-    Found,
-    /// A program of the chain.
+    /// Unknown: the pod is attached, not created by trialnet.
+    Attached,
+    /// A binary of the chain.
     Chain {
-        /// A name on PATH, or a path; `None`: only an image is known.
+        /// A name on PATH, or a path; `None` if only an image is known.
         binary: Option<String>,
-        /// An image, for backends that run images: where both are known, they make one of `binary` if it is found on this machine.
+        /// An image, for backends that run images. If `binary` is also set and exists on the host, they build an image
+        /// from it instead.
         image: Option<String>,
         /// Its name or path in that image.
         program: String,
-        /// How to get the program, for the message when it is missing.
+        /// An installation hint, shown if the binary is missing.
         hint: String,
         /// The table of the scenario that sets `binary`, `image` and `program`, as messages write it.
         table: String,
-        /// Prefixes of the variables that override the program's flags and files. It does not inherit them from an image.
+        /// Prefixes of the environment variables that override the binary's flags and files. They are not inherited
+        /// from an image.
         unset_env: Vec<String>,
     },
 }
 
 impl Program {
-    /// The `table` and `unset_env` of a chain's program; empty for any other.
+    /// Returns the `table` and `unset_env` of a chain's binary; both are empty for other variants.
     #[must_use]
     pub fn launch_settings(&self) -> (&str, &[String]) {
         match self {
             Self::Chain { table, unset_env, .. } => (table, unset_env),
-            Self::Trialnet | Self::Found => ("", &[]),
+            Self::Trialnet | Self::Attached => ("", &[]),
         }
     }
 }
@@ -100,18 +102,18 @@ pub struct File {
     pub volume: String,
     /// The path in the volume.
     pub path: PathBuf,
-    /// What stands in it.
+    /// The content.
     pub content: Vec<u8>,
-    /// A key: mode 0600, never shown.
+    /// Whether it is a key: mode 0600, never displayed.
     pub secret: bool,
     /// When it is written.
-    pub write: Write,
+    pub write: WritePolicy,
 }
 
 /// When a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Write {
-    /// Only where it does not exist: state that the node goes on to change.
+pub enum WritePolicy {
+    /// Only if it does not exist: state that the node modifies.
     Once,
     /// At each start.
     Always,
@@ -119,41 +121,41 @@ pub enum Write {
     Absent,
 }
 
-/// A chain's own program that runs to its end beforehand.
+/// A setup command of the chain that runs to completion before the nodes start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// For messages.
+    /// The name used in messages.
     pub name: String,
-    /// What runs.
+    /// The binary or image to run.
     pub program: Program,
     /// Its arguments.
     pub args: Vec<String>,
     /// Its environment.
     pub env: BTreeMap<String, String>,
-    /// Who runs it, as of a [`Component`].
+    /// The user ID, as in [`Component`].
     pub user: Option<u32>,
-    /// How long it may take.
-    pub limit: Ms,
-    /// It runs where this node will run, with the node's volumes at the places that were reserved; `None`: anywhere.
+    /// The timeout.
+    pub timeout: Ms,
+    /// The node whose location and reserved volumes the job uses; `None` to run anywhere.
     pub node: Option<NodeName>,
     /// The volumes of that node by name.
     pub volumes: Vec<String>,
 }
 
-/// What a job printed.
+/// The output of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOutput {
-    /// Its standard output and, behind or among it, its standard error: a cluster keeps both as one.
+    /// Standard output, followed by or interleaved with standard error, because Kubernetes merges the two.
     pub stdout: Vec<u8>,
 }
 
-/// The volume for unix sockets between the components of a node. Where processes start in the node's home it is reserved as a relative
-/// path, since the path of a socket has at most 107 bytes.
+/// The volume for Unix sockets between a node's components. If processes start in the node's home, it is reserved as a
+/// relative path, because socket paths are limited to 107 bytes.
 pub const SOCKETS: &str = "socks";
 
-/// What a node needs reserved.
+/// The ports and volumes to reserve for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct NodeRequest {
     /// The node.
     pub node: NodeName,
     /// Its ports by name, with the number that the chain uses by default.
@@ -162,17 +164,17 @@ pub struct Wanted {
     pub volumes: Vec<String>,
 }
 
-/// A port that a node listens at.
+/// A port that a node listens on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
     /// For example `p2p`.
     pub name: Cow<'static, str>,
-    /// The chain's own number for it; the backend may give another.
+    /// The chain's default number; the backend may assign another.
     pub number: u16,
 }
 
 impl Port {
-    /// A port by its name.
+    /// Creates a named port.
     pub fn new(name: impl Into<Cow<'static, str>>, number: u16) -> Self {
         Self {
             name: name.into(),
@@ -181,44 +183,44 @@ impl Port {
     }
 }
 
-/// What was reserved.
+/// The reserved addresses of a network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     /// By node.
     pub nodes: BTreeMap<NodeName, NodeAddresses>,
-    /// The address at which the dialling node reaches the other one: a proxy, where links can be shaped.
+    /// The address that the dialing node uses for each link: a proxy, if links can be shaped.
     pub links: BTreeMap<LinkId, SocketAddr>,
 }
 
-/// What was reserved for one node.
+/// The reserved addresses of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddresses {
     /// The node's own address.
     pub ip: IpAddr,
-    /// Where it listens, by port name.
+    /// Port numbers by name.
     pub ports: BTreeMap<String, u16>,
-    /// Where its volumes are, as its processes see them, by volume name.
+    /// Mount paths as the node's processes see them, by volume name.
     pub volumes: BTreeMap<String, PathBuf>,
 }
 
-/// What an observer beside the nodes is told: the file that `trialnet observe-pod --config FILE` is given.
+/// The configuration file of the in-cluster observer (`trialnet observe-pod --config FILE`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObserverFile {
-    /// Where it listens, at 127.0.0.1.
+    /// The port to listen on, at 127.0.0.1.
     pub listen: u16,
-    /// The folder in which it keeps its records until they are fetched.
+    /// The directory that buffers records until they are fetched.
     pub spool: PathBuf,
-    /// Where each node answers, as `host:port`.
+    /// Each node's address, as `host:port`.
     pub targets: BTreeMap<NodeName, String>,
     /// [`Observer::settings`].
     pub settings: serde_json::Value,
 }
 
-/// What a backend can do. A missing capability carries the reason, which the user is told before anything starts.
+/// The capabilities of a backend. Missing ones are reported, with the reason, before anything starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     /// The backend's name.
     pub backend: &'static str,
-    /// Words of the scenario language that it does not offer, each with the reason and what to do instead.
-    pub lacks: BTreeMap<&'static str, &'static str>,
+    /// Unsupported scenario keywords, each with the reason and an alternative.
+    pub unsupported: BTreeMap<&'static str, &'static str>,
 }

@@ -1,7 +1,7 @@
 //! The routes that the nodes' own traffic takes, as the kernel's socket tables show them.
 //!
-//! A link proxy affects only the TCP connections that a node opens to it. This module finds the traffic that goes
-//! around the proxies, so that the engine does not verify a fault that the nodes never felt.
+//! A link proxy affects only the TCP connections that a node opens to it. This module finds the traffic that bypasses
+//! the proxies, so that the engine does not verify a fault that did not affect the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -118,7 +118,8 @@ fn direct_connections(sockets: &BTreeMap<NodeName, Vec<Socket>>) -> Vec<Bypass> 
     routes
 }
 
-/// The pairs of nodes that may exchange datagrams: one has received some, and the other has a socket that can send them.
+/// The pairs of nodes that may exchange datagrams: one has received some, and the other has a socket that can send
+/// them.
 ///
 /// The kernel does not record who sent to an unconnected socket, so any such pair counts.
 fn udp_routes(sockets: &BTreeMap<NodeName, Vec<Socket>>) -> Vec<Bypass> {

@@ -1,4 +1,4 @@
-//! Upgrades: which nodes move to which version, in which batches, and what each batch has to show before the next.
+//! Upgrades: the nodes, the target version, the batches, and the gate that each batch must pass.
 
 use std::collections::BTreeMap;
 
@@ -6,68 +6,69 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fault, Ms, NodeName};
 
-/// Nodes that move to another version, to other settings, or to both, on the data that they have. The version may be an older one, or the one that they have.
+/// A change of the nodes' version, settings or both that keeps their data. The version may also be older or unchanged.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upgrade {
     /// The step's id or `step-N`.
     pub id: String,
     /// The version; a key of [`super::Plan::versions`].
     pub to: String,
-    /// What else they have from then on.
+    /// Additional settings that apply from then on.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
-    /// It takes this upgrade back: its nodes become what they were before it, settings included.
+    /// The upgrade that this one rolls back, including its settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
-    /// Its two nodes change their consensus keys, each with what it has signed.
+    /// Set if its two nodes swap their consensus keys and signing state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyMove>,
-    /// They end by themselves when they have the block of this height, and are not stopped.
+    /// The height at which the nodes exit on their own instead of being stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<u64>,
-    /// The chain passes this plan before, and they stand still at its height until they are something else.
+    /// A governance proposal that the chain passes first; the nodes halt at its height until they are upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposal: Option<Proposal>,
-    /// How the batches were made.
+    /// The batching strategy.
     pub strategy: Strategy,
-    /// Which nodes at once, in this order.
+    /// The batches, in order.
     pub batches: Vec<Batch>,
-    /// Between a batch that has passed its gate and the next.
+    /// The pause between a batch passing its gate and the next batch.
     pub pause: Ms,
-    /// What each batch has to show.
+    /// The health check that each batch must pass.
     pub gate: Gate,
-    /// What follows when a batch does not come back, says another version or does not pass its gate.
+    /// The action when a batch does not restart, reports the wrong version or fails its gate.
     pub on_failure: OnFailure,
-    /// What each node of the new version has to call itself.
+    /// The version string that each upgraded node must report.
     pub expect_version: String,
-    /// At most so many nodes are away at once, which the arithmetic has to bear; `None`: as many as a batch has, whatever that means.
+    /// The maximum number of nodes down at once, which the quorum must tolerate; `None` for the batch size, whatever
+    /// its effect.
     pub max_unavailable: Option<usize>,
 }
 
-/// A validator whose key another node has from then on, which gives its own for it.
+/// A swap of consensus keys between a validator and another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyMove {
-    /// Who validates until then.
+    /// The validator before the swap.
     pub from: NodeName,
-    /// Who does from then on.
+    /// The validator after the swap.
     pub to: NodeName,
     /// The voting power of the key.
     pub power: u64,
 }
 
-/// An upgrade plan on which a chain's own governance decides (the Cosmos SDK's `x/upgrade`). Once it has passed, every node stands still at its height until it
-/// runs a program that knows the plan; its process and its RPC live on.
+/// An upgrade plan that the chain's governance votes on (the Cosmos SDK's `x/upgrade`). Once it has passed, every node
+/// halts at its height until it runs a binary that knows the plan; its process and RPC stay up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// What the plan is called: the new program has to know it by this name.
+    /// The plan's name, which the new binary must know.
     pub plan: String,
-    /// The height whose block every node has and none carries out.
+    /// The height of the block that every node stores but does not execute.
     pub height: u64,
-    /// For so long is voted on it.
+    /// The voting period.
     pub voting: Ms,
 }
 
-/// What a node's program is given besides what it had.
+/// Additional settings for a node's binary.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
@@ -80,33 +81,33 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether nothing is given.
+    /// Returns whether nothing is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.config.is_empty() && self.env.is_empty() && self.args.is_empty()
     }
 }
 
-/// How the batches of an upgrade are made.
+/// The strategy that divides an upgrade into batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// One node after the other.
+    /// One node at a time.
     Rolling,
-    /// So many at once.
+    /// A fixed number at a time.
     Batch,
     /// One node first, then the others.
     Canary,
     /// All at once.
     AllAtOnce,
-    /// All at once, when they have ended by themselves at a height.
+    /// All at once, after they have exited at a halt height.
     AtHeight,
 }
 
 impl Strategy {
-    /// The word of the scenario language.
+    /// Returns the scenario keyword.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Rolling => "rolling",
             Self::Batch => "batch",
@@ -117,61 +118,61 @@ impl Strategy {
     }
 }
 
-/// Nodes that are away together for a moment. Each way is a fault of the plan, so that everything that is said of faults is said of it:
-/// it excuses its targets while they are away, and counts in the arithmetic.
+/// Nodes that are upgraded together. The upgrade and its rollback are both faults of the plan, so they exempt their
+/// targets while those are down and count in the quorum analysis.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
-    /// To the new version: `ID.1`, `ID.2`, …
+    /// The upgrade to the new version: `ID.1`, `ID.2`, …
     pub forth: Fault,
-    /// Back to what each node was before, should that be needed: `ID.back.1`, …
+    /// The rollback, if needed: `ID.back.1`, …
     pub back: Fault,
 }
 
 impl Batch {
-    /// Its nodes.
+    /// Returns the batch's nodes.
     #[must_use]
     pub fn nodes(&self) -> &[NodeName] {
         self.forth.targets.nodes()
     }
 }
 
-/// What a batch has to show: its nodes are with the others again, beyond the highest height of the moment at which they answered, and the
-/// network has grown.
+/// The health check of a batch: its nodes have caught up, beyond the highest height at the time when they responded,
+/// and the network has made progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
-    /// The quorum's height has to grow by this much from that moment.
+    /// The number of blocks that the quorum must commit after the nodes respond.
     pub grow: u64,
-    /// From that moment.
+    /// The timeout, from when the nodes respond.
     pub within: Ms,
 }
 
-/// What follows when an upgrade fails on a node.
+/// The action when an upgrade fails on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnFailure {
-    /// Everything stays as it is.
+    /// Leave all nodes as they are.
     Stop,
-    /// What was moved goes back, the last batch first.
+    /// Roll back the upgraded nodes, last batch first.
     Rollback,
-    /// The same, on copies of the data that were made before each node moved.
+    /// Roll back, and restore the snapshots taken before each node's upgrade.
     Restore,
 }
 
 impl Upgrade {
-    /// All nodes that move, in the order of the batches.
+    /// Returns all nodes in batch order.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeName> {
         self.batches.iter().flat_map(Batch::nodes)
     }
 
-    /// The height at which its nodes stop by themselves, if they do.
+    /// Returns the height at which the nodes halt on their own, if any.
     #[must_use]
-    pub fn stops_at(&self) -> Option<u64> {
+    pub fn halt_height(&self) -> Option<u64> {
         self.halt.or_else(|| Some(self.proposal.as_ref()?.height))
     }
 
-    /// The most nodes of a batch.
+    /// Returns the size of the largest batch.
     #[must_use]
-    pub fn widest(&self) -> usize {
+    pub fn max_batch_size(&self) -> usize {
         self.batches.iter().map(|batch| batch.nodes().len()).max().unwrap_or(0)
     }
 }

@@ -1,4 +1,4 @@
-//! Verdicts and findings: what a run says in the end. The shape of `verdict.json`.
+//! Verdicts and findings: the schema of `verdict.json`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,15 +11,15 @@ use super::{BackendKind, NodeName};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// The chain broke its own promise: two blocks at one height, a height that went back.
+    /// The chain violated safety, for example with two blocks at one height or a height regression.
     SafetyViolated,
-    /// The chain did not go on where it had to.
+    /// The chain made no progress when it had to.
     LivenessFailed,
-    /// An expectation of the file was not met.
+    /// An expectation of the scenario was not met.
     ExpectationFailed,
-    /// Something outside the chain failed: a program, a fault without effect, trialnet itself.
+    /// Something outside the chain failed, such as a missing binary, an ineffective fault or trialnet itself.
     Infrastructure,
-    /// Somebody ended the run.
+    /// The run was interrupted.
     Interrupted,
     /// Evidence is missing and no cause is known.
     Inconclusive,
@@ -30,24 +30,24 @@ pub enum Verdict {
 /// The class of a finding: the verdict that it alone would give.
 pub type Class = Verdict;
 
-/// What the judge found, with its evidence.
+/// A problem that the judge found, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// Stable, for example `safety/fork`; `trialnet explain` describes it.
     pub code: String,
-    /// How bad.
+    /// The severity.
     pub class: Class,
-    /// On which node; `None`: the network.
+    /// The affected node; `None` for the whole network.
     pub node: Option<NodeName>,
-    /// At which height.
+    /// The affected height.
     pub height: Option<u64>,
-    /// What should have been seen.
+    /// The expected state.
     pub expected: String,
-    /// What was seen.
+    /// The observed state.
     pub seen: String,
-    /// Since when, in milliseconds from *ready* (negative before it).
+    /// The start time, in milliseconds from *ready* (negative before it).
     pub since_ms: i64,
-    /// Ids of the faults that were on.
+    /// The IDs of the active faults.
     pub faults: Vec<String>,
     /// The index of the step whose expectation this is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,25 +63,25 @@ pub struct Report {
     pub verdict: Verdict,
     /// The scenario's name.
     pub scenario: String,
-    /// The seed that gives the same targets again.
+    /// The seed that reproduces the targets.
     pub seed: u64,
-    /// Where it ran.
+    /// The backend.
     pub backend: BackendKind,
-    /// How much was compared.
+    /// The coverage of the comparisons between nodes.
     pub coverage: Coverage,
     /// Worst first, then by time.
     pub findings: Vec<Finding>,
-    /// What became of each step.
+    /// The result of each step.
     pub steps: Vec<StepReport>,
-    /// The life of each fault.
+    /// The timeline of each fault.
     pub faults: Vec<FaultReport>,
-    /// How each upgrade went, node by node.
+    /// The result of each upgrade, by node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrades: Vec<UpgradeReport>,
-    /// The times in which nodes ran different versions side by side because of them.
+    /// The periods in which upgrades left nodes on different versions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mixed: Vec<MixedReport>,
-    /// The version that each node ran in the end; empty where none was moved.
+    /// Each node's final version; empty if no node was upgraded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<NodeName, String>,
     /// Durations in milliseconds by name: `start`, `run`, `teardown`, …
@@ -94,33 +94,34 @@ pub struct Report {
 /// How many heights were compared between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// Heights whose hash two nodes or more have given.
+    /// Heights whose hash at least two nodes reported.
     pub compared: u64,
-    /// The quorum's height at the end of the last step; where no recovery was judged after it, shortly before the end of the run.
+    /// The quorum's height at the end of the last step or, if no recovery was judged afterwards, shortly before the end
+    /// of the run.
     pub of: u64,
-    /// Heights whose application state two nodes or more have given.
+    /// Heights whose application state at least two nodes reported.
     #[serde(default)]
     pub app_states: u64,
 }
 
-/// What became of a step.
+/// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepReport {
     /// From 0.
     pub index: usize,
-    /// Its id or name, or its action in a few words.
+    /// Its id or name, or a summary of its action.
     pub title: String,
-    /// What became of it.
+    /// Its final state.
     pub state: StepEnd,
     /// `None` if it never began.
     pub began_ms: Option<i64>,
     /// `None` if it never ended.
     pub ended_ms: Option<i64>,
-    /// What was seen last, or why it failed.
+    /// The last observation, or the reason for the failure.
     pub seen: String,
 }
 
-/// What became of a step.
+/// The final state of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepEnd {
@@ -128,49 +129,49 @@ pub enum StepEnd {
     Ok,
     /// Its expectation was not met, or it could not be done.
     Failed,
-    /// It was done, but whether its expectation held cannot be told.
+    /// It ran, but its expectation could not be evaluated.
     Inconclusive,
     /// The run ended before it, or while it ran.
     NotReached,
 }
 
-/// The life of a fault.
+/// The timeline of a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultReport {
     /// Its id.
     pub id: String,
-    /// The word of the scenario language.
+    /// The scenario keyword.
     pub kind: String,
-    /// The nodes that it struck.
+    /// The targets.
     pub targets: Vec<NodeName>,
-    /// The step began.
+    /// When the step began.
     pub planned_ms: Option<i64>,
-    /// The injector said done.
+    /// When the injector finished.
     pub injected_ms: Option<i64>,
-    /// A probe from outside the injector saw the effect.
+    /// When an independent probe confirmed the effect.
     pub verified_ms: Option<i64>,
-    /// Blocks that a quorum committed from one poll interval after the fault was verified until its revert began; `None` if
-    /// it was never verified.
+    /// Blocks that a quorum committed from one poll interval after the fault was verified until its revert began;
+    /// `None` if it was never verified.
     #[serde(default)]
     pub blocks: Option<u64>,
-    /// Somebody ended it by hand, before its time.
+    /// When a user healed it manually, ahead of schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_hand_ms: Option<i64>,
-    /// The injector said undone.
+    /// When the injector reverted it.
     pub reverted_ms: Option<i64>,
-    /// A probe saw that the effect is gone.
+    /// When a probe confirmed the revert.
     pub revert_verified_ms: Option<i64>,
-    /// From *revert verified* until the targets were with the others again.
+    /// The time from *revert verified* until the targets caught up.
     pub recovery_ms: Option<u64>,
-    /// When others took the places of targets with whom it was dropped, by node.
+    /// When the fault was dropped for a target because its pod or container was replaced, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dropped: BTreeMap<NodeName, i64>,
-    /// Why it was left out: a fault of a rehearsal for which there was no room when its time came.
+    /// Why it was skipped: a chaos fault that exceeded the fault budget when it was due.
     #[serde(default)]
     pub skipped: Option<String>,
 }
 
-/// How an upgrade went.
+/// The result of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
     /// Its id.
@@ -179,46 +180,46 @@ pub struct UpgradeReport {
     pub step: usize,
     /// The version.
     pub to: String,
-    /// Its nodes in the order in which they were moved; one that went back stands here again.
+    /// The nodes in upgrade order; a node that was rolled back appears again.
     pub nodes: Vec<MoveReport>,
 }
 
-/// How a node came from one version to another.
+/// The timeline of one node's version change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveReport {
-    /// Which node.
+    /// The node.
     pub node: NodeName,
     /// The version that it ran before.
     pub from: String,
-    /// The version to which it was moved.
+    /// The target version.
     pub to: String,
-    /// Whether it went back, because the upgrade had failed.
+    /// Whether this is a rollback after a failed upgrade.
     pub back: bool,
-    /// It was about to be stopped.
+    /// When the node was about to be stopped.
     pub begun_ms: i64,
-    /// It was started as the other version.
+    /// When it was started with the target version.
     pub replaced_ms: Option<i64>,
-    /// It answered and said what it is.
+    /// When it responded and reported its version.
     pub verified_ms: Option<i64>,
-    /// What it called itself.
+    /// The version string that it reported.
     pub reports: Option<String>,
-    /// What it said of its genesis, where it was given another.
+    /// The genesis that it reported, if it was given a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis: Option<String>,
-    /// It was with the others again and the network had grown.
+    /// When it passed the gate.
     pub gated_ms: Option<i64>,
-    /// It did not come so far.
+    /// When it failed.
     pub failed_ms: Option<i64>,
 }
 
-/// A time in which nodes of the network ran different versions.
+/// A period in which nodes ran different versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MixedReport {
-    /// Which.
+    /// The versions.
     pub versions: Vec<String>,
-    /// From when.
+    /// The start time.
     pub from_ms: i64,
-    /// Until when; `None`: to the end of the run.
+    /// The end time; `None` if it lasted to the end of the run.
     pub to_ms: Option<i64>,
 }
 

@@ -2,67 +2,67 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What can be seen of a volume in a container.
+/// The result of probing a volume in one container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeEvidence {
-    /// The component whose container it is.
+    /// The component's name.
     pub component: String,
-    /// What was seen.
+    /// The observed state.
     pub seen: Writable,
 }
 
-/// Whether a volume can be written to.
+/// Whether a volume is writable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writable {
-    /// What the mount says of itself.
+    /// Whether the mount is flagged read-only.
     pub read_only: bool,
-    /// Why no file could be made in it; `None`: one could, and was removed.
+    /// The error from creating a test file; `None` if that succeeded (the file is then removed).
     pub refused: Option<String>,
 }
 
-/// A file of a node as it is.
+/// The size and hash of a node's file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// Its path below the node's first volume.
+    /// The path relative to the node's first volume.
     pub file: String,
-    /// In bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// The SHA-256 of what stands in it, in hex.
+    /// The SHA-256 of the content, in hex.
     pub sha256: String,
 }
 
-/// What is done to a file.
+/// The corruption of one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
-    /// Its path below the node's first volume.
+    /// The path relative to the node's first volume.
     pub file: String,
-    /// What it has to be; nothing is done to it otherwise.
+    /// The expected hash; the file is skipped if it differs.
     pub sha256: String,
-    /// The bytes to turn over.
+    /// The offsets of the bytes to invert.
     pub offsets: Vec<u64>,
 }
 
-/// What is done with the data in a node's first volume.
+/// A snapshot operation on a node's first volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Copying {
-    /// They are copied; an older copy of this name goes.
+pub enum SnapshotOp {
+    /// Saves a snapshot, replacing any older one of the same name.
     Keep {
-        /// Any text.
+        /// The snapshot's name; any text.
         name: String,
     },
-    /// The copy of this name takes their place.
+    /// Replaces the data with a snapshot.
     PutBack {
-        /// As it was kept.
+        /// The snapshot's name.
         name: String,
-        /// Files below the volume that stay what they are, as far as they are there: in them the node remembers what it has signed.
+        /// Files that hold the node's signing state, relative to the volume. They are preserved if they exist.
         signed: Vec<String>,
     },
-    /// One file becomes another.
+    /// Overwrites one file.
     Write {
-        /// Its path below the volume.
+        /// The path relative to the volume.
         file: String,
-        /// What stands in it then.
+        /// The new content.
         text: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Runs side by side: a table of what can be compared, as Markdown for a pull request and as a page.
+//! Compares runs in a table: Markdown for pull requests, or HTML.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -6,28 +6,28 @@ use std::path::Path;
 
 use trialnet_model::verdict::Report;
 
-use super::folder::FolderError;
+use super::describe::format_seconds;
 use super::page;
-use super::summary::place;
-use super::words::tenths;
+use super::run_dir::RunDirError;
+use super::summary::finding_label;
 
-/// What is compared of one run.
+/// The comparable metrics of one run.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Figures {
-    /// What its column is called.
+pub struct RunMetrics {
+    /// The column heading.
     pub name: String,
-    /// The versions that its nodes began with.
+    /// The nodes' initial versions.
     pub versions: BTreeSet<String>,
-    /// Its verdict and all that led to it.
+    /// The run's report.
     pub report: Report,
-    /// From *ready* to the removal: after how many milliseconds blocks came, and how many did; ascending.
-    pub blocks: Vec<(i64, u64)>,
-    /// The longest time without one, in milliseconds, until the next came or to the end; `None` where nothing was observed.
-    pub longest: Option<i64>,
+    /// Histogram of block intervals from *ready* to teardown, as (milliseconds, count) in ascending order.
+    pub block_intervals: Vec<(i64, u64)>,
+    /// The longest time without a block, in milliseconds; `None` if nothing was observed.
+    pub longest_stall: Option<i64>,
 }
 
-/// A longer cell is broken into lines, in bytes.
-const WIDE: usize = 40;
+/// Cells longer than this many bytes wrap.
+const WRAP_WIDTH: usize = 40;
 
 /// A row: its name, and a cell for each run.
 struct Row {
@@ -35,18 +35,18 @@ struct Row {
     cells: Vec<String>,
 }
 
-/// The runs in these folders, each called by the folder's name.
+/// Reads the metrics of each run, named after its directory.
 ///
 /// # Errors
-/// When one is not a run folder that can be read.
-pub fn read(folders: &[impl AsRef<Path>]) -> Result<Vec<Figures>, FolderError> {
-    folders.iter().map(|folder| page::figures(folder.as_ref())).collect()
+/// If a run directory cannot be read.
+pub fn read(dirs: &[impl AsRef<Path>]) -> Result<Vec<RunMetrics>, RunDirError> {
+    dirs.iter().map(|dir| page::read_metrics(dir.as_ref())).collect()
 }
 
-/// The table as Markdown; figures of the second run on are set against the first.
+/// Renders the table as Markdown. Times are compared with those of the first run.
 #[must_use]
-pub fn markdown(runs: &[Figures]) -> String {
-    // Markdown lets markup through.
+pub fn markdown(runs: &[RunMetrics]) -> String {
+    // Markdown passes HTML through, so escape that too.
     let escape = |text: &str| escape(text).replace('|', "\\|").replace('\n', " ");
     let mut text = String::from("| |");
     for run in runs {
@@ -64,11 +64,11 @@ pub fn markdown(runs: &[Figures]) -> String {
     text
 }
 
-/// The table as a page of its own.
+/// Renders the table as a standalone HTML page.
 #[must_use]
-pub fn html(runs: &[Figures]) -> String {
+pub fn html(runs: &[RunMetrics]) -> String {
     let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| -> String {
-        let kind = |cell: &str| if cell.len() > WIDE { " class=\"wide\"" } else { "" };
+        let kind = |cell: &str| if cell.len() > WRAP_WIDTH { " class=\"wide\"" } else { "" };
         cells
             .map(|cell| format!("<{tag}{}>{}</{tag}>", kind(cell), escape(cell)))
             .collect()
@@ -85,12 +85,12 @@ pub fn html(runs: &[Figures]) -> String {
         })
         .collect();
     format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-         <title>runs compared · trialnet</title>\n<style>{}</style>\n</head>\n<body>\n<h1>Runs compared</h1>\n\
-         <p class=\"soft\">Changes are against the first run.</p>\n\
-         <div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n</table></div>\n</body>\n</html>\n",
+        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" \
+         content=\"width=device-width, initial-scale=1\">\n<meta http-equiv=\"Content-Security-Policy\" \
+         content=\"default-src 'none'; style-src 'unsafe-inline'\">\n<title>runs compared · trialnet</title>\n\
+         <style>{}</style>\n</head>\n<body>\n<h1>Runs compared</h1>\n<p class=\"soft\">Changes are against the first \
+         run.</p>\n<div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n\
+         </table></div>\n</body>\n</html>\n",
         include_str!("page/page.css")
     )
 }
@@ -99,30 +99,34 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-fn rows(runs: &[Figures]) -> Vec<Row> {
-    let words = |name: &str, of: &dyn Fn(&Figures) -> String| Row {
+fn rows(runs: &[RunMetrics]) -> Vec<Row> {
+    let text_row = |name: &str, of: &dyn Fn(&RunMetrics) -> String| Row {
         name: name.to_owned(),
         cells: runs.iter().map(of).collect(),
     };
-    let times = |name: String, of: &dyn Fn(&Figures) -> Option<i64>| Row {
+    let times = |name: String, of: &dyn Fn(&RunMetrics) -> Option<i64>| Row {
         name,
-        cells: against_the_first(&runs.iter().map(of).collect::<Vec<_>>()),
+        cells: format_with_change(&runs.iter().map(of).collect::<Vec<_>>()),
     };
     let mut rows = vec![
-        words("verdict", &|run| run.report.verdict.to_string()),
-        words("scenario", &|run| run.report.scenario.clone()),
-        words("backend", &|run| page::word(&run.report.backend)),
-        words("seed", &|run| run.report.seed.to_string()),
-        words("versions", &|run| {
+        text_row("verdict", &|run| run.report.verdict.to_string()),
+        text_row("scenario", &|run| run.report.scenario.clone()),
+        text_row("backend", &|run| page::serialized_name(&run.report.backend)),
+        text_row("seed", &|run| run.report.seed.to_string()),
+        text_row("versions", &|run| {
             run.versions.iter().cloned().collect::<Vec<_>>().join(", ")
         }),
-        words("blocks", &|run| number(&run.blocks).to_string()),
-        times("time between blocks, median".into(), &|run| quantile(&run.blocks, 50)),
-        times("time between blocks, p95".into(), &|run| quantile(&run.blocks, 95)),
-        times("longest time without a block".into(), &|run| run.longest),
+        text_row("blocks", &|run| total_count(&run.block_intervals).to_string()),
+        times("time between blocks, median".into(), &|run| {
+            percentile(&run.block_intervals, 50)
+        }),
+        times("time between blocks, p95".into(), &|run| {
+            percentile(&run.block_intervals, 95)
+        }),
+        times("longest time without a block".into(), &|run| run.longest_stall),
     ];
     let mut faults: Vec<(&str, &str)> = Vec::new();
-    // The batches of upgrades are no faults to those who compare.
+    // Upgrade batches are modeled as faults, but are not compared.
     let all = runs.iter().flat_map(|run| &run.report.faults);
     for fault in all.filter(|fault| fault.kind != "upgrade") {
         if !faults.iter().any(|(id, _)| *id == fault.id) {
@@ -135,60 +139,60 @@ fn rows(runs: &[Figures]) -> Vec<Row> {
             i64::try_from(fault.recovery_ms?).ok()
         }));
     }
-    rows.push(words("findings", &|run| {
-        let findings: Vec<String> = run.report.findings.iter().map(place).collect();
+    rows.push(text_row("findings", &|run| {
+        let findings: Vec<String> = run.report.findings.iter().map(finding_label).collect();
         if findings.is_empty() {
             "none".into()
         } else {
             findings.join("; ")
         }
     }));
-    rows.push(words("heights compared", &|run| {
+    rows.push(text_row("heights compared", &|run| {
         let coverage = run.report.coverage;
         format!("{} of {}", coverage.compared, coverage.of)
     }));
     rows
 }
 
-/// Times in words, from the second on with the change against the first.
-fn against_the_first(times: &[Option<i64>]) -> Vec<String> {
+/// Formats times, each after the first with its change relative to the first.
+fn format_with_change(times: &[Option<i64>]) -> Vec<String> {
     let first = times.first().copied().flatten().filter(|first| *first > 0);
     let cell = |(at, time): (usize, &Option<i64>)| {
         let Some(time) = *time else { return "–".to_owned() };
-        let words = self::time(time);
+        let text = self::format_duration(time);
         match first.filter(|_| at > 0) {
-            // Rounded to whole per cent, half away from zero.
+            // Round to a whole percent, half away from zero.
             Some(first) => {
                 let change = (200 * (time - first) + first * (time - first).signum()) / (2 * first);
                 match change {
-                    0 => format!("{words} (±0 %)"),
-                    change => format!("{words} ({change:+} %)"),
+                    0 => format!("{text} (±0 %)"),
+                    change => format!("{text} ({change:+} %)"),
                 }
             }
-            None => words,
+            None => text,
         }
     };
     times.iter().enumerate().map(cell).collect()
 }
 
-/// A time in words: `212 ms`, `1.9s`.
-pub(super) fn time(ms: i64) -> String {
+/// Formats a duration: `212 ms`, `1.9s`.
+pub(super) fn format_duration(ms: i64) -> String {
     if ms < 1000 {
         format!("{ms} ms")
     } else {
-        tenths(ms.unsigned_abs())
+        format_seconds(ms.unsigned_abs())
     }
 }
 
-/// How many there are of all times.
-fn number(times: &[(i64, u64)]) -> u64 {
+/// Returns the total count of a histogram.
+fn total_count(times: &[(i64, u64)]) -> u64 {
     times.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
 }
 
-/// Of ascending times, each with how often it came, that below which so many of a hundred are.
-pub(super) fn quantile(sorted: &[(i64, u64)], share: u64) -> Option<i64> {
-    let all = number(sorted);
-    let mut left = (all / 100 * share + all % 100 * share / 100).min(all.checked_sub(1)?);
+/// Returns the percentile `share` (0 to 100) of a sorted (value, count) histogram; `None` if it is empty.
+pub(super) fn percentile(sorted: &[(i64, u64)], percent: u64) -> Option<i64> {
+    let all = total_count(sorted);
+    let mut left = (all / 100 * percent + all % 100 * percent / 100).min(all.checked_sub(1)?);
     let found = sorted.iter().find(|(_, count)| match left.checked_sub(*count) {
         Some(rest) => {
             left = rest;
@@ -204,13 +208,13 @@ mod tests {
     use super::super::sample;
     use super::*;
 
-    fn runs() -> Vec<Figures> {
-        let run = |name: &str, report: Report, blocks: &[i64], longest: i64| Figures {
+    fn runs() -> Vec<RunMetrics> {
+        let run = |name: &str, report: Report, blocks: &[i64], longest: i64| RunMetrics {
             name: name.into(),
             versions: ["0.38.17".to_owned()].into(),
             report,
-            blocks: blocks.iter().map(|time| (*time, 1)).collect(),
-            longest: Some(longest),
+            block_intervals: blocks.iter().map(|time| (*time, 1)).collect(),
+            longest_stall: Some(longest),
         };
         vec![
             run("before", sample::passed(), &[100, 100, 200, 400], 400),
@@ -219,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn side_by_side() {
+    fn renders_markdown_comparison() {
         insta::assert_snapshot!("compared", markdown(&runs()));
     }
 
     #[test]
-    fn names_stay_text() {
+    fn html_escapes_names() {
         let page = html(&runs());
         assert!(
             page.contains("<th>after|&lt;b&gt;</th>") && !page.contains("<b>"),
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn changes() {
+    fn computes_changes_and_percentiles() {
         let times = [Some(200), Some(250), Some(100), Some(201), None, Some(2_500)];
         let cells = [
             "200 ms",
@@ -244,14 +248,14 @@ mod tests {
             "–",
             "2.5s (+1150 %)",
         ];
-        assert_eq!(against_the_first(&times), cells);
-        assert_eq!(against_the_first(&[None, Some(5)]), ["–", "5 ms"]);
-        assert_eq!(quantile(&[], 50), None);
-        assert_eq!(quantile(&[(1, 1), (2, 1), (3, 1), (4, 1)], 50), Some(3));
+        assert_eq!(format_with_change(&times), cells);
+        assert_eq!(format_with_change(&[None, Some(5)]), ["–", "5 ms"]);
+        assert_eq!(percentile(&[], 50), None);
+        assert_eq!(percentile(&[(1, 1), (2, 1), (3, 1), (4, 1)], 50), Some(3));
         assert_eq!(
-            [0, 50, 95, 100].map(|share| quantile(&[(1, 2), (9, 30)], share)),
+            [0, 50, 95, 100].map(|share| percentile(&[(1, 2), (9, 30)], share)),
             [Some(1), Some(9), Some(9), Some(9)]
         );
-        assert_eq!(quantile(&[(1, u64::MAX), (9, u64::MAX)], 99), Some(1));
+        assert_eq!(percentile(&[(1, u64::MAX), (9, u64::MAX)], 99), Some(1));
     }
 }

@@ -1,4 +1,4 @@
-//! What a node logged around a moment, for a look: lines with a time of their own in the window, else the last lines.
+//! Log excerpts for reports: the lines timestamped near a given time, or else the last lines.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -7,48 +7,48 @@ use std::time::UNIX_EPOCH;
 use fs_err as fs;
 use serde::Serialize;
 
-use super::folder::{LOGS, log_tails};
-use super::words::clean;
+use super::describe::strip_controls;
+use super::run_dir::{LOGS, log_tails};
 
-/// So long before and after the moment, in milliseconds.
+/// The window before and after the given time, in milliseconds.
 const BEFORE: i64 = 3000;
 const AFTER: i64 = 2000;
-/// By these words a line complains, in the dialects of the programs that we know.
-const COMPLAINTS: [&str; 7] = ["E[", "panic", "ERR", "error", "CRIT", "FAILURE", "fatal"];
-/// Of a long log only so many bytes from its end are looked at.
-const BYTES: u64 = 16 * 1024 * 1024;
-/// A line's time stands in its first so many bytes.
-const HEAD: usize = 64;
-/// A longer line is cut, in characters.
+/// Substrings that mark an error line in the log formats of the supported chains.
+const ERROR_MARKERS: [&str; 7] = ["E[", "panic", "ERR", "error", "CRIT", "FAILURE", "fatal"];
+/// Maximum number of bytes read from the end of a log.
+const MAX_BYTES: u64 = 16 * 1024 * 1024;
+/// Number of bytes at the start of a line that are searched for a timestamp.
+const TIMESTAMP_BYTES: usize = 64;
+/// Maximum line length, in characters.
 const WIDTH: usize = 400;
 
 /// Lines of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Excerpt {
-    /// The file, below the run folder.
+    /// The file, relative to the run directory.
     pub file: String,
-    /// Whether they are from around the moment; else they are the last of the file, since its lines tell no time.
+    /// Whether the lines were selected by timestamp. If not, they are the last lines of the file.
     pub timed: bool,
     /// The lines, without control characters.
     pub lines: Vec<String>,
 }
 
-/// What the components of a node logged around `wall` (Unix time in milliseconds), at most so many lines each: first those that complain, then those nearest to
-/// the moment. What cannot be read is left out.
+/// Returns up to `most` lines per component that a node logged around `wall` (Unix time in milliseconds). Prefers error
+/// lines, then the lines closest in time. Skips unreadable logs.
 #[must_use]
-pub fn around(folder: &Path, node: &str, wall: i64, most: usize) -> Vec<Excerpt> {
-    let tails = log_tails(folder, node, most);
+pub fn around(run_dir: &Path, node: &str, wall: i64, max_lines: usize) -> Vec<Excerpt> {
+    let tails = log_tails(run_dir, node, max_lines);
     tails
         .into_iter()
         .map(|tail| {
-            let timed = window(&tail.path, wall, most).unwrap_or_default();
+            let timed = lines_in_window(&tail.path, wall, max_lines).unwrap_or_default();
             let (timed, lines) = if timed.is_empty() {
                 (false, tail.lines)
             } else {
                 (true, timed)
             };
             Excerpt {
-                file: named(&tail.path),
+                file: relative_log_path(&tail.path),
                 timed,
                 lines: lines
                     .into_iter()
@@ -60,41 +60,41 @@ pub fn around(folder: &Path, node: &str, wall: i64, most: usize) -> Vec<Excerpt>
         .collect()
 }
 
-fn named(path: &Path) -> String {
+fn relative_log_path(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default();
     PathBuf::from(LOGS).join(name).display().to_string()
 }
 
-/// The lines with a time in the window. A line without one belongs to the line before it.
-fn window(path: &Path, wall: i64, most: usize) -> std::io::Result<Vec<String>> {
+/// Returns the lines timestamped within the window. A line without a timestamp inherits that of the previous line.
+fn lines_in_window(path: &Path, wall: i64, max_lines: usize) -> std::io::Result<Vec<String>> {
     let mut file = fs::File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(BYTES)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(MAX_BYTES)))?;
     let mut bytes = Vec::new();
-    file.take(BYTES).read_to_end(&mut bytes)?;
+    file.take(MAX_BYTES).read_to_end(&mut bytes)?;
     let mut lines: Vec<(i64, String)> = Vec::new();
     let mut now = None;
     for line in bytes.split(|byte| *byte == b'\n') {
         let text = String::from_utf8_lossy(line);
-        if let Some(time) = time_of(&text) {
+        if let Some(time) = parse_timestamp(&text) {
             now = Some(time).filter(|time| (wall - BEFORE..=wall + AFTER).contains(time));
         }
         if let Some(time) = now.filter(|_| !text.trim().is_empty()) {
-            lines.push((time, clean(&text)));
+            lines.push((time, strip_controls(&text)));
         }
     }
-    let complains = |text: &str| COMPLAINTS.iter().any(|word| text.contains(word));
+    let is_error = |text: &str| ERROR_MARKERS.iter().any(|word| text.contains(word));
     let mut order: Vec<usize> = (0..lines.len()).collect();
-    order.sort_by_key(|at| (!complains(&lines[*at].1), (lines[*at].0 - wall).abs()));
-    order.truncate(most);
+    order.sort_by_key(|at| (!is_error(&lines[*at].1), (lines[*at].0 - wall).abs()));
+    order.truncate(max_lines);
     order.sort_unstable();
     Ok(order.into_iter().map(|at| lines[at].1.clone()).collect())
 }
 
-/// The time in a line: `2026-11-22T16:55:03.424Z`, also with a blank or a bar between (CometBFT: `I[2026-11-22|16:55:03.424]`), taken as UTC, as Unix time in
-/// milliseconds. A time of day without a date is none.
-fn time_of(line: &str) -> Option<i64> {
-    let head: Vec<u8> = line.bytes().take(HEAD).collect();
+/// Parses a line's timestamp as UTC and returns Unix time in milliseconds. Accepts `2026-11-22T16:55:03.424Z`, also
+/// with a space or `|` for the `T` (CometBFT: `I[2026-11-22|16:55:03.424]`). A time without a date gives `None`.
+fn parse_timestamp(line: &str) -> Option<i64> {
+    let head: Vec<u8> = line.bytes().take(TIMESTAMP_BYTES).collect();
     let shape = |at: usize| {
         let text = head.get(at..at + 19)?;
         let fits = text
@@ -131,45 +131,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_lines() {
+    fn parses_timestamps() {
         let moment = 1_795_366_503_424;
         for line in [
             "I[2026-11-22|16:55:03.424] service start module=proxy",
             "2026-11-22T16:55:03.424123Z  INFO something",
             "2026-11-22 16:55:03,424 WARN",
         ] {
-            assert_eq!(time_of(line), Some(moment), "{line}");
+            assert_eq!(parse_timestamp(line), Some(moment), "{line}");
         }
-        assert_eq!(time_of("2026-11-22T16:55:03Z x"), Some(moment - 424));
+        assert_eq!(parse_timestamp("2026-11-22T16:55:03Z x"), Some(moment - 424));
         for line in ["", "16:55:03.424 x", "2026-13-22T16:55:03Z", "  at 0x2026-11"] {
-            assert_eq!(time_of(line), None, "{line}");
+            assert_eq!(parse_timestamp(line), None, "{line}");
         }
     }
 
     #[test]
-    fn a_complaint_is_not_lost_among_others() {
-        let folder = tempfile::tempdir().unwrap();
-        let logs = folder.path().join(LOGS);
+    fn error_lines_take_priority() {
+        let run_dir = tempfile::tempdir().unwrap();
+        let logs = run_dir.path().join(LOGS);
         std::fs::create_dir(&logs).unwrap();
         let panic = "E[2026-11-22|16:55:09.100] panic: no\n  at main\n".to_owned();
         let rest = (0..40).map(|number| format!("I[2026-11-22|16:55:11.{:03}] line {number}.\n", number * 10));
         let text: String = std::iter::once(panic).chain(rest).collect();
         std::fs::write(logs.join("a.core.log"), text).unwrap();
-        let seen = around(folder.path(), "a", 1_795_366_511_000, 14);
-        assert_eq!(seen[0].lines.len(), 14);
-        assert!(seen[0].lines[0].contains("panic: no"), "{seen:?}");
+        let excerpts = around(run_dir.path(), "a", 1_795_366_511_000, 14);
+        assert_eq!(excerpts[0].lines.len(), 14);
+        assert!(excerpts[0].lines[0].contains("panic: no"), "{excerpts:?}");
         assert!(
-            seen[0].lines[1].ends_with("line 0.") && seen[0].lines[13].ends_with("line 12."),
-            "{seen:?}"
+            excerpts[0].lines[1].ends_with("line 0.") && excerpts[0].lines[13].ends_with("line 12."),
+            "{excerpts:?}"
         );
     }
 
     #[test]
-    fn lines_around_a_moment_or_the_last() {
-        let folder = tempfile::tempdir().unwrap();
-        let logs = folder.path().join(LOGS);
+    fn selects_by_time_or_falls_back_to_tail() {
+        let run_dir = tempfile::tempdir().unwrap();
+        let logs = run_dir.path().join(LOGS);
         std::fs::create_dir(&logs).unwrap();
-        let line = |second: u32, words: &str| format!("I[2026-11-22|16:55:{second:02}.000] {words}\n");
+        let line = |second: u32, message: &str| format!("I[2026-11-22|16:55:{second:02}.000] {message}\n");
         let text = [
             line(1, "early"),
             line(10, "before"),
@@ -180,19 +180,22 @@ mod tests {
         std::fs::write(logs.join("a.core.log"), text.concat()).unwrap();
         std::fs::write(logs.join("a.app.log"), "without a time\n").unwrap();
         std::fs::write(logs.join("b.core.log"), line(10, "another node")).unwrap();
-        let seen = around(folder.path(), "a", 1_795_366_511_000, 14);
-        assert_eq!(seen.len(), 2);
-        assert_eq!((seen[0].file.as_str(), seen[0].timed), ("logs/a.app.log", false));
-        assert_eq!(seen[0].lines, ["without a time"]);
-        assert!(seen[1].timed);
-        let words = seen[1].lines.join("\n");
+        let excerpts = around(run_dir.path(), "a", 1_795_366_511_000, 14);
+        assert_eq!(excerpts.len(), 2);
+        assert_eq!(
+            (excerpts[0].file.as_str(), excerpts[0].timed),
+            ("logs/a.app.log", false)
+        );
+        assert_eq!(excerpts[0].lines, ["without a time"]);
+        assert!(excerpts[1].timed);
+        let message = excerpts[1].lines.join("\n");
         assert!(
-            words.contains("before") && words.contains("panic") && words.contains("after"),
-            "{words}"
+            message.contains("before") && message.contains("panic") && message.contains("after"),
+            "{message}"
         );
         assert!(
-            !words.contains("early") && !words.contains("late") && !words.contains("another"),
-            "{words}"
+            !message.contains("early") && !message.contains("late") && !message.contains("another"),
+            "{message}"
         );
     }
 }

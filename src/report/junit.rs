@@ -1,7 +1,8 @@
-//! JUnit XML for CI services: a suite for each scenario, a case for each step and for each class of invariants.
+//! JUnit XML for CI services: one suite per scenario, one case per step and per class of invariants.
 //!
-//! What the chain did wrong is a *failure*; what kept us from judging it (infrastructure, an interruption, missing evidence) is an
-//! *error*. The type is the finding's code, the message carries the evidence. A run that did not pass never gives a green suite.
+//! Incorrect chain behavior is a *failure*. Anything that prevented a verdict (infrastructure, an interruption, missing
+//! evidence) is an *error*. The type is the finding's code, and the message carries the evidence. A run that did not
+//! pass never produces a passing suite.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,16 +10,16 @@ use std::time::Duration;
 use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, TestCaseStatus, TestSuite};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
 
-use super::summary::{fault_names, place};
-use super::words::{clean, from_ready, invariant, step_end};
+use super::describe::{from_ready, invariant_keyword, step_result, strip_controls};
+use super::summary::{fault_names, finding_label};
 
-/// A case describes at most so many findings.
-const FINDINGS: usize = 20;
+/// Maximum number of findings described in one case.
+const MAX_FINDINGS: usize = 20;
 
-/// The report of one or several runs as XML.
+/// Renders the reports of one or more runs as XML.
 ///
 /// # Errors
-/// When the XML writer fails.
+/// If the XML writer fails.
 pub fn xml(reports: &[&Report]) -> Result<String, SerializeError> {
     let mut document = Document::new("trialnet");
     for report in reports {
@@ -27,12 +28,12 @@ pub fn xml(reports: &[&Report]) -> Result<String, SerializeError> {
     document.to_string()
 }
 
-/// What a case is about when it is not a step.
+/// The subject of a test case that is not a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Safety,
     Liveness,
-    /// Expectations that belong to no step of the report; only there when there are findings.
+    /// Expectations that belong to no step; included only if there are findings.
     Expectations,
     Evidence,
     Infrastructure,
@@ -106,8 +107,12 @@ fn suite(report: &Report) -> TestSuite {
     }
     for off in &report.off {
         let mut skipped = TestCaseStatus::skipped();
-        skipped.set_message("not judged: switched off by the file, or not told by the chain");
-        suite.add_test_case(case(report, &format!("invariants: {}", invariant(*off)), skipped));
+        skipped.set_message("not checked: disabled in the scenario, or the chain does not report the data");
+        suite.add_test_case(case(
+            report,
+            &format!("invariants: {}", invariant_keyword(*off)),
+            skipped,
+        ));
     }
     if report.verdict != Verdict::Passed && suite.failures + suite.errors == 0 {
         let mut status = TestCaseStatus::non_success(kind(report.verdict));
@@ -122,17 +127,17 @@ fn suite(report: &Report) -> TestSuite {
 fn step_case(report: &Report, step: &StepReport, findings: &[&Finding]) -> TestCase {
     let status = status(report, findings).unwrap_or_else(|| match step.state {
         StepEnd::Ok => TestCaseStatus::success(),
-        StepEnd::Failed => unexplained(NonSuccessKind::Failure, "step failed", &step.seen),
-        StepEnd::Inconclusive => unexplained(NonSuccessKind::Error, step_end(step), &step.seen),
+        StepEnd::Failed => status_without_finding(NonSuccessKind::Failure, "step failed", &step.seen),
+        StepEnd::Inconclusive => status_without_finding(NonSuccessKind::Error, step_result(step), &step.seen),
         StepEnd::NotReached => {
             let mut skipped = TestCaseStatus::skipped();
-            skipped.set_message(step_end(step));
+            skipped.set_message(step_result(step));
             skipped
         }
     });
     let mut case = case(
         report,
-        &format!("step {}: {}", step.index + 1, clean(&step.title)),
+        &format!("step {}: {}", step.index + 1, strip_controls(&step.title)),
         status,
     );
     if let (Some(began), Some(ended)) = (step.began_ms, step.ended_ms) {
@@ -141,9 +146,9 @@ fn step_case(report: &Report, step: &StepReport, findings: &[&Finding]) -> TestC
     case
 }
 
-fn unexplained(kind: NonSuccessKind, ty: &str, seen: &str) -> TestCaseStatus {
+fn status_without_finding(kind: NonSuccessKind, ty: &str, observed: &str) -> TestCaseStatus {
     let mut status = TestCaseStatus::non_success(kind);
-    status.set_type(ty).set_message(clean(seen));
+    status.set_type(ty).set_message(strip_controls(observed));
     status
 }
 
@@ -153,23 +158,24 @@ fn case(report: &Report, name: &str, status: TestCaseStatus) -> TestCase {
     case
 }
 
-/// The status that these findings give, the first (worst) one giving kind, type and message.
+/// Returns the status for these findings; `None` if there are none. The most severe one sets the kind, type and
+/// message.
 fn status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
     let first = findings.iter().min_by_key(|finding| finding.class)?;
     let mut status = TestCaseStatus::non_success(kind(first.class));
     let message = format!(
-        "{}: expected {}; seen {}",
-        place(first),
-        clean(&first.expected),
-        clean(&first.seen)
+        "{}: expected: {}; observed: {}",
+        finding_label(first),
+        strip_controls(&first.expected),
+        strip_controls(&first.seen)
     );
     let mut parts: Vec<String> = findings
         .iter()
-        .take(FINDINGS)
+        .take(MAX_FINDINGS)
         .map(|finding| evidence(report, finding))
         .collect();
-    if findings.len() > FINDINGS {
-        parts.push(format!("and {} more", findings.len() - FINDINGS));
+    if findings.len() > MAX_FINDINGS {
+        parts.push(format!("and {} more", findings.len() - MAX_FINDINGS));
     }
     status
         .set_type(first.code.as_str())
@@ -180,8 +186,8 @@ fn status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
 
 fn evidence(report: &Report, finding: &Finding) -> String {
     format!(
-        "{} ({})\nexpected  {}\nseen      {}\nsince     {}\nfaults    {}",
-        place(finding),
+        "{} ({})\nexpected  {}\nobserved  {}\nsince     {}\nfaults    {}",
+        finding_label(finding),
         finding.class,
         finding.expected,
         finding.seen,
@@ -205,14 +211,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_of_each_kind() {
+    fn renders_every_verdict() {
         let reports = sample::every_verdict();
         let reports: Vec<&Report> = reports.iter().collect();
         insta::assert_snapshot!(xml(&reports).unwrap());
     }
 
     #[test]
-    fn a_run_that_did_not_pass_is_never_green() {
+    fn non_passing_run_never_gives_passing_suite() {
         let mut report = sample::passed();
         report.verdict = Verdict::Inconclusive;
         let suite = suite(&report);
@@ -221,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chains_faults_are_failures_and_all_others_errors() {
+    fn chain_violations_are_failures_and_others_errors() {
         for report in sample::every_verdict() {
             let suite = suite(&report);
             let counts = (suite.failures > 0, suite.errors > 0);

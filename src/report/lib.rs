@@ -1,52 +1,53 @@
-//! Consumers of a run's records: terminal, plain lines, run folder, JUnit, the page.
+//! Reporters for a run's records: terminal, plain text, run directory, JUnit and HTML.
 //!
-//! Everything here is made from one stream of [`Event`]s and can be tested by feeding events. Nothing here judges.
+//! All of them consume one stream of [`Event`]s and can be tested by feeding events. None of them decides the verdict.
 
 pub mod compare;
+pub mod describe;
 pub mod excerpt;
-pub mod folder;
+pub mod heal_socket;
 pub mod junit;
 mod lines;
 pub mod live;
-pub mod orders;
 pub mod page;
 pub mod repeated;
+pub mod run_dir;
 pub mod summary;
 pub mod terminal;
 pub mod ui;
 pub mod view;
-pub mod words;
 
 #[cfg(any(test, feature = "test-support"))]
 #[doc(hidden)]
 pub mod sample;
 
-use folder::{Folder, FolderError};
+use run_dir::{RunDir, RunDirError};
 use terminal::Terminal;
 use trialnet_model::record::Event;
 
 /// All reporters of one run.
 #[derive(Debug)]
 pub struct Reporters {
-    /// The run folder.
-    pub folder: Option<Folder>,
-    /// The terminal, or plain lines.
+    /// The run directory.
+    pub run_dir: Option<RunDir>,
+    /// Terminal or plain-text output.
     pub terminal: Option<Terminal>,
 }
 
 impl Reporters {
-    /// Gives an event to every reporter, to the run folder first: what the user sees is already kept.
+    /// Passes an event to every reporter. The run directory comes first, so that everything displayed is already
+    /// stored.
     ///
     /// # Errors
-    /// When the run folder cannot be written; the terminal was served all the same.
-    pub fn event(&mut self, event: &Event) -> Result<(), FolderError> {
-        let kept = match &mut self.folder {
+    /// If the run directory cannot be written. The terminal still receives the event.
+    pub fn event(&mut self, event: &Event) -> Result<(), RunDirError> {
+        let stored = match &mut self.run_dir {
             Some(folder) => folder.event(event),
             None => Ok(()),
         };
         if let Some(terminal) = &mut self.terminal {
             terminal.event(event);
         }
-        kept
+        stored
     }
 }

@@ -1,21 +1,21 @@
-//! The whole lines of a file that may still be written.
+//! Reads complete lines from a file that may still be growing.
 
 use std::io::{Error, ErrorKind, Read, Result};
 
 use fs_err as fs;
 
-/// Read at once, in bytes. Text is looked through for what is none once for each piece, which costs far less than for each word of it.
-const PIECE: u64 = 1024 * 1024;
-/// No line is longer than this, in bytes.
-const LONGEST: usize = 16 * 1024 * 1024;
+/// Bytes per read. Validating UTF-8 once per chunk is much cheaper than once per JSON string.
+const CHUNK_BYTES: u64 = 1024 * 1024;
+/// Maximum line length, in bytes.
+const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Lines {
     file: fs::File,
-    /// Whole lines, and how much of them was given out.
+    /// Buffered complete lines; the next field is the number of bytes already returned.
     text: String,
-    given: usize,
-    /// What was read after them.
+    consumed: usize,
+    /// Bytes read after the buffered lines.
     rest: Vec<u8>,
 }
 
@@ -24,7 +24,7 @@ impl Lines {
         Self {
             file,
             text: String::new(),
-            given: 0,
+            consumed: 0,
             rest: Vec::new(),
         }
     }
@@ -33,37 +33,37 @@ impl Lines {
         &self.file
     }
 
-    /// The next whole line with its end; `None`: there is no more yet.
+    /// Returns the next complete line, including its newline; `None` if there is none yet.
     ///
     /// # Errors
-    /// When it cannot be read; of kind [`ErrorKind::InvalidData`] where it is no text, or far too long.
+    /// If reading fails; [`ErrorKind::InvalidData`] if the line is not UTF-8 or is too long.
     pub(super) fn next(&mut self) -> Result<Option<&str>> {
-        if self.given == self.text.len() && !self.fill()? {
+        if self.consumed == self.text.len() && !self.fill()? {
             return Ok(None);
         }
-        let left = &self.text[self.given..];
+        let left = &self.text[self.consumed..];
         let line = &left[..left.find('\n').map_or(left.len(), |end| end + 1)];
-        self.given += line.len();
+        self.consumed += line.len();
         Ok(Some(line))
     }
 
-    /// What stands after the last whole line; empty if nothing does.
-    pub(super) fn rest(&mut self) -> Vec<u8> {
+    /// Takes the bytes after the last complete line, if any.
+    pub(super) fn take_remainder(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.rest)
     }
 
-    /// Whether there are more whole lines.
+    /// Buffers more complete lines, and returns whether there were any.
     fn fill(&mut self) -> Result<bool> {
-        let mut looked = 0;
+        let mut scanned = 0;
         let end = loop {
-            if let Some(end) = self.rest[looked..].iter().rposition(|byte| *byte == b'\n') {
-                break looked + end + 1;
+            if let Some(end) = self.rest[scanned..].iter().rposition(|byte| *byte == b'\n') {
+                break scanned + end + 1;
             }
-            looked = self.rest.len();
-            if looked > LONGEST {
-                return Err(Error::new(ErrorKind::InvalidData, "a line without an end"));
+            scanned = self.rest.len();
+            if scanned > MAX_LINE_BYTES {
+                return Err(Error::new(ErrorKind::InvalidData, "line too long"));
             }
-            if (&mut self.file).take(PIECE).read_to_end(&mut self.rest)? == 0 {
+            if (&mut self.file).take(CHUNK_BYTES).read_to_end(&mut self.rest)? == 0 {
                 return Ok(false);
             }
         };
@@ -75,13 +75,13 @@ impl Lines {
                 (&text[..text.rfind('\n').map_or(0, |end| end + 1)], Some(error))
             }
         };
-        // Lines before a bad one are good: it is told when its turn comes.
+        // Return the valid lines first; the invalid one is reported when it is reached.
         if let Some(error) = error.filter(|_| text.is_empty()) {
             return Err(Error::new(ErrorKind::InvalidData, error));
         }
         self.text.clear();
         self.text.push_str(text);
-        self.given = 0;
+        self.consumed = 0;
         let read = text.len();
         self.rest.drain(..read);
         Ok(true)

@@ -1,7 +1,7 @@
-//! The page of a run that goes on: served at an address of this machine, and told what changes.
+//! The live report: serves the HTML report of a run in progress on localhost, and streams updates to it.
 //!
-//! It is made from the run folder as it grows, so it does not matter whose process runs. Each who looks gets all of the data at first, then what changes in them.
-//! Whoever does not know the address with its token gets nothing.
+//! It follows the run directory, so the run can belong to any process. Each client receives the full data first, then
+//! diffs. Access requires the random token in the URL.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,89 +22,89 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::folder::{self, FolderError, Records};
-use super::page::gather::{Gather, Life};
+use super::page::collector::{Collector, RunProgress};
 use super::page::html;
-use crate::orders;
+use super::run_dir::{self, Records, RunDirError};
+use crate::heal_socket;
 
-/// How often it is looked for what is new.
-const LOOK: Duration = Duration::from_millis(500);
-/// How long those who look have to take the end in.
-const LEAVE: Duration = Duration::from_secs(2);
+/// Interval between polls for new records.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time that clients get to receive the final update.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the page cannot be served.
+/// An error while serving the live report.
 #[derive(Debug, thiserror::Error)]
 pub enum LiveError {
-    /// The run folder cannot be read.
+    /// The run directory cannot be read.
     #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// Nobody can listen there.
-    #[error("serve the page at port {port}")]
+    RunDir(#[from] RunDirError),
+    /// The port cannot be bound.
+    #[error("cannot listen on port {port}")]
     Listen {
-        /// The port that was asked for.
+        /// The requested port.
         port: u16,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
 }
 
 impl LiveError {
-    /// The way out.
+    /// Returns the remedy.
     #[must_use]
     pub fn help(&self) -> &'static str {
         match self {
-            Self::Folder(error) => error.help(),
-            Self::Listen { .. } => "name another port, or none for any that is free",
+            Self::RunDir(error) => error.help(),
+            Self::Listen { .. } => "choose another port, or omit it to use any free port",
         }
     }
 }
 
-/// The served page; dropping it ends that.
+/// A running live report server. Dropping it stops the server.
 #[derive(Debug)]
-pub struct Live {
-    /// Its address, the token included.
+pub struct LiveServer {
+    /// The URL, including the token.
     pub url: String,
-    following: AbortOnDropHandle<Result<(), FolderError>>,
+    following: AbortOnDropHandle<Result<(), RunDirError>>,
     serving: AbortOnDropHandle<()>,
-    leave: CancellationToken,
+    shutdown: CancellationToken,
 }
 
-/// Serves the page of the run in `folder`, which may still be going on, at a port of this machine; 0 is any that is free.
+/// Serves the report of the run in `folder`, which may be in progress, on a localhost port (0: any free port).
 ///
 /// # Errors
-/// When it is not a run folder that can be read, or the port is taken.
-pub async fn serve(folder: &Path, port: u16) -> Result<Live, LiveError> {
+/// If the run directory cannot be read, or the port is in use.
+pub async fn serve(folder: &Path, port: u16) -> Result<LiveServer, LiveError> {
     let mut follower = Follower::new(folder)?;
-    let (tell, seen) = watch::channel(Arc::new(follower.look()?));
+    let (sender, snapshot) = watch::channel(Arc::new(follower.poll()?));
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let bound = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
     let (address, listener) = bound.map_err(|source| LiveError::Listen { port, source })?;
     let token = format!("{:032x}", rand::random::<u128>());
-    let (leave, router) = (CancellationToken::new(), router(&token, seen));
-    let serving = listen(listener, router).with_graceful_shutdown(leave.clone().cancelled_owned());
+    let (shutdown, router) = (CancellationToken::new(), router(&token, snapshot));
+    let serving = listen(listener, router).with_graceful_shutdown(shutdown.clone().cancelled_owned());
     let serving = tokio::spawn(async move {
         if let Err(error) = serving.await {
-            tracing::warn!("the page is not served any more: {error}");
+            tracing::warn!("the live report server stopped: {error}");
         }
     });
-    Ok(Live {
+    Ok(LiveServer {
         url: url(address, &token),
-        following: AbortOnDropHandle::new(tokio::spawn(follow(follower, tell))),
+        following: AbortOnDropHandle::new(tokio::spawn(follow(follower, sender))),
         serving: AbortOnDropHandle::new(serving),
-        leave,
+        shutdown,
     })
 }
 
-impl Live {
-    /// Waits until the run is over, and everybody who looks has been told.
+impl LiveServer {
+    /// Waits until the run has ended and all clients are notified.
     ///
     /// # Errors
-    /// When the run folder could not be read to its end.
-    pub async fn finished(self) -> Result<(), FolderError> {
+    /// If the run directory could not be read to the end.
+    pub async fn finished(self) -> Result<(), RunDirError> {
         let followed = self.following.await;
-        self.leave.cancel();
-        // Who is gone does not hold the end up.
-        drop(tokio::time::timeout(LEAVE, self.serving).await);
+        self.shutdown.cancel();
+        // An unresponsive client must not delay shutdown.
+        drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, self.serving).await);
         followed.unwrap_or_else(|panic| Err(std::io::Error::other(panic).into()))
     }
 }
@@ -113,141 +113,142 @@ fn url(address: SocketAddr, token: &str) -> String {
     format!("http://{address}/{token}/")
 }
 
-/// The data of the page at a moment.
+/// The report data at one point in time.
 #[derive(Debug)]
-struct Seen {
+struct Snapshot {
     data: Value,
     scenario: String,
-    /// The run's id, once it has one.
+    /// The run ID, once known.
     run: Option<String>,
-    /// Nothing comes after this.
-    last: bool,
+    /// Whether this is the final snapshot.
+    is_final: bool,
 }
 
-/// Reads what a run writes.
+/// Follows the records of a run.
 struct Follower {
-    folder: PathBuf,
+    run_dir: PathBuf,
     records: Records,
-    gather: Gather,
+    collector: Collector,
 }
 
 impl Follower {
-    fn new(folder: &Path) -> Result<Self, FolderError> {
-        let (plan, records) = folder::read(folder)?;
+    fn new(folder: &Path) -> Result<Self, RunDirError> {
+        let (plan, records) = run_dir::read(folder)?;
         Ok(Self {
-            folder: folder.to_owned(),
+            run_dir: folder.to_owned(),
             records,
-            gather: Gather::new(plan),
+            collector: Collector::new(plan),
         })
     }
 
-    /// Takes in what is new.
-    fn look(&mut self) -> Result<Seen, FolderError> {
-        // In this order: what nobody writes any more is as it stays.
-        let life = match (self.records.are_written(), folder::verdict(&self.folder)?) {
-            (_, Some(_)) => Life::Whole,
-            (true, None) => Life::Live,
-            (false, None) => Life::CutOff,
+    /// Reads the new records and returns a snapshot.
+    fn poll(&mut self) -> Result<Snapshot, RunDirError> {
+        // Check the lock first: once it is released, the directory no longer changes.
+        let progress = match (self.records.is_being_written(), run_dir::verdict(&self.run_dir)?) {
+            (_, Some(_)) => RunProgress::Whole,
+            (true, None) => RunProgress::Live,
+            (false, None) => RunProgress::CutOff,
         };
-        while let Some(stamped) = self.records.more()? {
-            self.gather.feed(&stamped);
+        while let Some(stamped) = self.records.read_next()? {
+            self.collector.feed(&stamped);
         }
-        let data = self.gather.data(&self.folder, life);
-        Ok(Seen {
+        let data = self.collector.data(&self.run_dir, progress);
+        Ok(Snapshot {
             data: serde_json::to_value(&data).map_err(std::io::Error::other)?,
             scenario: data.scenario,
-            run: self.gather.run().map(str::to_owned),
-            last: life != Life::Live,
+            run: self.collector.run().map(str::to_owned),
+            is_final: progress != RunProgress::Live,
         })
     }
 }
 
-/// Tells what is new until the run is over.
-async fn follow(mut follower: Follower, tell: watch::Sender<Arc<Seen>>) -> Result<(), FolderError> {
-    while !tell.borrow().last {
-        tokio::time::sleep(LOOK).await;
-        // Records of an hour may be there at once.
-        let looked = tokio::task::spawn_blocking(move || {
-            let seen = follower.look();
-            (follower, seen)
+/// Publishes snapshots until the run ends.
+async fn follow(mut follower: Follower, sender: watch::Sender<Arc<Snapshot>>) -> Result<(), RunDirError> {
+    while !sender.borrow().is_final {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // There may be an hour of records to read at once.
+        let polled = tokio::task::spawn_blocking(move || {
+            let snapshot = follower.poll();
+            (follower, snapshot)
         });
-        let (back, seen) = looked.await.map_err(std::io::Error::other)?;
+        let (back, snapshot) = polled.await.map_err(std::io::Error::other)?;
         follower = back;
-        tell.send_replace(Arc::new(seen?));
+        sender.send_replace(Arc::new(snapshot?));
     }
     Ok(())
 }
 
-type Page = watch::Receiver<Arc<Seen>>;
+type Snapshots = watch::Receiver<Arc<Snapshot>>;
 
-fn router(token: &str, page: Page) -> Router {
+fn router(token: &str, page: Snapshots) -> Router {
     Router::new()
-        .route(&format!("/{token}/"), get(whole))
+        .route(&format!("/{token}/"), get(index))
         .route(&format!("/{token}/events"), get(events))
         .route(&format!("/{token}/heal/{{fault}}"), post(heal))
         .with_state(page)
 }
 
-async fn whole(State(page): State<Page>) -> impl IntoResponse {
-    let seen = Arc::clone(&page.borrow());
+async fn index(State(page): State<Snapshots>) -> impl IntoResponse {
+    let snapshot = Arc::clone(&page.borrow());
     let headers = [
         (header::CACHE_CONTROL, "no-store"),
         (header::REFERRER_POLICY, "no-referrer"),
     ];
-    (headers, Html(html(&seen.data, &seen.scenario)))
+    (headers, Html(html(&snapshot.data, &snapshot.scenario)))
 }
 
-async fn events(State(mut page): State<Page>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     page.mark_changed();
-    let told = stream::unfold((page, None::<Arc<Seen>>), |(mut page, last)| async move {
-        if last.as_ref().is_some_and(|last| last.last) {
+    let updates = stream::unfold((page, None::<Arc<Snapshot>>), |(mut page, last)| async move {
+        if last.as_ref().is_some_and(|last| last.is_final) {
             return None;
         }
         page.changed().await.ok()?;
-        let seen = Arc::clone(&page.borrow_and_update());
+        let snapshot = Arc::clone(&page.borrow_and_update());
         let event = match last {
-            None => Event::default().event("whole").json_data(&seen.data),
+            None => Event::default().event("whole").json_data(&snapshot.data),
             Some(last) => {
-                let change = change(&last.data, &seen.data).unwrap_or_else(|| json!({ "parts": {} }));
+                let change = json_diff(&last.data, &snapshot.data).unwrap_or_else(|| json!({ "parts": {} }));
                 Event::default().event("change").json_data(change)
             }
         };
-        Some((Ok(event.ok()?), (page, Some(seen))))
+        Some((Ok(event.ok()?), (page, Some(snapshot))))
     });
-    Sse::new(told).keep_alive(KeepAlive::default())
+    Sse::new(updates).keep_alive(KeepAlive::default())
 }
 
-/// Ends a fault by hand, through the run's own process.
-async fn heal(State(page): State<Page>, Named(fault): Named<String>) -> Json<Result<(), String>> {
+/// Heals a fault manually, by sending a request to the run's process.
+async fn heal(State(page): State<Snapshots>, Named(fault): Named<String>) -> Json<Result<(), String>> {
     let run = page.borrow().run.clone();
     Json(match run {
-        Some(run) => orders::heal(&run, &fault).await,
-        None => Err("the run has not begun".to_owned()),
+        Some(run) => heal_socket::heal(&run, &fault).await,
+        None => Err("the run has not started".to_owned()),
     })
 }
 
-/// What turns one value into another, as `page.js` applies it: `value` in place of it; `parts` that change, by name or place; or of a list so many to `keep` and what to
-/// `add`. `None`: nothing.
-fn change(old: &Value, new: &Value) -> Option<Value> {
-    let holds = |value: &Value| value.is_array() || value.is_object();
+/// Returns the diff from `old` to `new` in the format that `page.js` applies; `None` if they are equal. A diff is a
+/// replacement `value`, nested diffs in `parts` by key or index, or an array prefix length to `keep` with elements to
+/// `add`.
+fn json_diff(old: &Value, new: &Value) -> Option<Value> {
+    let is_container = |value: &Value| value.is_array() || value.is_object();
     let parts = |parts: Map<String, Value>| Some(json!({ "parts": parts }));
     match (old, new) {
         (old, new) if old == new => None,
         (Value::Object(old), Value::Object(new)) if old.keys().all(|key| new.contains_key(key)) => {
             let changed = |(key, new): (&String, &Value)| {
                 let change = match old.get(key) {
-                    Some(old) => change(old, new)?,
+                    Some(old) => json_diff(old, new)?,
                     None => json!({ "value": new }),
                 };
                 Some((key.clone(), change))
             };
             parts(new.iter().filter_map(changed).collect())
         }
-        (Value::Array(old), Value::Array(new)) if old.len() == new.len() && new.iter().all(holds) => {
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() && new.iter().all(is_container) => {
             let pairs = old.iter().zip(new).enumerate();
             parts(
                 pairs
-                    .filter_map(|(at, (old, new))| Some((at.to_string(), change(old, new)?)))
+                    .filter_map(|(at, (old, new))| Some((at.to_string(), json_diff(old, new)?)))
                     .collect(),
             )
         }
@@ -264,7 +265,7 @@ mod tests {
     use super::super::sample;
     use super::*;
 
-    /// What `page.js` does.
+    /// Applies a diff as `page.js` does.
     fn apply(old: Value, change: &Value) -> Value {
         if let Some(value) = change.get("value") {
             return value.clone();
@@ -287,30 +288,34 @@ mod tests {
     }
 
     #[test]
-    fn changes_lead_from_one_moment_of_a_run_to_the_next() {
-        let mut gather = Gather::new(sample::plan());
+    fn diffs_reproduce_each_snapshot() {
+        let mut collector = Collector::new(sample::plan());
         let nowhere = Path::new("");
-        let mut last = serde_json::to_value(gather.data(nowhere, Life::Live)).unwrap();
+        let mut last = serde_json::to_value(collector.data(nowhere, RunProgress::Live)).unwrap();
         for (at, record) in sample::records().iter().enumerate() {
-            gather.feed(record);
-            let life = if at == 20 { Life::Whole } else { Life::Live };
-            let next = serde_json::to_value(gather.data(nowhere, life)).unwrap();
-            let change = change(&last, &next);
-            let led = change.map_or(last.clone(), |change| apply(last, &change));
-            assert_eq!(led, next, "record {at}");
-            last = led;
+            collector.feed(record);
+            let life = if at == 20 {
+                RunProgress::Whole
+            } else {
+                RunProgress::Live
+            };
+            let next = serde_json::to_value(collector.data(nowhere, life)).unwrap();
+            let change = json_diff(&last, &next);
+            let patched = change.map_or(last.clone(), |change| apply(last, &change));
+            assert_eq!(patched, next, "record {at}");
+            last = patched;
         }
     }
 
     #[test]
-    fn what_stays_is_not_told_again() {
+    fn diff_omits_unchanged_data() {
         let old =
             json!({ "nodes": [{ "heights": [[1, 2, 3, 4]], "name": "a" }, { "heights": [], "name": "b" }], "end": 4 });
         let new = json!({ "nodes": [{ "heights": [[1, 2, 3, 5, 6, 7]], "name": "a" }, { "heights": [], "name": "b" }], "end": 6 });
-        let told = change(&old, &new).unwrap();
+        let diff = json_diff(&old, &new).unwrap();
         let heights = json!({ "parts": { "0": { "keep": 3, "add": [5, 6, 7] } } });
         let nodes = json!({ "parts": { "0": { "parts": { "heights": heights } } } });
-        assert_eq!(told, json!({ "parts": { "nodes": nodes, "end": { "value": 6 } } }));
-        assert_eq!(change(&new, &new), None);
+        assert_eq!(diff, json!({ "parts": { "nodes": nodes, "end": { "value": 6 } } }));
+        assert_eq!(json_diff(&new, &new), None);
     }
 }

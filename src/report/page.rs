@@ -1,72 +1,73 @@
-//! `report.html`: one file that shows what happened, without anything from elsewhere.
+//! `report.html`: a self-contained HTML report of a run.
 //!
-//! Made from the run folder alone, of a run that is over or was cut off; [`super::live`] serves the same page of one that goes on. Here the records become series
-//! that are thin enough to be drawn (a hundred nodes and an hour make a page of a few megabytes), and `page/page.js` draws them as SVG. A charting library was not
-//! taken: what is to be seen are lanes, gaps and curves over one axis, which they do not draw, and each is several times as long as the script.
+//! It is built from the run directory of a finished or incomplete run; [`super::live_links`] serves the same page for a
+//! run in progress. The records are downsampled into series (100 nodes for an hour give a page of a few megabytes),
+//! which `page/page.js` draws as SVG. There is no charting library: they do not draw lanes, gaps and curves on one
+//! shared axis, and each is several times larger than the script.
 
-pub(super) mod gather;
+pub(super) mod collector;
 
 use std::path::Path;
 
-use gather::{Gather, Life};
+use collector::{Collector, RunProgress};
 use serde::Serialize;
 
-use super::compare::Figures;
-use super::folder::{self, FolderError};
+use super::compare::RunMetrics;
+use super::run_dir::{self, RunDirError};
 
-/// The file in the run folder.
+/// The report's file name in the run directory.
 pub const FILE: &str = "report.html";
 
-/// The page of a run.
+/// Renders the HTML report of a run.
 ///
 /// # Errors
-/// When it is not a run folder that can be read.
-pub fn page(folder: &Path) -> Result<String, FolderError> {
-    let gather = gathered(folder)?;
-    let life = match folder::verdict(folder)? {
-        Some(_) => Life::Whole,
-        None => Life::CutOff,
+/// If the run directory cannot be read.
+pub fn page(folder: &Path) -> Result<String, RunDirError> {
+    let collector = collect_records(folder)?;
+    let progress = match run_dir::verdict(folder)? {
+        Some(_) => RunProgress::Whole,
+        None => RunProgress::CutOff,
     };
-    let data = gather.data(folder, life);
+    let data = collector.data(folder, progress);
     Ok(html(&data, &data.scenario))
 }
 
-/// What is compared of a run with others; it is called by the folder's name.
+/// Reads a run's metrics for comparison, named after its directory.
 ///
 /// # Errors
-/// When it is not a run folder that can be read.
-pub(super) fn figures(folder: &Path) -> Result<Figures, FolderError> {
-    let gather = gathered(folder)?;
-    let judged = gather.ready.unwrap_or(i64::MAX)..gather.removal.unwrap_or(i64::MAX);
-    let inside = gather.blocks.iter().filter(|growth| judged.contains(&growth.at));
-    let mut blocks: Vec<(i64, u64)> = inside.map(|growth| (growth.each, growth.blocks)).collect();
+/// If the run directory cannot be read.
+pub(super) fn read_metrics(folder: &Path) -> Result<RunMetrics, RunDirError> {
+    let collector = collect_records(folder)?;
+    let judged = collector.ready.unwrap_or(i64::MAX)..collector.teardown.unwrap_or(i64::MAX);
+    let inside = collector.blocks.iter().filter(|growth| judged.contains(&growth.at));
+    let mut blocks: Vec<(i64, u64)> = inside.map(|growth| (growth.interval, growth.blocks)).collect();
     blocks.sort_unstable();
-    Ok(Figures {
+    Ok(RunMetrics {
         name: folder
             .file_name()
             .unwrap_or(folder.as_os_str())
             .to_string_lossy()
             .into_owned(),
-        versions: (gather.plan.network.nodes.iter())
+        versions: (collector.plan.network.nodes.iter())
             .map(|node| node.version.clone())
             .collect(),
-        report: gather.judge.report(),
-        blocks,
-        longest: gather.longest().map(|(_, time)| time),
+        report: collector.judge.report(),
+        block_intervals: blocks,
+        longest_stall: collector.longest_stall().map(|(_, time)| time),
     })
 }
 
-/// Everything that a run folder holds.
-fn gathered(folder: &Path) -> Result<Gather, FolderError> {
-    let (plan, records) = folder::read(folder)?;
-    let mut gather = Gather::new(plan);
+/// Feeds all records of a run directory into a collector.
+fn collect_records(folder: &Path) -> Result<Collector, RunDirError> {
+    let (plan, records) = run_dir::read(folder)?;
+    let mut collector = Collector::new(plan);
     for stamped in records {
-        gather.feed(&stamped?);
+        collector.feed(&stamped?);
     }
-    Ok(gather)
+    Ok(collector)
 }
 
-/// Fills the data into the page. Whatever a node said, it stays text: `<` cannot end the script.
+/// Embeds the data in the page. `<` is escaped, so that text from a node cannot close the script element.
 pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
     let json = serde_json::to_string(data).expect("data have only text keys and finite numbers");
     let json = json.replace('<', "\\u003c");
@@ -78,8 +79,8 @@ pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
         .replace("/*DATA*/", &json)
 }
 
-/// The word that a value has in files.
-pub(super) fn word(value: &impl Serialize) -> String {
+/// Returns the string that a value serializes to; empty if it is not a string.
+pub(super) fn serialized_name(value: &impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         _ => String::new(),
@@ -90,22 +91,22 @@ pub(super) fn word(value: &impl Serialize) -> String {
 mod tests {
     use serde_json::{Value, json};
     use trialnet_model::Plan;
-    use trialnet_model::record::{Event, Stamped};
+    use trialnet_model::record::{Event, TimedRecord};
 
-    use super::super::folder::Folder;
+    use super::super::run_dir::RunDir;
     use super::super::sample;
     use super::*;
 
-    fn folder(plan: &Plan, records: &[Stamped]) -> tempfile::TempDir {
-        let place = tempfile::tempdir().unwrap();
-        let mut folder = Folder::create(place.path(), plan, "").unwrap();
+    fn write_run_dir(plan: &Plan, records: &[TimedRecord]) -> tempfile::TempDir {
+        let temp = tempfile::tempdir().unwrap();
+        let mut folder = RunDir::create(temp.path(), plan, "").unwrap();
         for record in records {
             folder.event(&Event::Record(record.clone())).unwrap();
         }
-        place
+        temp
     }
 
-    /// What the script reads.
+    /// Extracts the data embedded in the page.
     fn data(page: &str) -> Value {
         let (_, rest) = page
             .split_once(r#"<script type="application/json" id="data">"#)
@@ -114,10 +115,10 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_a_run() {
-        let place = folder(&sample::plan(), &sample::records());
-        let page = page(place.path()).unwrap();
-        // Nothing is left to be filled in, and nothing comes from elsewhere.
+    fn renders_self_contained_page() {
+        let temp = write_run_dir(&sample::plan(), &sample::records());
+        let page = page(temp.path()).unwrap();
+        // No placeholders and no external resources remain.
         for word in [
             "/*STYLE*/",
             "/*SCRIPT*/",
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(
             node["heights"],
             json!([[-110, 1], [8_190, 41]]),
-            "eight seconds without an answer are a gap"
+            "eight seconds without a response are a gap"
         );
         assert_eq!(data["nodes"][2]["restarts"], 0);
         assert_eq!(data["nodes"][2]["events"][1][1], "devnode 1 started, generation 2");
@@ -151,14 +152,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_says_stays_text() {
+    fn embedded_text_is_escaped() {
         let plan = Plan {
             about: Some("</script><script>alert(1)</script>".into()),
             scenario: "a<b>".into(),
             ..sample::plan()
         };
-        let place = folder(&plan, &sample::records());
-        let page = page(place.path()).unwrap();
+        let temp = write_run_dir(&plan, &sample::records());
+        let page = page(temp.path()).unwrap();
         assert!(!page.contains("alert(1)</script>"));
         assert_eq!(data(&page)["about"], "</script><script>alert(1)</script>");
         assert!(page.contains("<title>ab · trialnet</title>"));

@@ -1,15 +1,15 @@
-//! A small run made by hand, for the tests of the reporters.
+//! Test fixtures for the reporters: a small hand-written run.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use trialnet_model::quorum::{Engine, Forecast};
-use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, Stamped, StepState};
+use trialnet_model::quorum::{ConsensusModel, ExpectedLiveness};
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord};
 use trialnet_model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::*;
 
-use super::folder::LogTail;
-use super::words::title;
+use super::describe::title;
+use super::run_dir::LogTail;
 
 pub fn plan() -> Plan {
     let validators = names("validator", 4);
@@ -24,11 +24,14 @@ pub fn plan() -> Plan {
     let steps = steps(&validators);
     let sum = |step| {
         let (forecast, why) = match step {
-            1 | 2 => (Forecast::MustGoOn, "30 of 40 is more than two thirds (26.7)"),
-            3 => (Forecast::MustHalt, "20 of 40 is not more than two thirds (26.7)"),
-            _ => (Forecast::MustGoOn, "40 of 40 is more than two thirds (26.7)"),
+            1 | 2 => (ExpectedLiveness::MustGoOn, "30 of 40 is more than two thirds (26.7)"),
+            3 => (
+                ExpectedLiveness::MustHalt,
+                "20 of 40 is not more than two thirds (26.7)",
+            ),
+            _ => (ExpectedLiveness::MustGoOn, "40 of 40 is more than two thirds (26.7)"),
         };
-        Sum {
+        StepQuorum {
             step,
             forecast,
             why: why.into(),
@@ -37,13 +40,15 @@ pub fn plan() -> Plan {
     Plan {
         format: FORMAT,
         scenario: "kill-one".into(),
-        about: Some("One of four validators dies for five seconds; the others go on, and it catches up.".into()),
+        about: Some(
+            "One of four validators is killed for five seconds; the others continue, and it catches up.".into(),
+        ),
         seed: 42,
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: Engine::Bft,
+            engine: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "1".into(),
@@ -91,7 +96,7 @@ pub fn plan() -> Plan {
 
 fn steps(validators: &[NodeName]) -> Vec<Step> {
     let steps = vec![
-        (None, Some("the chain runs"), expect(What::Height(at_least(5)), 30)),
+        (None, Some("the chain runs"), expect(Condition::Height(at_least(5)), 30)),
         (
             Some("victim"),
             Some("one validator dies"),
@@ -99,13 +104,13 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                 id: "victim".into(),
                 kind: FaultKind::Kill,
                 targets: Targets::Nodes(vec!["validator-2".into()]),
-                lasts: Lasts::For(Ms::secs(5)),
+                lasts: FaultDuration::For(Ms::secs(5)),
                 component: None,
                 wipe: false,
                 on_restart: trialnet_model::OnRestart::Reapply,
             }),
         ),
-        (None, None, expect(What::Recovery { of: "victim".into() }, 20)),
+        (None, None, expect(Condition::Recovery { of: "victim".into() }, 20)),
         (
             Some("split"),
             None,
@@ -120,7 +125,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                     one_way: false,
                 },
                 targets: Targets::Nodes(validators.to_vec()),
-                lasts: Lasts::UntilHealed,
+                lasts: FaultDuration::UntilHealed,
                 component: None,
                 wipe: false,
                 on_restart: trialnet_model::OnRestart::Reapply,
@@ -133,7 +138,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                 faults: vec!["split".into()],
             },
         ),
-        (None, None, expect(What::Progress { blocks: 1 }, 20)),
+        (None, None, expect(Condition::Progress { blocks: 1 }, 20)),
     ];
     steps
         .into_iter()
@@ -142,7 +147,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
             index,
             id: id.map(str::to_owned),
             name: name.map(str::to_owned),
-            when: (index == 5).then_some(When::After(Ms::secs(2))),
+            when: (index == 5).then_some(StartCondition::After(Ms::secs(2))),
             go_on: false,
             background: false,
             line: 10 + index,
@@ -151,7 +156,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
         .collect()
 }
 
-/// Ten validators and ninety full nodes.
+/// Returns a plan with 10 validators and 90 full nodes.
 pub fn wide_plan() -> Plan {
     let mut plan = plan();
     let validators = names("validator", 10);
@@ -180,7 +185,7 @@ fn node(name: &str, group: &str, role: Role) -> Node {
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet_model::SyncBy::Blocks,
+        sync: trialnet_model::SyncMode::Blocks,
     }
 }
 
@@ -191,7 +196,7 @@ fn at_least(number: u64) -> Bounds {
     }
 }
 
-fn expect(what: What, within: u64) -> Action {
+fn expect(what: Condition, within: u64) -> Action {
     Action::Expect(Expect {
         what,
         nodes: None,
@@ -199,8 +204,8 @@ fn expect(what: What, within: u64) -> Action {
     })
 }
 
-pub fn at(at: u64, record: Record) -> Stamped {
-    Stamped { at: Ms(at), record }
+pub fn at(at: u64, record: Record) -> TimedRecord {
+    TimedRecord { at: Ms(at), record }
 }
 
 pub fn status(node: &str, sent: u64, height: u64) -> Record {
@@ -249,7 +254,7 @@ pub fn exited(node: &str, asked: bool) -> Record {
 
 pub fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
     let detail = match state {
-        FaultState::Verified => "process 101 is gone, nobody listens at its RPC port",
+        FaultState::Verified => "process 101 is gone and its RPC port is closed",
         _ => "",
     };
     Record::Fault {
@@ -264,8 +269,8 @@ pub fn step(step: usize, state: StepState) -> Record {
     Record::Step { step, state }
 }
 
-/// The records of a run that ends with a fork, and is then interrupted.
-pub fn records() -> Vec<Stamped> {
+/// Returns the records of a run that forks and is then interrupted.
+pub fn records() -> Vec<TimedRecord> {
     let begin = Record::Begin {
         format: FORMAT,
         trialnet: "0.1.0".into(),
@@ -314,7 +319,7 @@ pub fn records() -> Vec<Stamped> {
     ]
 }
 
-/// All events of that run.
+/// Returns all events of the run in [`records`].
 pub fn events() -> Vec<Event> {
     let mut events = Vec::new();
     for record in records() {
@@ -334,8 +339,8 @@ pub fn fork() -> Finding {
         class: Verdict::SafetyViolated,
         node: Some("validator-2".into()),
         height: Some(13),
-        expected: "one block at height 13: validator-0 gave 9F2C41D0 (parent 77AA01BC) first".into(),
-        seen: "validator-2 gave 00D1E5F3 (parent 77AA01BC)".into(),
+        expected: "one block at height 13: validator-0 first reported 9F2C41D0 (parent 77AA01BC)".into(),
+        seen: "validator-2 reported 00D1E5F3 (parent 77AA01BC)".into(),
         since_ms: 9_250,
         faults: vec!["victim".into()],
         step: None,
@@ -409,8 +414,8 @@ pub fn passed() -> Report {
     }
 }
 
-/// The report of `passed`, cut off at a step, with these findings.
-fn ended(at: usize, state: StepEnd, findings: Vec<Finding>) -> Report {
+/// Returns the report of `passed`, but ending at step `at` with these findings.
+fn ended_at_step(at: usize, state: StepEnd, findings: Vec<Finding>) -> Report {
     let mut report = passed();
     report.verdict = findings
         .iter()
@@ -437,7 +442,7 @@ pub fn violated() -> Report {
         "run/interrupted",
         None,
         None,
-        "a run to its end",
+        "the run completes",
         "SIGINT after 11.2s",
     );
     let stall = finding(
@@ -445,16 +450,16 @@ pub fn violated() -> Report {
         "liveness/stall",
         None,
         None,
-        "growth within 8s",
+        "a new block within 8s",
         "height 41 for 8.4s",
     );
-    ended(3, StepEnd::NotReached, vec![fork(), stall.clone(), stall, interrupted])
+    ended_at_step(3, StepEnd::NotReached, vec![fork(), stall.clone(), stall, interrupted])
 }
 
-/// One report for each verdict, worst first.
+/// Returns one report per verdict, most severe first.
 pub fn every_verdict() -> Vec<Report> {
     let one = |at, state, class, code, node, step, expected, seen| {
-        ended(at, state, vec![finding(class, code, node, step, expected, seen)])
+        ended_at_step(at, state, vec![finding(class, code, node, step, expected, seen)])
     };
     let mut interrupted = one(
         2,
@@ -463,7 +468,7 @@ pub fn every_verdict() -> Vec<Report> {
         "run/interrupted",
         None,
         None,
-        "a run to its end",
+        "the run completes",
         "SIGINT 3.4s after ready",
     );
     interrupted.steps[2].ended_ms = None;
@@ -476,7 +481,7 @@ pub fn every_verdict() -> Vec<Report> {
             "liveness/exit",
             Some("validator-3"),
             None,
-            "the process runs until a step ends it",
+            "the process runs until a step stops it",
             "exit code 101; last line: panicked at 'no state'",
         ),
         one(
@@ -486,8 +491,8 @@ pub fn every_verdict() -> Vec<Report> {
             "expect/height",
             None,
             Some(0),
-            "quorum's height at least 5 within 30s",
-            "height 3 after 30.0s: validator-0 3, validator-1 3, validator-2 2, validator-3 does not answer (refused)",
+            "quorum height at least 5 within 30s",
+            "height 3 after 30.0s: validator-0 3, validator-1 3, validator-2 2, validator-3 unreachable (refused)",
         ),
         one(
             0,
@@ -496,8 +501,8 @@ pub fn every_verdict() -> Vec<Report> {
             "infra/program-missing",
             Some("validator-0"),
             None,
-            "the program cometbft-0.38.17 on PATH",
-            "no such file; get it from the project's releases, or give its path as versions.\"0.38.17\".binary",
+            "the binary cometbft-0.38.17 on PATH",
+            "not found; download it from the project's releases, or set versions.\"0.38.17\".binary to its path",
         ),
         interrupted,
         one(
@@ -507,29 +512,29 @@ pub fn every_verdict() -> Vec<Report> {
             "evidence/coverage",
             None,
             None,
-            "every height up to 57 compared on two nodes or more",
-            "heights 12 to 19 were given by validator-0 only",
+            "every height up to 57 compared on at least two nodes",
+            "heights 12 to 19 were reported only by validator-0",
         ),
         passed(),
     ]
 }
 
-pub fn not_put_back() -> Report {
+pub fn revert_failed() -> Report {
     let mut broken = finding(
         Verdict::Infrastructure,
         super::summary::REVERT_FAILED,
         Some("validator-2"),
         Some(4),
-        "the links of validator-2 carry bytes again within 10s of healing",
-        "no byte over 3 of 3 links; the guard says that it cleared them",
+        "the links of validator-2 carry data again within 10s of healing",
+        "no data on 3 of 3 links, although the local supervisor cleared them",
     );
     broken.faults = vec!["split".into()];
-    ended(4, StepEnd::Failed, vec![fork(), broken])
+    ended_at_step(4, StepEnd::Failed, vec![fork(), broken])
 }
 
-/// Everything too long at once: many steps, faults, findings, long texts, wide node lists.
-pub fn monstrous() -> Report {
-    let mut report = not_put_back();
+/// Returns a report that exceeds every display limit: many steps, faults and findings, long texts and long node lists.
+pub fn oversized() -> Report {
+    let mut report = revert_failed();
     let long = "a rather long text about what a node did, with its hash 0123456789ABCDEF; ".repeat(12);
     for finding in &mut report.findings {
         finding.expected = long.clone();

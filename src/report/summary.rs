@@ -1,7 +1,9 @@
-//! The end of a run on one screen: at most [`LINES`] lines of [`WIDTH`] columns, except that paths and commands are never broken.
+//! The one-screen summary of a run: at most [`LINES`] lines of [`WIDTH`] columns, except that paths and commands are
+//! never wrapped.
 //!
-//! On *passed*: what was shown. On everything else: the worst finding with its evidence, where to look, and how to run it again.
-//! A fault that could not be put back is the first line of all, followed by an exhausted host resource.
+//! A passed run shows its coverage, steps and faults. Any other run shows the most severe finding with its evidence,
+//! the relevant files, and the command to reproduce it. A failed revert always comes first, followed by an exhausted
+//! host resource.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,79 +13,86 @@ use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, StepReport, UpgradeReport, Verdict};
 use trialnet_model::{Action, BackendKind, FaultKind, Plan};
 
-use super::folder::{LogTail, RECORDS, log_tails};
-use super::words::{between, clean, count, cut, from_ready, invariant, names, step_end, table, tenths, wrap};
+use super::describe::{
+    count, ellipsize, format_elapsed, format_node_names, format_seconds, from_ready, invariant_keyword, step_result,
+    strip_controls, table, wrap,
+};
+use super::run_dir::{LogTail, RECORDS, log_tails};
 use crate::ui::paint;
 
-/// No summary is longer.
+/// Maximum number of lines in a summary.
 pub const LINES: usize = 40;
-/// No line is wider, but those with a path or a command.
+/// Maximum line width, except for lines with a path or a command.
 pub const WIDTH: usize = 100;
-/// The finding's code of a fault that could not be taken back.
+/// The finding code for a fault that could not be reverted.
 pub const REVERT_FAILED: &str = "infra/revert-failed";
 
 /// Labels are padded to this width, after two spaces.
 const LABEL: usize = 12;
-/// What remains for the text after a label.
+/// The width left for the text after a label.
 const TEXT: usize = WIDTH - LABEL - 4;
-/// So many steps are listed; longer scenarios are shown around the first step that is not ok.
-const STEPS: usize = 8;
-/// So many faults are listed.
-const FAULTS: usize = 9;
-/// So many lines of a log are shown.
-const TAIL: usize = 5;
-/// So many logs of a node are named.
+/// Maximum number of steps listed. Longer scenarios show the steps around the first one that is not ok.
+const MAX_STEPS: usize = 8;
+/// Maximum number of faults listed.
+const MAX_FAULTS: usize = 9;
+/// Number of log lines shown.
+const TAIL_LINES: usize = 5;
+/// Maximum number of log files listed.
 const LOG_FILES: usize = 2;
 
-/// What a summary has to know besides the report.
+/// The inputs of a summary other than the report.
 #[derive(Clone, Debug, Default)]
 pub struct Context<'a> {
     /// The plan.
     pub plan: Option<&'a Plan>,
-    /// The run folder.
-    pub folder: Option<&'a Path>,
-    /// The command that runs it again.
-    pub again: Option<String>,
+    /// The run directory.
+    pub run_dir: Option<&'a Path>,
+    /// The command that reproduces the run.
+    pub reproduce: Option<String>,
     /// The logs of the node that the first finding is about.
     pub logs: &'a [LogTail],
 }
 
-/// The summary, with colours; ends without a line end.
+/// Renders the summary as colored text, without a trailing newline.
 #[must_use]
 pub fn summary(report: &Report, context: &Context<'_>) -> String {
-    let mut lines = not_put_back(report, context.plan);
+    let mut lines = revert_failure_lines(report, context.plan);
     if report.verdict == Verdict::Passed {
-        passed(&mut lines, report, context);
+        push_passed(&mut lines, report, context);
     } else {
-        failed(&mut lines, report, context);
+        push_failed(&mut lines, report, context);
     }
     lines.join("\n")
 }
 
-/// What teardown could not remove, for stderr after the summary: it does not change the verdict.
+/// Formats the resources that teardown could not remove; `None` if there are none. Printed to stderr after the summary;
+/// does not affect the verdict.
 #[must_use]
-pub fn left_behind(leftovers: &[String]) -> Option<String> {
+pub fn format_leftovers(leftovers: &[String]) -> Option<String> {
     if leftovers.is_empty() {
         return None;
     }
-    let lines: Vec<String> = leftovers.iter().map(|what| format!("  {}", clean(what))).collect();
-    let what = count(leftovers.len(), "thing");
+    let lines: Vec<String> = leftovers
+        .iter()
+        .map(|what| format!("  {}", strip_controls(what)))
+        .collect();
+    let what = count(leftovers.len(), "resource");
     Some(format!(
-        "{} {what} could not be removed; `trialnet gc` tries again:\n{}",
+        "{} {what} could not be removed; run `trialnet gc` to retry:\n{}",
         paint::warn("LEFT BEHIND"),
         lines.join("\n")
     ))
 }
 
-/// The command that runs a scenario again with the same choices; of a file with a `[matrix]`, the same run.
+/// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
 #[must_use]
-pub fn again(file: &Path, report: &Report, plan: Option<&Plan>) -> String {
+pub fn reproduce_command(file: &Path, report: &Report, plan: Option<&Plan>) -> String {
     let mut command = format!("trialnet run {}", quote(&file.display().to_string()));
     let matrix = plan.map(|plan| &plan.matrix).filter(|matrix| !matrix.is_empty());
     if matrix.is_some() {
         command = format!("{command} --only {}", report.scenario);
     }
-    // A seed of the matrix is in its name.
+    // A matrix seed is part of the run's name.
     if matrix.is_none_or(|matrix| !matrix.contains_key("seed")) {
         command = format!("{command} --seed {}", report.seed);
     }
@@ -93,15 +102,20 @@ pub fn again(file: &Path, report: &Report, plan: Option<&Plan>) -> String {
     command
 }
 
-/// How several runs ended, each with its folder: how many passed, and where the evidence is of those that did not. With colours.
+/// Summarizes several runs as colored text: the number that passed, and the directory of each that did not.
 #[must_use]
-pub fn of_several(runs: &[(PathBuf, Report)]) -> String {
+pub fn summarize_runs(runs: &[(PathBuf, Report)]) -> String {
     let others = runs.iter().filter(|(_, report)| report.verdict != Verdict::Passed);
     let rows: Vec<[String; 4]> = others
         .map(|(folder, report)| {
-            let why = report.findings.first().map(place).unwrap_or_default();
+            let why = report.findings.first().map(finding_label).unwrap_or_default();
             let folder = folder.display().to_string();
-            [headline(report.verdict), report.scenario.clone(), cut(&why, 60), folder]
+            [
+                headline(report.verdict),
+                report.scenario.clone(),
+                ellipsize(&why, 60),
+                folder,
+            ]
         })
         .collect();
     let all = count(runs.len(), "run");
@@ -112,22 +126,22 @@ pub fn of_several(runs: &[(PathBuf, Report)]) -> String {
     format!("{}\n{}", paint::bad(&passed), table("  ", &rows))
 }
 
-/// The logs that belong under the summary of this report.
+/// Returns the log tails of the node that the first finding names.
 #[must_use]
 pub fn logs(report: &Report, folder: &Path) -> Vec<LogTail> {
     let node = report.findings.first().and_then(|finding| finding.node.as_deref());
-    node.map(|node| log_tails(folder, node, TAIL)).unwrap_or_default()
+    node.map(|node| log_tails(folder, node, TAIL_LINES)).unwrap_or_default()
 }
 
-/// A verdict as a heading.
+/// Formats a verdict as a heading.
 #[must_use]
 pub fn headline(verdict: Verdict) -> String {
     verdict.to_string().to_uppercase()
 }
 
-/// `safety/fork on validator-2 at height 13`.
+/// Formats a finding's code and location: `safety/fork on validator-2 at height 13`.
 #[must_use]
-pub fn place(finding: &Finding) -> String {
+pub fn finding_label(finding: &Finding) -> String {
     let node = finding
         .node
         .as_ref()
@@ -140,21 +154,23 @@ pub fn place(finding: &Finding) -> String {
     format!("{}{node}{height}", finding.code)
 }
 
-/// `split (partition on validator-0..3), victim (kill on validator-2)`; `none`.
+/// Formats faults as `split (partition on validator-0..3), victim (kill on validator-2)`, or `none`.
 #[must_use]
 pub fn fault_names(report: &Report, ids: &[String]) -> String {
     if ids.is_empty() {
         return "none".to_owned();
     }
     let known = |id: &String| match report.faults.iter().find(|fault| fault.id == *id) {
-        Some(fault) if !fault.targets.is_empty() => format!("{id} ({} on {})", fault.kind, names(&fault.targets)),
+        Some(fault) if !fault.targets.is_empty() => {
+            format!("{id} ({} on {})", fault.kind, format_node_names(&fault.targets))
+        }
         Some(fault) => format!("{id} ({})", fault.kind),
         None => id.clone(),
     };
     ids.iter().map(known).collect::<Vec<_>>().join(", ")
 }
 
-fn not_put_back(report: &Report, plan: Option<&Plan>) -> Vec<String> {
+fn revert_failure_lines(report: &Report, plan: Option<&Plan>) -> Vec<String> {
     let mut broken = report.findings.iter().filter(|finding| finding.code == REVERT_FAILED);
     let Some(first) = broken.next() else { return Vec::new() };
     let others = broken.count();
@@ -168,21 +184,21 @@ fn not_put_back(report: &Report, plan: Option<&Plan>) -> Vec<String> {
         .as_ref()
         .map(|node| format!(" on {node}"))
         .unwrap_or_default();
-    // What trialnet has not made it does not remove either.
-    let found = plan.and_then(|plan| plan.network.attach.as_ref());
-    let way = match found {
-        Some(attach) => format!("look with `kubectl --namespace {} get pods`", attach.namespace),
+    // `gc` does not remove attached pods, because trialnet did not create them.
+    let attached = plan.and_then(|plan| plan.network.attach.as_ref());
+    let remedy = match attached {
+        Some(attach) => format!("check with `kubectl --namespace {} get pods`", attach.namespace),
         None => "repair with `trialnet gc`".to_owned(),
     };
     let text = format!(
-        "{way}: fault {}{on}{more}: {}",
-        cut(&fault_names(report, &first.faults), 40),
+        "{remedy}: fault {}{on}{more}: {}",
+        ellipsize(&fault_names(report, &first.faults), 40),
         first.seen
     );
     let mut lines: Vec<String> = wrap(&text, WIDTH - 14, 2);
     for (index, line) in lines.iter_mut().enumerate() {
         let label = if index == 0 {
-            paint::bad("NOT PUT BACK")
+            paint::bad("NOT REVERTED")
         } else {
             " ".repeat(12)
         };
@@ -192,12 +208,12 @@ fn not_put_back(report: &Report, plan: Option<&Plan>) -> Vec<String> {
     lines
 }
 
-fn passed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
-    let off: Vec<&str> = report.off.iter().copied().map(invariant).collect();
+fn push_passed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
+    let off: Vec<&str> = report.off.iter().copied().map(invariant_keyword).collect();
     let off = if off.is_empty() {
         String::new()
     } else {
-        paint::warn(&format!("  (not judged: {})", off.join(", ")))
+        paint::warn(&format!("  (not checked: {})", off.join(", ")))
     };
     lines.push(format!(
         "{}  {}{off}",
@@ -212,23 +228,28 @@ fn passed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
         );
     }
     lines.push(String::new());
-    row(lines, "heights", &heights(report), 2);
-    let held = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
-    row(lines, "steps", &format!("{held} of {} held", report.steps.len()), 1);
-    upgrades(lines, report, context.plan);
-    faults(lines, report);
+    push_row(lines, "heights", &format_coverage(report), 2);
+    let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
+    push_row(
+        lines,
+        "steps",
+        &format!("{succeeded} of {} passed", report.steps.len()),
+        1,
+    );
+    push_upgrades(lines, report, context.plan);
+    push_faults(lines, report);
     if !report.timings.is_empty() {
-        row(lines, "times", &timings(report), 2);
+        push_row(lines, "timings", &timings(report), 2);
     }
-    path(
+    push_unwrapped(
         lines,
         "evidence",
-        context.folder.map(|folder| folder.display().to_string()),
+        context.run_dir.map(|folder| folder.display().to_string()),
     );
-    path(lines, "again", context.again.clone());
+    push_unwrapped(lines, "reproduce", context.reproduce.clone());
 }
 
-fn failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
+fn push_failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
     let word = headline(report.verdict);
     let word = match report.verdict {
         Verdict::Infrastructure | Verdict::Interrupted | Verdict::Inconclusive => paint::warn(&word),
@@ -236,11 +257,11 @@ fn failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
     };
     let first = report.findings.first();
     let mut what = first
-        .map(|finding| cut(&format!(": {}", place(finding)), WIDTH - 40))
+        .map(|finding| ellipsize(&format!(": {}", finding_label(finding)), WIDTH - 40))
         .unwrap_or_default();
     if let Some(at) = report.findings.iter().position(|finding| is_exhaustion(&finding.code)) {
-        // Not cut, because it holds a path.
-        let cause = clean(report.findings[at].seen.split([';', '\n']).next().unwrap_or_default());
+        // Not truncated, because it contains a path.
+        let cause = strip_controls(report.findings[at].seen.split([';', '\n']).next().unwrap_or_default());
         if at == 0 {
             what = format!("{what}: {cause}");
         } else {
@@ -250,60 +271,60 @@ fn failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
     lines.push(format!("{word}  {}{what}", paint::bold(&report.scenario)));
     lines.push(String::new());
     if let Some(first) = first {
-        evidence(lines, report, first);
+        push_evidence(lines, report, first);
     }
-    row(lines, "heights", &heights(report), 1);
-    upgrades(lines, report, context.plan);
-    others(lines, report);
+    push_row(lines, "heights", &format_coverage(report), 1);
+    push_upgrades(lines, report, context.plan);
+    push_other_findings(lines, report);
     lines.push(String::new());
-    steps(lines, &report.steps);
+    push_steps(lines, &report.steps);
     lines.push(String::new());
     // After a crash the log ends in a stack trace, which would only distract from the cause.
     let explained = first.is_some_and(|finding| finding.seen.contains(CAUSE_LABEL));
     for log in context.logs.iter().take(LOG_FILES) {
-        path(lines, "log", Some(log.path.display().to_string()));
+        push_unwrapped(lines, "log", Some(log.path.display().to_string()));
         if explained {
             continue;
         }
-        let left = TAIL / context.logs.len().clamp(1, LOG_FILES);
+        let left = TAIL_LINES / context.logs.len().clamp(1, LOG_FILES);
         let skip = log.lines.len().saturating_sub(left);
-        let tail = log.lines.iter().skip(skip).map(|line| cut(line, TEXT - 2));
+        let tail = log.lines.iter().skip(skip).map(|line| ellipsize(line, TEXT - 2));
         lines.extend(tail.map(|line| paint::dim(&format!("  {:LABEL$}  | {line}", ""))));
     }
-    path(
+    push_unwrapped(
         lines,
         "records",
-        context.folder.map(|folder| folder.join(RECORDS).display().to_string()),
+        context.run_dir.map(|folder| folder.join(RECORDS).display().to_string()),
     );
-    path(lines, "again", context.again.clone());
-    path(
+    push_unwrapped(lines, "reproduce", context.reproduce.clone());
+    push_unwrapped(
         lines,
-        "more",
+        "explain",
         first.map(|finding| format!("trialnet explain {}", finding.code)),
     );
 }
 
-fn evidence(lines: &mut Vec<String>, report: &Report, finding: &Finding) {
-    row(lines, "expected", &finding.expected, 3);
-    // A cause takes the lines that the end of the log has otherwise.
+fn push_evidence(lines: &mut Vec<String>, report: &Report, finding: &Finding) {
+    push_row(lines, "expected", &finding.expected, 3);
+    // A crash cause uses the lines that would otherwise show the log tail.
     let extra = if finding.seen.contains(CAUSE_LABEL) {
-        TAIL - 1
+        TAIL_LINES - 1
     } else {
         0
     };
-    row(lines, "seen", &finding.seen, 4 + extra);
-    row(lines, "since", &from_ready(finding.since_ms), 1);
-    row(lines, "faults on", &fault_names(report, &finding.faults), 2);
+    push_row(lines, "observed", &finding.seen, 4 + extra);
+    push_row(lines, "since", &from_ready(finding.since_ms), 1);
+    push_row(lines, "faults", &fault_names(report, &finding.faults), 2);
     if let Some(step) = finding
         .step
         .and_then(|index| report.steps.iter().find(|step| step.index == index))
     {
-        row(lines, "step", &format!("{}: {}", step.index + 1, step.title), 1);
+        push_row(lines, "step", &format!("{}: {}", step.index + 1, step.title), 1);
     }
 }
 
-/// All findings but the first, counted by code, worst first.
-fn others(lines: &mut Vec<String>, report: &Report) {
+/// Adds the counts of all other findings by code, most severe first.
+fn push_other_findings(lines: &mut Vec<String>, report: &Report) {
     let mut by_code: BTreeMap<(Verdict, &str), usize> = BTreeMap::new();
     for finding in report.findings.iter().skip(1) {
         *by_code.entry((finding.class, &finding.code)).or_default() += 1;
@@ -313,18 +334,18 @@ fn others(lines: &mut Vec<String>, report: &Report) {
             .iter()
             .map(|((_, code), number)| format!("{number} × {code}"))
             .collect();
-        row(lines, "also found", &parts.join(", "), 2);
+        push_row(lines, "also found", &parts.join(", "), 2);
     }
 }
 
-fn heights(report: &Report) -> String {
+fn format_coverage(report: &Report) -> String {
     let coverage = report.coverage;
     if coverage.of == 0 {
-        return "no block was seen".to_owned();
+        return "no blocks observed".to_owned();
     }
     let percent = coverage.compared.saturating_mul(100) / coverage.of;
     format!(
-        "{} of {} heights ({percent} %) compared on two nodes or more",
+        "{} of {} heights ({percent} %) compared on at least two nodes",
         coverage.compared, coverage.of
     )
 }
@@ -333,57 +354,62 @@ fn timings(report: &Report) -> String {
     let known = ["start", "run", "settle", "teardown"];
     let parts: Vec<String> = known
         .iter()
-        .filter_map(|name| report.timings.get(*name).map(|ms| format!("{name} {}", tenths(*ms))))
+        .filter_map(|name| {
+            report
+                .timings
+                .get(*name)
+                .map(|ms| format!("{name} {}", format_seconds(*ms)))
+        })
         .collect();
     parts.join(", ")
 }
 
-fn faults(lines: &mut Vec<String>, report: &Report) {
-    // Of upgrades more is said by themselves.
-    let batch = FaultKind::Upgrade.word();
+fn push_faults(lines: &mut Vec<String>, report: &Report) {
+    // Upgrades have their own rows.
+    let batch = FaultKind::Upgrade.keyword();
     let shown: Vec<&FaultReport> = report.faults.iter().filter(|fault| fault.kind != batch).collect();
-    for (index, fault) in shown.iter().take(FAULTS).enumerate() {
+    for (index, fault) in shown.iter().take(MAX_FAULTS).enumerate() {
         let label = if index == 0 { "faults" } else { "" };
-        row(lines, label, &fault_life(fault), 2);
+        push_row(lines, label, &format_fault_timeline(fault), 2);
     }
-    if shown.len() > FAULTS {
-        row(
+    if shown.len() > MAX_FAULTS {
+        push_row(
             lines,
             "",
-            &format!("and {}", count(shown.len() - FAULTS, "more fault")),
+            &format!("and {}", count(shown.len() - MAX_FAULTS, "more fault")),
             1,
         );
     }
 }
 
-/// How each upgrade went, and how long versions ran side by side.
-fn upgrades(lines: &mut Vec<String>, report: &Report, plan: Option<&Plan>) {
-    // That a key moves is a change of validators, which its step tells of.
+/// Adds the result of each upgrade, and how long mixed versions ran.
+fn push_upgrades(lines: &mut Vec<String>, report: &Report, plan: Option<&Plan>) {
+    // A key move is a validator change, which its step already reports.
     let moves_key = |step: usize| match plan.and_then(|plan| plan.steps.get(step)).map(|step| &step.action) {
         Some(Action::Upgrade(upgrade)) => upgrade.keys.is_some(),
         _ => false,
     };
     let begun = report.upgrades.iter();
     let begun = begun.filter(|upgrade| !upgrade.nodes.is_empty() && !moves_key(upgrade.step));
-    for (index, upgrade) in begun.take(FAULTS).enumerate() {
+    for (index, upgrade) in begun.take(MAX_FAULTS).enumerate() {
         let label = if index == 0 { "upgrades" } else { "" };
-        row(lines, label, &upgrade_life(upgrade), 2);
+        push_row(lines, label, &format_upgrade(upgrade), 2);
     }
     let mixed = report.mixed.iter().map(|mixed| {
         let versions = mixed.versions.join(" and ");
         match mixed.to_ms {
-            Some(to) => format!("{versions} for {}", tenths(to.abs_diff(mixed.from_ms))),
-            None => format!("{versions} to the end"),
+            Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
+            None => format!("{versions} until the end"),
         }
     });
     let mixed: Vec<String> = mixed.collect();
     if !mixed.is_empty() {
-        row(lines, "", &format!("side by side: {}", mixed.join(", ")), 2);
+        push_row(lines, "", &format!("mixed versions: {}", mixed.join(", ")), 2);
     }
 }
 
-/// `roll: validator-0..2 to 0.38.26 in 9.8s; failed on validator-3; back to 0.38.17: validator-2,3`.
-fn upgrade_life(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
+/// Formats an upgrade: `roll: validator-0..2 to 0.38.26 in 9.8s; failed on validator-3; rolled back: validator-2,3`.
+fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
     let of = |wanted: &dyn Fn(&&MoveReport) -> bool| -> Vec<&str> {
         let wanted = nodes.iter().filter(wanted);
         wanted.map(|one| one.node.as_str()).collect()
@@ -397,38 +423,39 @@ fn upgrade_life(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
             .filter(|one| !one.back)
             .filter_map(|one| one.gated_ms)
             .max();
-        let time = between(first, last)
+        let time = format_elapsed(first, last)
             .map(|time| format!(" in {time}"))
             .unwrap_or_default();
         let what = if nodes.iter().all(|one| one.from == one.to) {
-            "other settings"
+            "new settings"
         } else {
             to
         };
-        parts.push(format!("{} to {what}{time}", names(&done)));
+        parts.push(format!("{} to {what}{time}", format_node_names(&done)));
     }
     let failed = of(&|one| !one.back && one.failed_ms.is_some());
     if !failed.is_empty() {
-        parts.push(format!("failed on {}", names(&failed)));
+        parts.push(format!("failed on {}", format_node_names(&failed)));
     }
     let back = of(&|one| one.back && one.gated_ms.is_some());
     if !back.is_empty() {
-        parts.push(format!("back again: {}", names(&back)));
+        parts.push(format!("rolled back: {}", format_node_names(&back)));
     }
     let stuck = of(&|one| one.back && one.failed_ms.is_some());
     if !stuck.is_empty() {
-        parts.push(format!("not back: {}", names(&stuck)));
+        parts.push(format!("rollback failed: {}", format_node_names(&stuck)));
     }
     let open = of(&|one| one.gated_ms.is_none() && one.failed_ms.is_none());
     if !open.is_empty() {
-        parts.push(format!("not through the gate: {}", names(&open)));
+        parts.push(format!("gate not passed: {}", format_node_names(&open)));
     }
     format!("{id}: {}", parts.join("; "))
 }
 
-/// `victim (kill on validator-2): verified after 0.2s, on for 5.1s, 9 blocks committed, over after 0.1s, recovered in 1.9s`.
-/// Every moment is the one at which a probe saw it, but the end of *on*, which is when the injector said undone.
-fn fault_life(fault: &FaultReport) -> String {
+/// Formats a fault's timeline: `victim (kill on validator-2): verified in 0.2s, active for 5.1s, 9 blocks committed,
+/// revert verified in 0.1s, recovered in 1.9s`. All times come from probes, except the end of *active*, which is when
+/// the revert was reported done.
+fn format_fault_timeline(fault: &FaultReport) -> String {
     let FaultReport {
         id,
         kind,
@@ -445,38 +472,38 @@ fn fault_life(fault: &FaultReport) -> String {
         skipped,
     } = fault;
     if let Some(why) = skipped {
-        return format!("{id} ({kind} on {}): left out: {why}", names(targets));
+        return format!("{id} ({kind} on {}): skipped: {why}", format_node_names(targets));
     }
     let parts = [
-        between(*planned_ms, *verified_ms).map(|time| format!("verified after {time}")),
-        between(*verified_ms, *reverted_ms).map(|time| format!("on for {time}")),
+        format_elapsed(*planned_ms, *verified_ms).map(|time| format!("verified in {time}")),
+        format_elapsed(*verified_ms, *reverted_ms).map(|time| format!("active for {time}")),
         blocks.map(|blocks| format!("{blocks} block{} committed", if blocks == 1 { "" } else { "s" })),
-        by_hand_ms.map(|_| "ended by hand".to_owned()),
-        between(*reverted_ms, *revert_verified_ms).map(|time| format!("over after {time}")),
-        recovery_ms.map(|time| format!("recovered in {}", tenths(time))),
-        (!dropped.is_empty()).then(|| format!("dropped on {}", names(&dropped.keys().collect::<Vec<_>>()))),
+        by_hand_ms.map(|_| "healed manually".to_owned()),
+        format_elapsed(*reverted_ms, *revert_verified_ms).map(|time| format!("revert verified in {time}")),
+        recovery_ms.map(|time| format!("recovered in {}", format_seconds(time))),
+        (!dropped.is_empty()).then(|| format!("dropped on {}", format_node_names(&dropped.keys().collect::<Vec<_>>()))),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
-    let life = if planned_ms.is_none() {
-        "its time never came".to_owned()
+    let timeline = if planned_ms.is_none() {
+        "never injected".to_owned()
     } else if parts.is_empty() {
-        "no effect was seen".to_owned()
+        "no effect observed".to_owned()
     } else {
         parts.join(", ")
     };
-    format!("{id} ({kind} on {}): {life}", names(targets))
+    format!("{id} ({kind} on {}): {timeline}", format_node_names(targets))
 }
 
-fn steps(lines: &mut Vec<String>, steps: &[StepReport]) {
+fn push_steps(lines: &mut Vec<String>, steps: &[StepReport]) {
     let first_bad = steps.iter().position(|step| step.state != StepEnd::Ok).unwrap_or(0);
-    let from = if steps.len() <= STEPS {
+    let from = if steps.len() <= MAX_STEPS {
         0
     } else {
-        first_bad.saturating_sub(3).min(steps.len() - STEPS)
+        first_bad.saturating_sub(3).min(steps.len() - MAX_STEPS)
     };
-    let to = (from + STEPS).min(steps.len());
+    let to = (from + MAX_STEPS).min(steps.len());
     if from > 0 {
-        row(lines, "ok", &format!("the first {}", count(from, "step")), 1);
+        push_row(lines, "ok", &format!("the first {}", count(from, "step")), 1);
     }
     for step in &steps[from..to] {
         let painted: fn(&str) -> String = match step.state {
@@ -485,12 +512,12 @@ fn steps(lines: &mut Vec<String>, steps: &[StepReport]) {
             StepEnd::NotReached if step.began_ms.is_none() => paint::dim,
             StepEnd::Inconclusive | StepEnd::NotReached => paint::warn,
         };
-        let word = step_end(step);
-        let time = between(step.began_ms, step.ended_ms)
+        let word = step_result(step);
+        let time = format_elapsed(step.began_ms, step.ended_ms)
             .map(|time| format!("  ({time})"))
             .unwrap_or_default();
-        let title = cut(&format!("{:>2}. {}", step.index + 1, step.title), TEXT - 12);
-        // Padded before painting: escape sequences have no width.
+        let title = ellipsize(&format!("{:>2}. {}", step.index + 1, step.title), TEXT - 12);
+        // Pad before coloring, because escape sequences would count toward the width.
         lines.push(format!("  {}  {title}{time}", painted(&format!("{word:<LABEL$}"))));
     }
     if to < steps.len() {
@@ -498,26 +525,26 @@ fn steps(lines: &mut Vec<String>, steps: &[StepReport]) {
         let reached = rest.iter().filter(|step| step.state != StepEnd::NotReached).count();
         let rest = count(rest.len(), "more step");
         let rest = if reached == 0 { format!("{rest}, not run") } else { rest };
-        row(lines, "…", &rest, 1);
+        push_row(lines, "…", &rest, 1);
     }
 }
 
-/// A label and its text in at most so many lines.
-fn row(lines: &mut Vec<String>, label: &str, text: &str, most: usize) {
-    for (index, line) in wrap(text, TEXT, most).into_iter().enumerate() {
+/// Adds a label and its text, wrapped to at most `most` lines.
+fn push_row(lines: &mut Vec<String>, label: &str, text: &str, max_lines: usize) {
+    for (index, line) in wrap(text, TEXT, max_lines).into_iter().enumerate() {
         let label = if index == 0 { label } else { "" };
         lines.push(format!("  {label:<LABEL$}  {line}"));
     }
 }
 
-/// A label with a path or a command, which are never broken, so that they can be copied.
-fn path(lines: &mut Vec<String>, label: &str, path: Option<String>) {
+/// Adds a label with a path or a command, unwrapped so that it can be copied.
+fn push_unwrapped(lines: &mut Vec<String>, label: &str, path: Option<String>) {
     if let Some(path) = path {
         lines.push(format!("  {label:<LABEL$}  {path}"));
     }
 }
 
-/// An argument as a POSIX shell takes it.
+/// Quotes an argument for a POSIX shell.
 fn quote(argument: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "/._-+=:,@%".contains(c);
     if !argument.is_empty() && argument.chars().all(plain) {
@@ -537,15 +564,19 @@ mod tests {
             report,
             &Context {
                 plan: Some(&plan),
-                folder: Some(Path::new(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3")),
-                again: Some(again(Path::new("scenarios/kill-one.toml"), report, Some(&plan))),
+                run_dir: Some(Path::new(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3")),
+                reproduce: Some(reproduce_command(
+                    Path::new("scenarios/kill-one.toml"),
+                    report,
+                    Some(&plan),
+                )),
                 logs,
             },
         );
         anstream::adapter::strip_str(&text).to_string()
     }
 
-    fn one_screen(text: &str) {
+    fn assert_fits_screen(text: &str) {
         let number = text.lines().count();
         assert!(number <= LINES, "{number} lines:\n{text}");
         for line in text.lines() {
@@ -556,29 +587,29 @@ mod tests {
     }
 
     #[test]
-    fn every_verdict_on_one_screen() {
+    fn every_verdict_fits_on_one_screen() {
         for report in sample::every_verdict() {
             let text = shown(&report, &sample::logs());
-            one_screen(&text);
+            assert_fits_screen(&text);
             insta::assert_snapshot!(report.verdict.to_string().replace(' ', "-"), text);
         }
     }
 
     #[test]
-    fn what_was_switched_off_stands_beside_passed() {
+    fn headline_lists_disabled_invariants() {
         let mut report = sample::passed();
         report.off = vec![trialnet_model::Invariant::Fork, trialnet_model::Invariant::MaxLag];
         let text = shown(&report, &[]);
         assert_eq!(
             text.lines().next(),
-            Some("PASSED  kill-one  (not judged: fork, max-lag)")
+            Some("PASSED  kill-one  (not checked: fork, max-lag)")
         );
     }
 
     #[test]
     fn a_failed_revert_is_the_first_line() {
-        let text = shown(&sample::not_put_back(), &[]);
-        one_screen(&text);
+        let text = shown(&sample::revert_failed(), &[]);
+        assert_fits_screen(&text);
         insta::assert_snapshot!(text);
     }
 
@@ -606,25 +637,25 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_run_fits_on_one_screen() {
-        let text = shown(&sample::monstrous(), &sample::logs());
-        one_screen(&text);
+    fn oversized_report_fits_on_one_screen() {
+        let text = shown(&sample::oversized(), &sample::logs());
+        assert_fits_screen(&text);
         insta::assert_snapshot!(text);
     }
 
     #[test]
-    fn what_is_left_behind_is_said() {
-        assert_eq!(left_behind(&[]), None);
-        let text = left_behind(&["process 12 (validator-0)".to_owned()]).unwrap();
+    fn leftovers_are_reported() {
+        assert_eq!(format_leftovers(&[]), None);
+        let text = format_leftovers(&["process 12 (validator-0)".to_owned()]).unwrap();
         assert_eq!(
             anstream::adapter::strip_str(&text).to_string(),
-            "LEFT BEHIND 1 thing could not be removed; `trialnet gc` tries again:\n  process 12 (validator-0)"
+            "LEFT BEHIND 1 resource could not be removed; run `trialnet gc` to retry:\n  process 12 (validator-0)"
         );
     }
 
     #[test]
-    fn several_runs_in_a_few_lines() {
-        let shown = |runs: &[(PathBuf, Report)]| anstream::adapter::strip_str(&of_several(runs)).to_string();
+    fn summarizes_several_runs() {
+        let shown = |runs: &[(PathBuf, Report)]| anstream::adapter::strip_str(&summarize_runs(runs)).to_string();
         let passed = (PathBuf::from("out/a"), sample::passed());
         assert_eq!(shown(&[passed.clone(), passed.clone()]), "2 runs, all passed");
         let violated = (PathBuf::from("out/b"), sample::violated());
@@ -635,9 +666,9 @@ mod tests {
     }
 
     #[test]
-    fn the_same_run_again() {
+    fn reproduce_command_selects_the_same_run() {
         let (mut report, mut plan) = (sample::passed(), sample::plan());
-        let again = |report: &Report, plan: &Plan| again(Path::new("a b.toml"), report, Some(plan));
+        let again = |report: &Report, plan: &Plan| reproduce_command(Path::new("a b.toml"), report, Some(plan));
         assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --seed 42");
         plan.matrix.insert("version".into(), "0.38.17".into());
         report.scenario = "a-0-38-17".into();

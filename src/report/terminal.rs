@@ -1,55 +1,57 @@
-//! The terminal: a line for each thing that happens, the moving state below, the summary at the end.
+//! Terminal output: one line per event, a live status below them, and the summary at the end.
 //!
-//! In CI and without a terminal nothing moves; there the heights are a line every ten seconds.
+//! In CI or without a terminal there is no live status; the heights are printed every ten seconds instead.
 
 use std::path::PathBuf;
 
 use trialnet_model::membership::PowerChange;
 use trialnet_model::record::{
-    Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, Stamped, StepState, TxEvent,
+    Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TimedRecord, TxEvent,
     UpgradeState,
 };
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::{Class, Finding, Verdict};
 use trialnet_model::{Ms, Plan};
 
+use super::describe::{
+    count, describe_when, ellipsize, fault_kind_name, format_node_names, format_seconds, power_change, strip_controls,
+};
 use super::summary::{self, Context};
-use super::view::{View, phase_word};
-use super::words::{clean, count, cut, kind_of, names, power_change, tenths, when};
-use crate::ui::{Live, Ui, paint};
+use super::view::{View, phase_name};
+use crate::ui::{LiveStatus, Ui, paint};
 
-/// How often the heights are printed where nothing moves.
-const BEAT: Ms = Ms::secs(10);
-/// How often the moving lines are made anew.
+/// Interval for printing heights when there is no live status.
+const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
+/// Minimum interval between redraws of the live status.
 const REDRAW: Ms = Ms(100);
-/// Evidence in a line is cut here.
-const DETAIL: usize = 160;
+/// Maximum length of the details in a line, in characters.
+const DETAIL_WIDTH: usize = 160;
 
-/// Shows one run.
+/// The terminal reporter for one run.
 #[derive(Debug)]
 pub struct Terminal {
     ui: Ui,
     plan: Plan,
     options: Options,
     view: View,
-    live: Option<Live>,
-    drawn: Option<Ms>,
-    beat: Ms,
+    live: Option<LiveStatus>,
+    last_draw: Option<Ms>,
+    last_heartbeat: Ms,
 }
 
-/// What the terminal has to know besides the plan.
+/// Options of the terminal reporter.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Put the scenario's name before each line, because several runs go side by side.
-    pub several: bool,
-    /// The scenario file, for the command that runs it again.
+    /// Whether to prefix each line with the scenario name, to tell several runs apart.
+    pub prefix_lines: bool,
+    /// The scenario file, for the command that reproduces the run.
     pub file: PathBuf,
-    /// The run folder.
-    pub folder: Option<PathBuf>,
+    /// The run directory.
+    pub run_dir: Option<PathBuf>,
 }
 
 impl Terminal {
-    /// Before the first event of a run.
+    /// Creates the reporter for a run that has not started.
     #[must_use]
     pub fn new(ui: &Ui, plan: &Plan, options: Options) -> Self {
         Self {
@@ -58,8 +60,8 @@ impl Terminal {
             options,
             view: View::new(plan),
             live: ui.live(3),
-            drawn: None,
-            beat: Ms(0),
+            last_draw: None,
+            last_heartbeat: Ms(0),
         }
     }
 
@@ -72,16 +74,16 @@ impl Terminal {
         }
         match event {
             Event::Done(report) => {
-                // The moving lines go before the summary takes their place.
+                // Clear the live status before printing the summary.
                 self.live = None;
-                let folder = self.options.folder.as_deref();
+                let folder = self.options.run_dir.as_deref();
                 let logs = folder.map(|folder| summary::logs(report, folder)).unwrap_or_default();
                 let text = summary::summary(
                     report,
                     &Context {
                         plan: Some(&self.plan),
-                        folder,
-                        again: Some(summary::again(&self.options.file, report, Some(&self.plan))),
+                        run_dir: folder,
+                        reproduce: Some(summary::reproduce_command(&self.options.file, report, Some(&self.plan))),
                         logs: &logs,
                     },
                 );
@@ -103,7 +105,7 @@ impl Terminal {
             self.view.clock(self.view.now)
         };
         let time = paint::dim(&format!("{time:>8}"));
-        if self.options.several {
+        if self.options.prefix_lines {
             self.ui.err(&format!(
                 "{} {time}  {text}",
                 paint::dim(&format!("[{}]", self.plan.scenario))
@@ -115,62 +117,62 @@ impl Terminal {
 
     fn draw(&mut self) {
         let Some(live) = &self.live else { return };
-        if self.drawn.is_none_or(|drawn| self.view.now.since(drawn) >= REDRAW) {
-            self.drawn = Some(self.view.now);
+        if self.last_draw.is_none_or(|drawn| self.view.now.since(drawn) >= REDRAW) {
+            self.last_draw = Some(self.view.now);
             live.show(&self.view.frame());
         }
     }
 
     fn heartbeat(&mut self) {
-        let goes = matches!(self.view.phase, Some(Phase::Running | Phase::Settling));
-        if self.live.is_none() && goes && self.view.now.since(self.beat) >= BEAT {
-            self.beat = self.view.now;
+        let is_running = matches!(self.view.phase, Some(Phase::Running | Phase::Settling));
+        if self.live.is_none() && is_running && self.view.now.since(self.last_heartbeat) >= HEARTBEAT_INTERVAL {
+            self.last_heartbeat = self.view.now;
             self.line(&self.view.heights());
         }
     }
 }
 
-/// The lines for an event, given the view before it. With colours.
+/// Returns the colored lines for an event. `view` is the state before the event.
 #[must_use]
 pub fn lines(plan: &Plan, view: &View, event: &Event) -> Vec<String> {
     match event {
-        Event::Record(Stamped { at, record }) => of_record(plan, view, *at, record),
-        Event::Finding(finding) => vec![of_finding(finding)],
+        Event::Record(TimedRecord { at, record }) => record_lines(plan, view, *at, record),
+        Event::Finding(finding) => vec![finding_line(finding)],
         Event::Done(_) => Vec::new(),
     }
 }
 
-fn of_record(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
+fn record_lines(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
     let line = match record {
         Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&plan.scenario)),
         Record::Phase(Phase::Starting) => format!("starting {}", count(plan.network.nodes.len(), "node")),
-        Record::Phase(phase) => phase_word(*phase).to_owned(),
-        Record::Ready => format!("{}: {} up after {}", paint::good("ready"), count(view.answering(), "node"), tenths(at.0)),
-        Record::Node { node, event } => return of_node(node, event),
-        Record::Step { step, state } => return of_step(plan, view, *step, state, at),
-        Record::Fault { id, state, targets, detail } => return vec![of_fault(plan, id, *state, targets, detail)],
+        Record::Phase(phase) => phase_name(*phase).to_owned(),
+        Record::Ready => format!("{}: {} up after {}", paint::good("ready"), count(view.responding_nodes(), "node"), format_seconds(at.0)),
+        Record::Node { node, event } => return node_lines(node, event),
+        Record::Step { step, state } => return step_lines(plan, view, *step, state, at),
+        Record::Fault { id, state, targets, detail } => return vec![fault_line(plan, id, *state, targets, detail)],
         Record::Upgrade { id, node, from, to, back, state } => {
             let upgrade = plan.upgrades().find(|(_, upgrade)| upgrade.id == *id);
             return match upgrade.and_then(|(_, upgrade)| upgrade.keys.as_ref()) {
-                Some(keys) => of_key_move(node, keys, state),
-                None => of_upgrade(node, (from, to), *back, state),
+                Some(keys) => key_move_lines(node, keys, state),
+                None => upgrade_lines(node, (from, to), *back, state),
             };
         }
-        Record::Membership { node, power, state, .. } => return vec![of_membership(node, *power, state)],
+        Record::Membership { node, power, state, .. } => return vec![membership_line(node, *power, state)],
         Record::Proposal { plan, height, state: ProposalState::Open, .. } => {
-            format!("plan {plan} for height {height} is proposed; the validators vote")
+            format!("upgrade plan {plan} proposed for height {height}; validators are voting")
         }
         Record::Proposal { plan, height, state: ProposalState::Passed, .. } => {
-            format!("plan {plan} has {}; the nodes stand still at height {height}", paint::good("passed"))
+            format!("upgrade plan {plan} {}; the nodes will halt at height {height}", paint::good("passed"))
         }
-        Record::Tx { id, event } => return of_tx(view, id, event),
+        Record::Tx { id, event } => return tx_lines(view, id, event),
         Record::Interrupted { signal } => {
-            format!("{} by {signal}: putting everything back; a second one kills", paint::warn("interrupted"))
+            format!("{} by {signal}: reverting faults and cleaning up; a second signal kills", paint::warn("interrupted"))
         }
         Record::Observer { connected: false, detail } => {
-            format!("{} the line to the observer: {}; nothing is judged until it is back", paint::warn("lost"), cut(detail, DETAIL))
+            format!("{} the connection to the observer: {}; judging is suspended until it reconnects", paint::warn("lost"), ellipsize(detail, DETAIL_WIDTH))
         }
-        Record::Observer { connected: true, detail } => format!("observed from within the cluster; {detail}"),
+        Record::Observer { connected: true, detail } => format!("observing from inside the cluster; {detail}"),
         Record::Sample(_)
         | Record::Silent { .. }
         | Record::InvalidResponse { .. }
@@ -187,14 +189,14 @@ fn of_record(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
         | Record::Followed { .. }
         | Record::Committed { .. }
         | Record::Tick
-        // The judge makes a finding of it, which is shown.
+        // Shown as the finding that the judge derives from it.
         | Record::Trouble { .. }
         | Record::End => return Vec::new(),
     };
     vec![line]
 }
 
-fn of_node(node: &str, event: &NodeEvent) -> Vec<String> {
+fn node_lines(node: &str, event: &NodeEvent) -> Vec<String> {
     match event {
         NodeEvent::Started { pid, generation, .. } if *generation > 1 => {
             let process = if *pid == 0 {
@@ -202,7 +204,7 @@ fn of_node(node: &str, event: &NodeEvent) -> Vec<String> {
             } else {
                 format!("process {pid}, ")
             };
-            vec![format!("{node} started again ({process}start {generation})")]
+            vec![format!("{node} restarted ({process}generation {generation})")]
         }
         NodeEvent::Exited {
             code,
@@ -213,37 +215,45 @@ fn of_node(node: &str, event: &NodeEvent) -> Vec<String> {
             ..
         } => {
             let how = match (code, signal) {
-                (_, Some(signal)) => format!("by signal {signal}"),
+                (_, Some(signal)) => format!("on signal {signal}"),
                 (Some(code), None) => format!("with code {code}"),
-                (None, None) => "for an unknown reason".to_owned(),
+                (None, None) => "with unknown status".to_owned(),
             };
-            let ended = format!("{} {node} ended by itself {how}", paint::bad("exit:"));
+            let ended = format!("{} {node} exited unexpectedly {how}", paint::bad("exit:"));
             if let Some(cause) = cause {
-                return vec![ended, format!("  | {}", cut(cause, 4 * DETAIL))];
+                return vec![ended, format!("  | {}", ellipsize(cause, 4 * DETAIL_WIDTH))];
             }
             let skip = tail.len().saturating_sub(3);
-            let tail = tail.iter().skip(skip).map(|line| format!("  | {}", cut(line, DETAIL)));
+            let tail = tail
+                .iter()
+                .skip(skip)
+                .map(|line| format!("  | {}", ellipsize(line, DETAIL_WIDTH)));
             std::iter::once(ended).chain(tail).collect()
         }
-        NodeEvent::Wiped => vec![format!("{node} lost its data, as planned")],
+        NodeEvent::Wiped => vec![format!("{node}: data wiped, as planned")],
         NodeEvent::Damaged { file, offsets, .. } => {
             let bytes = count(offsets.len(), "byte");
-            vec![format!("{node}: {bytes} of {file} damaged, as planned")]
+            vec![format!("{node}: {bytes} of {file} corrupted, as planned")]
         }
         NodeEvent::Started { .. } | NodeEvent::Exited { .. } => Vec::new(),
     }
 }
 
-fn of_step(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) -> Vec<String> {
+fn step_lines(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) -> Vec<String> {
     let took = || {
         let took = view.step_time(step).map(|until_last| until_last + at.since(view.now));
-        took.map(|took| format!(" ({})", tenths(took.0))).unwrap_or_default()
+        took.map(|took| format!(" ({})", format_seconds(took.0)))
+            .unwrap_or_default()
     };
     let line = match state {
         StepState::Waiting => {
-            let delay = plan.steps.get(step).and_then(|step| step.when.as_ref()).map(when);
+            let delay = plan
+                .steps
+                .get(step)
+                .and_then(|step| step.when.as_ref())
+                .map(describe_when);
             format!(
-                "{} waits to begin{}",
+                "{} waiting to start{}",
                 view.step_number(step),
                 delay.map(|delay| format!(" {delay}")).unwrap_or_default()
             )
@@ -257,108 +267,107 @@ fn of_step(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) -> 
             };
             format!("{} {word}{}", view.step_number(step), took())
         }
-        // What was expected and seen follows as a finding.
+        // The details follow as a finding.
         StepState::Failed { .. } => format!("{} {}{}", view.step_number(step), paint::bad("FAILED"), took()),
     };
     vec![line]
 }
 
-fn of_fault(plan: &Plan, id: &str, state: FaultState, targets: &[String], detail: &str) -> String {
-    let kind = plan.fault(id).map_or("fault", |fault| kind_of(plan, fault));
+fn fault_line(plan: &Plan, id: &str, state: FaultState, targets: &[String], detail: &str) -> String {
+    let kind = plan.fault(id).map_or("fault", |fault| fault_kind_name(plan, fault));
     let word = match state {
-        FaultState::Planned => format!("planned on {}", names(targets)),
+        FaultState::Planned => format!("planned on {}", format_node_names(targets)),
         FaultState::Injected => "injected".to_owned(),
-        FaultState::Verified => paint::warn("on, verified"),
-        FaultState::ByHand => paint::warn("ended by hand"),
-        FaultState::Reverted => "taken back".to_owned(),
-        FaultState::RevertVerified => paint::good("over, verified"),
-        FaultState::NoEffect => paint::bad("WITHOUT EFFECT"),
-        FaultState::Stronger => paint::bad("STRONGER THAN ASKED"),
-        FaultState::RevertFailed => paint::bad("NOT PUT BACK"),
-        FaultState::AlreadyEnded => "had ended already".to_owned(),
-        FaultState::Dropped => format!("{} on {}", paint::warn("dropped"), names(targets)),
-        FaultState::Skipped => format!("{} on {}", paint::warn("left out"), names(targets)),
+        FaultState::Verified => paint::warn("active, verified"),
+        FaultState::ByHand => paint::warn("healed manually"),
+        FaultState::Reverted => "reverted".to_owned(),
+        FaultState::RevertVerified => paint::good("revert verified"),
+        FaultState::NoEffect => paint::bad("NO EFFECT"),
+        FaultState::Stronger => paint::bad("EXCEEDED SCOPE"),
+        FaultState::RevertFailed => paint::bad("NOT REVERTED"),
+        FaultState::AlreadyEnded => "already ended".to_owned(),
+        FaultState::Dropped => format!("{} on {}", paint::warn("dropped"), format_node_names(targets)),
+        FaultState::Skipped => format!("{} on {}", paint::warn("skipped"), format_node_names(targets)),
     };
     let detail = if detail.is_empty() {
         String::new()
     } else {
-        format!(": {}", cut(detail, DETAIL))
+        format!(": {}", ellipsize(detail, DETAIL_WIDTH))
     };
     format!("{kind} {id} {word}{detail}")
 }
 
-fn of_membership(node: &str, power: u64, state: &MembershipState) -> String {
+fn membership_line(node: &str, power: u64, state: &MembershipState) -> String {
     let change = power_change(&PowerChange {
         validator: node.to_owned(),
         power,
     });
     match state {
-        MembershipState::Asked { through } => format!("validators: {change}, asked of {}", names(through)),
+        MembershipState::Asked { through } => {
+            format!("validators: {change}, requested through {}", format_node_names(through))
+        }
         MembershipState::InForce { height } => {
-            format!(
-                "validators: {change}, {} in the set of height {height}",
-                paint::good("in force")
-            )
+            format!("validators: {change}, {} at height {height}", paint::good("in effect"))
         }
     }
 }
 
-fn of_upgrade(node: &str, (from, to): (&str, &str), back: bool, state: &UpgradeState) -> Vec<String> {
+fn upgrade_lines(node: &str, (from, to): (&str, &str), back: bool, state: &UpgradeState) -> Vec<String> {
     let word = if back { "rollback" } else { "upgrade" };
     let line = match state {
-        UpgradeState::Begun if from == to => format!("{word}: {node} with other settings"),
+        UpgradeState::Begun if from == to => format!("{word}: {node} with new settings"),
         UpgradeState::Begun => format!("{word}: {node} from {from} to {to}"),
-        // The life of the fault says so.
+        // The fault records already show this.
         UpgradeState::Replaced => return Vec::new(),
-        UpgradeState::Verified { reports } => format!("{word}: {node} is up again and says that it is {reports}"),
-        UpgradeState::Genesis { reports } => format!("{word}: {node} says of its genesis: {reports}"),
+        UpgradeState::Verified { reports } => format!("{word}: {node} restarted and reports version {reports}"),
+        UpgradeState::Genesis { reports } => format!("{word}: {node} reports genesis: {reports}"),
         UpgradeState::Gated { height } => {
             let word = paint::good(if back { "rolled back" } else { "upgraded" });
             format!("{node} {word} to {to}, the network is at height {height}")
         }
-        // What was seen follows as a finding.
+        // The details follow as a finding.
         UpgradeState::Failed { .. } => format!("{word}: {node} {}", paint::bad("FAILED")),
     };
     vec![line]
 }
 
-/// One of the two nodes between which a key moves: what it loses, or what it gets.
-fn of_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &UpgradeState) -> Vec<String> {
-    let gets = node == to;
+/// Returns the lines for the source or the destination node of a key move.
+fn key_move_lines(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &UpgradeState) -> Vec<String> {
+    let is_destination = node == to;
     let line = match state {
-        UpgradeState::Begun if gets => format!("validators: {to} is to get the key of {from}"),
-        UpgradeState::Begun => format!("validators: {from} is to give its key to {to}"),
-        // The life of the fault says so.
+        UpgradeState::Begun if is_destination => format!("validators: {to} will receive the key of {from}"),
+        UpgradeState::Begun => format!("validators: {from} will hand its key to {to}"),
+        // The fault records already show this.
         UpgradeState::Replaced | UpgradeState::Genesis { .. } => return Vec::new(),
-        UpgradeState::Verified { .. } => format!("validators: {node} is up again"),
+        UpgradeState::Verified { .. } => format!("validators: {node} restarted"),
         UpgradeState::Gated { height } => {
-            let how = if gets {
+            let how = if is_destination {
                 format!("with the key of {from}")
             } else {
                 "without its key".to_owned()
             };
             format!(
                 "validators: {node} {} {how}, the network is at height {height}",
-                paint::good("goes on")
+                paint::good("is running")
             )
         }
-        // What was seen follows as a finding.
+        // The details follow as a finding.
         UpgradeState::Failed { .. } => format!("validators: {node} {}", paint::bad("FAILED")),
     };
     vec![line]
 }
 
-fn of_tx(view: &View, id: &str, event: &TxEvent) -> Vec<String> {
+fn tx_lines(view: &View, id: &str, event: &TxEvent) -> Vec<String> {
     let line = match event {
-        TxEvent::Accepted { node, hash } => format!("transaction {id} accepted by {node} as {}", cut(hash, 16)),
+        TxEvent::Accepted { node, hash } => format!("transaction {id} accepted by {node} as {}", ellipsize(hash, 16)),
         TxEvent::Refused { node, why } => {
             format!(
                 "transaction {id} {} by {node}: {}",
-                paint::warn("REFUSED"),
-                cut(why, DETAIL)
+                paint::warn("REJECTED"),
+                ellipsize(why, DETAIL_WIDTH)
             )
         }
-        // The first node that has it is enough to see; the judge waits for all.
+        // Show only the first node's commit; the judge waits for all nodes.
         TxEvent::Committed { .. } if view.committed.contains(id) => return Vec::new(),
         TxEvent::Committed { node, height, code } => {
             format!("transaction {id} committed at height {height} on {node}, result code {code}")
@@ -368,7 +377,7 @@ fn of_tx(view: &View, id: &str, event: &TxEvent) -> Vec<String> {
     vec![line]
 }
 
-fn of_finding(finding: &Finding) -> String {
+fn finding_line(finding: &Finding) -> String {
     let class = match finding.class {
         Verdict::SafetyViolated | Verdict::LivenessFailed | Verdict::ExpectationFailed => {
             paint::bad(&summary::headline(finding.class))
@@ -378,9 +387,12 @@ fn of_finding(finding: &Finding) -> String {
         }
         Verdict::Passed => paint::good(&summary::headline(finding.class)),
     };
-    let expected = clean(&finding.expected);
-    let seen = cut(&finding.seen, 2 * DETAIL);
-    format!("{class}: {}: expected {expected}; seen {seen}", summary::place(finding))
+    let expected = strip_controls(&finding.expected);
+    let observed = ellipsize(&finding.seen, 2 * DETAIL_WIDTH);
+    format!(
+        "{class}: {}: expected: {expected}; observed: {observed}",
+        summary::finding_label(finding)
+    )
 }
 
 #[cfg(test)]
@@ -392,9 +404,9 @@ mod tests {
         let (ui, captured) = Ui::memory();
         let plan = sample::plan();
         let options = Options {
-            several,
+            prefix_lines: several,
             file: "scenarios/kill-one.toml".into(),
-            folder: None,
+            run_dir: None,
         };
         let mut terminal = Terminal::new(&ui, &plan, options);
         for event in sample::events() {
@@ -404,26 +416,26 @@ mod tests {
     }
 
     #[test]
-    fn plain_lines_of_a_run() {
+    fn prints_plain_lines() {
         let (out, err) = shown(false);
         assert!(out.starts_with("SAFETY VIOLATED  kill-one"), "{out}");
         insta::assert_snapshot!(err);
     }
 
     #[test]
-    fn a_key_that_moves_is_no_upgrade() {
+    fn key_move_is_not_shown_as_upgrade() {
         let options = trialnet_scenario::Options {
             seed: Some(1),
             backend: trialnet_model::BackendKind::Local,
             capabilities: &trialnet_model::spec::Capabilities {
                 backend: "local",
-                lacks: [].into(),
+                unsupported: [].into(),
             },
             adapter: trialnet_chain::adapter,
         };
         let text = include_str!("../../scenarios/upgrades/cometbft-key-moves.toml");
         let plan = trialnet_scenario::load_text("key-moves.toml", text, &options).unwrap();
-        let planned = of_fault(&plan, "replaced.1", FaultState::Planned, &["full-0".to_owned()], "");
+        let planned = fault_line(&plan, "replaced.1", FaultState::Planned, &["full-0".to_owned()], "");
         assert_eq!(planned, "key move replaced.1 planned on full-0");
         let keys = plan.upgrades().find_map(|(_, upgrade)| upgrade.keys.clone()).unwrap();
         for state in [
@@ -434,14 +446,14 @@ mod tests {
             UpgradeState::Gated { height: 9 },
         ] {
             for node in ["validator-0", "full-0"] {
-                let line = of_key_move(node, &keys, &state).concat();
+                let line = key_move_lines(node, &keys, &state).concat();
                 assert!(line.starts_with("validators: ") && line.contains(node), "{line}");
             }
         }
     }
 
     #[test]
-    fn runs_side_by_side_name_their_scenario_on_each_line() {
+    fn concurrent_runs_prefix_each_line() {
         let (_, err) = shown(true);
         assert!(err.lines().count() > 20);
         for line in err.lines().filter(|line| !line.is_empty()) {

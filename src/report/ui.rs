@@ -1,7 +1,7 @@
-//! The printer: the only place besides `main.rs` that writes to stdout and stderr.
+//! Console output: the only code besides `main.rs` that writes to stdout and stderr.
 //!
-//! Results go to stdout, progress and errors to stderr. Texts carry ANSI colours; the printer takes them out where they do not belong,
-//! and every text reads the same without them. On a terminal and outside CI, lines appear above the moving progress.
+//! Results go to stdout, progress and errors to stderr. Text may contain ANSI colors, which are stripped when disabled,
+//! and must read the same without them. On a terminal outside CI, lines appear above the live status.
 
 pub mod paint;
 
@@ -13,24 +13,25 @@ use anstream::{AutoStream, ColorChoice};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use trialnet_model::env;
 
-/// Progress is drawn at most so many times a second.
-const DRAWS_A_SECOND: u8 = 10;
+/// Maximum redraws of the live status per second.
+const REDRAW_HZ: u8 = 10;
 
-/// When to use colour.
+/// When to use color.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Color {
     /// On a terminal, unless `NO_COLOR` is set.
     #[default]
     Auto,
-    /// Also into files and pipes.
+    /// Always, even in files and pipes.
     Always,
-    /// Nowhere.
+    /// Never.
     Never,
 }
 
-/// The printer. A copy prints to the same place; it may be used from several threads.
+/// The console printer. Clones share the same output and can be used from several threads.
 ///
-/// A write that fails is given up: there is nobody left to tell, and a closed pipe (`trialnet list | head`) is no error.
+/// Write errors are ignored: there is nowhere to report them, and a closed pipe (`trialnet list | head`) is not an
+/// error.
 #[derive(Clone, Debug)]
 pub struct Ui {
     sink: Sink,
@@ -43,22 +44,22 @@ enum Sink {
     Memory(Captured),
 }
 
-/// What a printer into memory has printed, without colours.
+/// The output of an in-memory printer, without colors.
 #[derive(Clone, Debug, Default)]
 pub struct Captured {
     text: Arc<Mutex<[String; 2]>>,
 }
 
-/// Some lines of moving progress, taken away when dropped.
+/// The lines of a live status, cleared on drop.
 #[derive(Debug)]
 #[must_use]
-pub struct Live {
+pub struct LiveStatus {
     bars: Vec<ProgressBar>,
     all: MultiProgress,
 }
 
 impl Ui {
-    /// A printer to this process's stdout and stderr.
+    /// Creates a printer for this process's stdout and stderr.
     #[must_use]
     pub fn new(color: Color) -> Self {
         let (out, err) = match color {
@@ -70,14 +71,14 @@ impl Ui {
             Color::Never => (ColorChoice::Never, ColorChoice::Never),
         };
         let live = std::io::stderr().is_terminal() && !env::ci() && !env::dumb_terminal();
-        let bars = live.then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(DRAWS_A_SECOND)));
+        let bars = live.then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAW_HZ)));
         Self {
             sink: Sink::Process { out, err },
             bars,
         }
     }
 
-    /// A printer into memory, for tests. It has no moving progress.
+    /// Creates an in-memory printer for tests. It has no live status.
     #[must_use]
     pub fn memory() -> (Self, Captured) {
         let captured = Captured::default();
@@ -98,7 +99,7 @@ impl Ui {
         self.write(1, text);
     }
 
-    /// Prints an error with all its causes to stderr, then the way out.
+    /// Prints an error and its causes to stderr, followed by `help`.
     pub fn error(&self, error: &dyn Error, help: Option<&str>) {
         let mut parts = vec![error.to_string()];
         let mut cause = error.source();
@@ -116,21 +117,21 @@ impl Ui {
         self.err(&text);
     }
 
-    /// Whether progress moves: stderr is a terminal that can, and no CI service runs us.
+    /// Returns whether a live status is shown: stderr is a capable terminal, and this is not CI.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         self.bars.is_some()
     }
 
-    /// So many lines of moving progress below all others; `None` where progress does not move.
+    /// Creates a live status of `lines` lines below all other output; `None` if it cannot be shown.
     #[must_use]
-    pub fn live(&self, lines: usize) -> Option<Live> {
+    pub fn live(&self, lines: usize) -> Option<LiveStatus> {
         let all = self.bars.clone()?;
         let style = ProgressStyle::with_template("{wide_msg}").expect("the template is well formed");
         let bars = (0..lines)
             .map(|_| all.add(ProgressBar::new_spinner().with_style(style.clone())))
             .collect();
-        Some(Live { bars, all })
+        Some(LiveStatus { bars, all })
     }
 
     fn write(&self, stream: usize, text: &str) {
@@ -157,21 +158,22 @@ impl Ui {
 }
 
 impl Captured {
-    /// What went to stdout so far.
+    /// Returns the stdout output so far.
     #[must_use]
     pub fn out(&self) -> String {
         self.text.lock().expect("no writer panics")[0].clone()
     }
 
-    /// What went to stderr so far.
+    /// Returns the stderr output so far.
     #[must_use]
     pub fn err(&self) -> String {
         self.text.lock().expect("no writer panics")[1].clone()
     }
 }
 
-impl Live {
-    /// Shows these lines instead of the former ones, each cut to the terminal's width. Cheap: drawing is limited to ten times a second.
+impl LiveStatus {
+    /// Replaces the status lines, truncating each to the terminal width. Cheap, because redraws are limited to ten per
+    /// second.
     pub fn show(&self, lines: &[String]) {
         for (index, bar) in self.bars.iter().enumerate() {
             bar.set_message(lines.get(index).cloned().unwrap_or_default());
@@ -179,7 +181,7 @@ impl Live {
     }
 }
 
-impl Drop for Live {
+impl Drop for LiveStatus {
     fn drop(&mut self) {
         for bar in &self.bars {
             bar.finish_and_clear();
@@ -198,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_apart_and_without_colour_in_memory() {
+    fn memory_printer_separates_streams_and_strips_color() {
         let (ui, captured) = Ui::memory();
         ui.out(&paint::good("fine"));
         ui.err("a line\n");
@@ -209,16 +211,16 @@ mod tests {
     }
 
     #[test]
-    fn an_error_carries_its_causes_and_the_way_out() {
+    fn error_includes_causes_and_help() {
         #[derive(Debug, thiserror::Error)]
-        #[error("read the run folder")]
+        #[error("cannot read the run directory")]
         struct Outer(#[source] std::io::Error);
 
         let (ui, captured) = Ui::memory();
-        ui.error(&Outer(std::io::Error::other("no such file")), Some("give a folder"));
+        ui.error(&Outer(std::io::Error::other("no such file")), Some("pass a directory"));
         assert_eq!(
             captured.err(),
-            "error: read the run folder: no such file\n help: give a folder\n"
+            "error: cannot read the run directory: no such file\n help: pass a directory\n"
         );
     }
 }

@@ -1,20 +1,22 @@
-//! What is shown of a run while it goes: a fold over its events.
+//! The live status of a run, computed by folding its events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
-use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Stamped, StepState, TxEvent, UpgradeState};
+use trialnet_model::record::{
+    Event, FaultState, NodeEvent, Phase, Record, StepState, TimedRecord, TxEvent, UpgradeState,
+};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Ms, NodeName, Plan, Start};
 
-use super::words::{count, cut, kind_of, names, tenths, title};
+use super::describe::{count, ellipsize, fault_kind_name, format_node_names, format_seconds, title};
 
 /// Networks up to this size are shown node by node.
 const FEW_NODES: usize = 6;
-/// So many different heights are shown; the nodes below are drawn together.
-const HEIGHTS: usize = 3;
+/// Maximum number of distinct heights shown; nodes at lower heights are grouped.
+const MAX_HEIGHTS: usize = 3;
 
-/// The state of a run, as far as a user watches it.
+/// The displayed state of a run.
 #[derive(Clone, Debug)]
 pub struct View {
     scenario: String,
@@ -27,9 +29,9 @@ pub struct View {
     pub ready: Option<Ms>,
     nodes: IndexMap<NodeName, NodeView>,
     faults: IndexMap<String, FaultView>,
-    /// Steps that have begun and not ended, with their beginning.
+    /// The running steps and their start times.
     steps: BTreeMap<usize, Ms>,
-    /// Steps with a finding, and the worst class of theirs.
+    /// The steps with findings, and the most severe class of each.
     pub failed: BTreeMap<usize, Class>,
     /// Ids of transactions that some node reports as committed.
     pub committed: BTreeSet<String>,
@@ -39,21 +41,21 @@ pub struct View {
 struct NodeView {
     state: NodeState,
     height: u64,
-    /// The version to which it was moved, if it was.
+    /// The version that the node was upgraded or rolled back to, if any.
     version: Option<String>,
-    /// When its process last started or ended: answers to older requests are those of the former process.
+    /// When its process last started or exited. Responses to earlier requests come from the previous process.
     changed: Ms,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum NodeState {
-    /// It answers.
+    /// The node responds.
     Up,
-    /// Its process runs and has not answered yet.
+    /// The process is running and has not responded yet.
     Starting,
-    /// Its process runs and does not answer.
-    Silent,
-    /// Its process is gone.
+    /// The process is running but has stopped responding.
+    Unreachable,
+    /// The process has exited.
     Down,
     /// It was never started.
     NotStarted,
@@ -68,7 +70,7 @@ struct FaultView {
 }
 
 impl View {
-    /// Before the first record.
+    /// Creates the view for a run that has not started.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let node = |start| NodeView {
@@ -96,7 +98,7 @@ impl View {
                 .every_fault()
                 .map(|fault| {
                     let view = FaultView {
-                        kind: kind_of(plan, fault),
+                        kind: fault_kind_name(plan, fault),
                         targets: Vec::new(),
                         since: Ms(0),
                         state: FaultState::Planned,
@@ -110,7 +112,7 @@ impl View {
         }
     }
 
-    /// Takes an event in.
+    /// Applies an event.
     pub fn event(&mut self, event: &Event) {
         match event {
             Event::Record(stamped) => self.record(stamped),
@@ -124,7 +126,7 @@ impl View {
         }
     }
 
-    fn record(&mut self, Stamped { at, record }: &Stamped) {
+    fn record(&mut self, TimedRecord { at, record }: &TimedRecord) {
         self.now = *at;
         match record {
             Record::Phase(phase) => self.phase = Some(*phase),
@@ -143,7 +145,7 @@ impl View {
                     && view.state == NodeState::Up
                     && *sent >= view.changed
                 {
-                    view.state = NodeState::Silent;
+                    view.state = NodeState::Unreachable;
                 }
             }
             Record::Step { step, state } => match state {
@@ -226,51 +228,51 @@ impl View {
         view.targets = targets.to_vec();
     }
 
-    /// The time to show: from *ready* with a sign, before it from the start without one.
+    /// Formats a time: relative to *ready* with a `+`, or before that, relative to the start.
     #[must_use]
     pub fn clock(&self, at: Ms) -> String {
         match self.ready {
-            Some(ready) => format!("+{}", tenths(at.since(ready).0)),
-            None => tenths(at.0),
+            Some(ready) => format!("+{}", format_seconds(at.since(ready).0)),
+            None => format_seconds(at.0),
         }
     }
 
-    /// `step 3/8: the chain runs`.
+    /// Formats a step as `step 3/8: the chain runs`.
     #[must_use]
     pub fn step_name(&self, step: usize) -> String {
         let title = self.titles.get(step).map_or("", String::as_str);
-        format!("{}: {}", self.step_number(step), cut(title, 70))
+        format!("{}: {}", self.step_number(step), ellipsize(title, 70))
     }
 
-    /// `step 3/8`.
+    /// Formats a step as `step 3/8`.
     #[must_use]
     pub fn step_number(&self, step: usize) -> String {
         format!("step {}/{}", step + 1, self.titles.len())
     }
 
-    /// How long a step that has not ended has been running.
+    /// Returns a running step's elapsed time; `None` if it is not running.
     #[must_use]
     pub fn step_time(&self, step: usize) -> Option<Ms> {
         self.steps.get(&step).map(|began| self.now.since(*began))
     }
 
-    /// How many nodes answer.
+    /// Returns the number of nodes that respond.
     #[must_use]
-    pub fn answering(&self) -> usize {
+    pub fn responding_nodes(&self) -> usize {
         self.nodes.values().filter(|node| node.state == NodeState::Up).count()
     }
 
-    /// Three lines for the moving display: the phase, the nodes, the faults that are on.
+    /// Returns the three lines of the live status: phase, nodes and active faults.
     #[must_use]
     pub fn frame(&self) -> Vec<String> {
-        let phase = self.phase.map_or("preparing", phase_word);
+        let phase = self.phase.map_or("preparing", phase_name);
         let steps = self.steps.keys().map(|&step| {
             let time = self.step_time(step).unwrap_or_default();
-            format!("{} ({})", self.step_name(step), tenths(time.0))
+            format!("{} ({})", self.step_name(step), format_seconds(time.0))
         });
         let head = [self.scenario.clone(), phase.to_owned(), self.clock(self.now)];
         let head: Vec<String> = head.into_iter().chain(steps).collect();
-        let faults = self.faults_on();
+        let faults = self.active_faults();
         let faults = if faults.is_empty() {
             "none".to_owned()
         } else {
@@ -283,7 +285,7 @@ impl View {
         ]
     }
 
-    /// Each node's height, or nodes by height where there are many.
+    /// Formats each node's height; in large networks, groups the nodes by height.
     #[must_use]
     pub fn heights(&self) -> String {
         if self.nodes.len() <= FEW_NODES {
@@ -292,7 +294,7 @@ impl View {
                 let version = version.unwrap_or_default();
                 match node.state {
                     NodeState::Up => format!("{name} {}{version}", node.height),
-                    state => format!("{name} {}{version}", state_word(state)),
+                    state => format!("{name} {}{version}", state_name(state)),
                 }
             });
             return nodes.collect::<Vec<_>>().join(", ");
@@ -305,12 +307,12 @@ impl View {
                 state => others.entry(state).or_default().push(name),
             }
         }
-        let lower: usize = up.iter().rev().skip(HEIGHTS).map(|(_, nodes)| nodes.len()).sum();
+        let lower: usize = up.iter().rev().skip(MAX_HEIGHTS).map(|(_, nodes)| nodes.len()).sum();
         let mut parts: Vec<String> = up
             .iter()
             .rev()
-            .take(HEIGHTS)
-            .map(|(height, nodes)| format!("height {height}: {}", names(nodes)))
+            .take(MAX_HEIGHTS)
+            .map(|(height, nodes)| format!("height {height}: {}", format_node_names(nodes)))
             .collect();
         if lower > 0 {
             let lowest = up.keys().next().copied().unwrap_or_default();
@@ -319,14 +321,14 @@ impl View {
         parts.extend(
             others
                 .iter()
-                .map(|(state, nodes)| format!("{}: {}", state_word(*state), names(nodes))),
+                .map(|(state, nodes)| format!("{}: {}", state_name(*state), format_node_names(nodes))),
         );
         parts.join("; ")
     }
 
-    /// The faults that are on, or whose revert is not verified, each with its targets and its age.
+    /// Describes each fault that is active or whose revert is not verified, with its targets and age.
     #[must_use]
-    pub fn faults_on(&self) -> Vec<String> {
+    pub fn active_faults(&self) -> Vec<String> {
         self.faults
             .iter()
             .filter_map(|(id, fault)| {
@@ -338,25 +340,25 @@ impl View {
                     | FaultState::Dropped => return None,
                     FaultState::Injected => ", not verified yet",
                     FaultState::Verified => "",
-                    FaultState::ByHand | FaultState::Reverted => ", ending",
-                    FaultState::NoEffect => ", without effect",
-                    FaultState::Stronger => ", STRONGER THAN ASKED",
-                    FaultState::RevertFailed => ", NOT PUT BACK",
+                    FaultState::ByHand | FaultState::Reverted => ", reverting",
+                    FaultState::NoEffect => ", no effect",
+                    FaultState::Stronger => ", EXCEEDED SCOPE",
+                    FaultState::RevertFailed => ", NOT REVERTED",
                 };
-                let age = tenths(self.now.since(fault.since).0);
+                let age = format_seconds(self.now.since(fault.since).0);
                 Some(format!(
                     "{id} ({} on {}, {age}{note})",
                     fault.kind,
-                    names(&fault.targets)
+                    format_node_names(&fault.targets)
                 ))
             })
             .collect()
     }
 }
 
-/// A phase as the user reads it.
+/// Returns the display name of a phase.
 #[must_use]
-pub const fn phase_word(phase: Phase) -> &'static str {
+pub const fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Preparing => "preparing",
         Phase::Starting => "starting",
@@ -366,11 +368,11 @@ pub const fn phase_word(phase: Phase) -> &'static str {
     }
 }
 
-const fn state_word(state: NodeState) -> &'static str {
+const fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Up => "up",
         NodeState::Starting => "starting",
-        NodeState::Silent => "silent",
+        NodeState::Unreachable => "unreachable",
         NodeState::Down => "down",
         NodeState::NotStarted => "not started",
     }
@@ -378,12 +380,12 @@ const fn state_word(state: NodeState) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::record::Silence;
+    use trialnet_model::record::RpcFailure;
 
     use super::super::sample;
     use super::*;
 
-    fn view(plan: &Plan, records: impl IntoIterator<Item = Stamped>) -> View {
+    fn view(plan: &Plan, records: impl IntoIterator<Item = TimedRecord>) -> View {
         let mut view = View::new(plan);
         for record in records {
             view.event(&Event::Record(record));
@@ -421,7 +423,7 @@ mod tests {
     #[test]
     fn a_hundred_nodes_fit_on_a_line() {
         let plan = sample::wide_plan();
-        let mut records: Vec<Stamped> = plan
+        let mut records: Vec<TimedRecord> = plan
             .network
             .nodes
             .iter()
@@ -437,7 +439,7 @@ mod tests {
             Record::Silent {
                 node: "full-1".into(),
                 sent: Ms(30),
-                cause: Silence::Timeout,
+                cause: RpcFailure::Timeout,
                 detail: String::new(),
             },
         ));
@@ -452,8 +454,8 @@ mod tests {
             (FaultState::Planned, None),
             (FaultState::Injected, Some("not verified yet")),
             (FaultState::Verified, Some("victim (kill on validator-2, 0.0s)")),
-            (FaultState::Reverted, Some("ending")),
-            (FaultState::RevertFailed, Some("NOT PUT BACK")),
+            (FaultState::Reverted, Some("reverting")),
+            (FaultState::RevertFailed, Some("NOT REVERTED")),
             (FaultState::RevertVerified, None),
         ];
         let mut shown = View::new(&plan);
@@ -462,7 +464,7 @@ mod tests {
                 5,
                 sample::fault("victim", state, &["validator-2"]),
             )));
-            let on = shown.faults_on();
+            let on = shown.active_faults();
             match expected {
                 Some(text) => assert!(on.len() == 1 && on[0].contains(text), "{state:?}: {on:?}"),
                 None => assert!(on.is_empty(), "{state:?}: {on:?}"),

@@ -1,9 +1,9 @@
-//! The schedule of a rehearsal, drawn from the seed: pure, so that the same seed gives the same faults at the same times.
+//! Generates the chaos schedule from the seed. The same seed always gives the same faults at the same times.
 //!
-//! Beginnings are a memoryless process in steps of ten milliseconds, all in whole numbers: no library and no machine gives another
-//! schedule for a seed. A fault holds its nodes from its beginning until a margin after its end, in which they catch up. Faults are
-//! drawn in the order of their beginnings and what is on only grows less until the next one begins, so it is enough that the
-//! budget is kept at each beginning.
+//! Start times follow a memoryless process with 10 ms ticks. All arithmetic is in integers, so the schedule does not
+//! depend on the platform or on library versions. A fault reserves its nodes from its start until a margin after its
+//! end, during which they catch up. Faults are generated in start order and the active set only shrinks between starts,
+//! so checking the budget at each start is sufficient.
 
 use std::collections::BTreeSet;
 
@@ -11,53 +11,54 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest, Sha256};
 use trialnet_model::effects::net_of;
-use trialnet_model::quorum::{Effect, Engine, Forecast, Net, reckon};
-use trialnet_model::{Fault, FaultKind, Lasts, Ms, Plan, Targets, Timed};
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
+use trialnet_model::{Fault, FaultDuration, FaultKind, Ms, Plan, ScheduledFault, Targets};
 
-use super::forecast::effects_of;
+use super::quorum_analysis::effects_of;
 
-/// The resolution of beginnings.
+/// The resolution of start times.
 const TICK: Ms = Ms(10);
-/// How long a restart takes, as far as the drawing goes.
-const RESTART: Ms = Ms(1_500);
-/// How long a platform takes to start a container again, as far as the drawing goes: a kubelet waits longer each time, and this often until it is too long.
-const PLATFORM: Ms = Ms::secs(20);
-const PLATFORM_TIMES: usize = 3;
-/// Every so many faults strike more than one node, where the budget allows it.
-const SEVERAL: u64 = 4;
+/// The assumed duration of a restart.
+const RESTART_TIME: Ms = Ms(1_500);
+/// The assumed time for the kubelet to restart a container. Its back-off grows with each restart and would exceed this
+/// after [`MAX_KUBELET_RESTARTS`] restarts.
+const KUBELET_RESTART_TIME: Ms = Ms::secs(20);
+const MAX_KUBELET_RESTARTS: usize = 3;
+/// On average, one in this many faults targets several nodes, if the budget allows it.
+const MULTI_NODE_ODDS: u64 = 4;
 
-/// What a schedule is drawn from.
+/// The parameters for generating a schedule.
 #[derive(Clone, Debug)]
-pub(super) struct Draw {
-    /// No fault begins later, from *ready*.
+pub(super) struct ScheduleParams {
+    /// The latest start time of a fault, measured from network readiness.
     pub(super) duration: Ms,
-    /// The mean time from one beginning to the next; at least [`TICK`].
+    /// The mean interval between fault starts; at least [`TICK`].
     pub(super) every: Ms,
-    /// The shortest and the longest fault.
-    pub(super) lasts: (Ms, Ms),
-    /// The kinds, each with its weight; not all zero.
+    /// The minimum and maximum fault duration.
+    pub(super) fault_duration: (Ms, Ms),
+    /// The fault kinds with their weights, at least one of which is nonzero.
     pub(super) kinds: Vec<(Kind, u64)>,
-    /// Whom it may strike.
+    /// The indices of the nodes that may be targeted.
     pub(super) nodes: Vec<usize>,
-    /// The least and the greatest latency of a delay.
+    /// The minimum and maximum latency of a delay.
     pub(super) latency: (Ms, Ms),
-    /// The least and the greatest loss, in percent.
+    /// The minimum and maximum packet loss, in percent.
     pub(super) percent: (u64, u64),
-    /// How long a node counts as struck after its fault.
+    /// How long a node still counts as targeted after its fault ends.
     pub(super) margin: Ms,
     pub(super) budget: Budget,
 }
 
-/// What may be struck at once.
+/// Limits on concurrent faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// At most so many nodes.
-    pub(super) most: Option<usize>,
-    /// The chain may halt.
-    pub(super) halts: bool,
+    /// The maximum number of nodes targeted at once. `None` sets no limit on the count.
+    pub(super) max_nodes: Option<usize>,
+    /// Whether faults may halt the chain.
+    pub(super) allow_halt: bool,
 }
 
-/// The kinds of faults that a rehearsal draws.
+/// The fault kinds that a chaos schedule can contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Kill,
@@ -71,67 +72,68 @@ pub(super) enum Kind {
     OneWay,
 }
 
-/// How much a fault of links does to them.
+/// The parameters of a link fault.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Force {
-    /// Added by a delay.
+pub(super) struct LinkParams {
+    /// The latency that a delay adds.
     pub(super) latency: Ms,
-    /// Lost by a loss.
+    /// The percentage of packets that a loss drops.
     pub(super) percent: u64,
-    /// Whether the nodes of a one-way cut are not heard, instead of hearing nothing.
-    pub(super) mute: bool,
+    /// Whether a one-way cut drops the targets' outbound traffic instead of their inbound traffic.
+    pub(super) outbound: bool,
 }
 
-/// A fault that is on at some moment of the schedule.
-struct On {
-    /// The nodes that it holds.
+/// A fault's claim on its nodes during schedule generation.
+struct Reservation {
+    /// The reserved nodes.
     nodes: BTreeSet<usize>,
     effect: Option<Effect>,
     until: Ms,
 }
 
-/// Draws a schedule. Where there is no room for a fault at its time, there is none.
-pub(super) fn draw(plan: &Plan, engine: Engine, draw: &Draw) -> Vec<Timed> {
+/// Generates a schedule. A fault that does not fit the budget at its start time is skipped.
+pub(super) fn generate_schedule(plan: &Plan, engine: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
     let net = net_of(plan, engine);
-    let mut dice = Dice::new(plan.seed);
-    let mut on: Vec<On> = Vec::new();
-    let mut schedule: Vec<Timed> = Vec::new();
+    let mut rng = ScheduleRng::new(plan.seed);
+    let mut active: Vec<Reservation> = Vec::new();
+    let mut schedule: Vec<ScheduledFault> = Vec::new();
     let mut at = Ms(0);
     while at < draw.duration {
         at = at + TICK;
-        if dice.below(draw.every.0) >= TICK.0 {
+        if rng.below(draw.every.0) >= TICK.0 {
             continue;
         }
-        on.retain(|on| on.until > at);
-        // As many dice for a fault that has no room as for one that has: what comes later hangs less on what came before.
-        let kind = dice.weighted(&draw.kinds);
-        let lasts = Ms(dice.between(draw.lasts.0.0, draw.lasts.1.0) / TICK.0 * TICK.0).max(TICK);
-        let latency = Ms(dice.between(draw.latency.0.0, draw.latency.1.0));
-        // Dice of their own, so that schedules without such faults are what they always were.
-        let force = Force {
+        active.retain(|active| active.until > at);
+        // A skipped fault consumes as many random numbers as a scheduled one, so later faults depend less on earlier
+        // ones.
+        let kind = rng.weighted(&draw.kinds);
+        let duration = Ms(rng.between(draw.fault_duration.0.0, draw.fault_duration.1.0) / TICK.0 * TICK.0).max(TICK);
+        let latency = Ms(rng.between(draw.latency.0.0, draw.latency.1.0));
+        // Only these kinds consume extra random numbers, so schedules without them stay the same for existing seeds.
+        let link_params = LinkParams {
             latency,
             percent: match kind {
-                Kind::Loss => dice.between(draw.percent.0, draw.percent.1),
+                Kind::Loss => rng.between(draw.percent.0, draw.percent.1),
                 _ => 0,
             },
-            mute: kind == Kind::OneWay && dice.below(2) == 0,
+            outbound: kind == Kind::OneWay && rng.below(2) == 0,
         };
-        let several = dice.below(SEVERAL) == 0;
-        let wanted = if several { 2 + dice.below(len(&draw.nodes)) } else { 1 };
-        let order = dice.shuffled(&draw.nodes);
+        let several = rng.below(MULTI_NODE_ODDS) == 0;
+        let target_count = if several { 2 + rng.below(len(&draw.nodes)) } else { 1 };
+        let order = rng.shuffled(&draw.nodes);
         let id = format!("chaos-{}", schedule.len() + 1);
-        let make = |nodes: &BTreeSet<usize>| fault(plan, &id, kind, nodes, (lasts, force));
+        let make = |nodes: &BTreeSet<usize>| build_fault(plan, &id, kind, nodes, (duration, link_params));
         let mut chosen = BTreeSet::new();
         for node in order {
-            if len(&chosen) >= wanted {
+            if len(&chosen) >= target_count {
                 break;
             }
-            if worn(plan, &schedule, node) {
+            if is_at_restart_limit(plan, &schedule, node) {
                 continue;
             }
             let mut more = chosen.clone();
             more.insert(node);
-            if has_room(plan, &net, draw.budget, &on, &more, &make(&more)) {
+            if fits_budget(plan, &net, draw.budget, &active, &more, &make(&more)) {
                 chosen = more;
             }
         }
@@ -139,24 +141,25 @@ pub(super) fn draw(plan: &Plan, engine: Engine, draw: &Draw) -> Vec<Timed> {
             continue;
         }
         let fault = make(&chosen);
-        on.push(On {
-            effect: effect(plan, &fault),
+        active.push(Reservation {
+            effect: quorum_effect(plan, &fault),
             nodes: chosen,
-            until: at + held(&fault) + draw.margin,
+            until: at + active_time(&fault) + draw.margin,
         });
-        schedule.push(Timed { at, fault });
+        schedule.push(ScheduledFault { at, fault });
     }
     schedule
 }
 
-/// What a schedule takes away at its worst moments, one set of effects for each of them. Without the effects that the arithmetic does not
-/// know, and each set once.
-pub(super) fn moments(plan: &Plan, schedule: &[Timed], margin: Ms) -> Vec<Vec<Effect>> {
+/// Returns the distinct sets of effects that are active when a fault starts, which are the schedule's worst cases.
+/// Omits faults that the quorum analysis does not model.
+pub(super) fn peak_effects(plan: &Plan, schedule: &[ScheduledFault], margin: Ms) -> Vec<Vec<Effect>> {
     let mut moments: Vec<Vec<Effect>> = Vec::new();
     for now in schedule {
-        let on = |timed: &&Timed| timed.at <= now.at && timed.at + held(&timed.fault) + margin > now.at;
-        let on = schedule.iter().filter(on);
-        let effects: Vec<Effect> = on.filter_map(|timed| effect(plan, &timed.fault)).collect();
+        let active =
+            |timed: &&ScheduledFault| timed.at <= now.at && timed.at + active_time(&timed.fault) + margin > now.at;
+        let active = schedule.iter().filter(active);
+        let effects: Vec<Effect> = active.filter_map(|timed| quorum_effect(plan, &timed.fault)).collect();
         if !effects.is_empty() && !moments.contains(&effects) {
             moments.push(effects);
         }
@@ -164,73 +167,92 @@ pub(super) fn moments(plan: &Plan, schedule: &[Timed], margin: Ms) -> Vec<Vec<Ef
     moments
 }
 
-/// The first fault of a schedule with which the chain need not go on, and why.
-pub(super) fn beyond(plan: &Plan, engine: Engine, schedule: &[Timed]) -> Option<(usize, String)> {
+/// Returns the index of the first fault that may halt the chain, and the reason.
+pub(super) fn first_quorum_risk(
+    plan: &Plan,
+    engine: ConsensusModel,
+    schedule: &[ScheduledFault],
+) -> Option<(usize, String)> {
     let net = net_of(plan, engine);
     (0..schedule.len()).find_map(|last| {
         let now = schedule[last].at;
-        let on = |timed: &&Timed| timed.at + held(&timed.fault) > now;
-        let effects: Vec<Effect> = (schedule[..=last].iter().filter(on))
-            .filter_map(|timed| effect(plan, &timed.fault))
+        let is_active = |timed: &&ScheduledFault| timed.at + active_time(&timed.fault) > now;
+        let effects: Vec<Effect> = (schedule[..=last].iter().filter(is_active))
+            .filter_map(|timed| quorum_effect(plan, &timed.fault))
             .collect();
-        let reckoned = reckon(&net, &effects);
-        (!effects.is_empty() && reckoned.forecast != Forecast::MustGoOn).then_some((last, reckoned.why))
+        let analysis = evaluate(&net, &effects);
+        (!effects.is_empty() && analysis.liveness != ExpectedLiveness::MustGoOn).then_some((last, analysis.explanation))
     })
 }
 
-/// How long a fault is on.
-pub(super) fn held(fault: &Fault) -> Ms {
+/// Returns how long a fault is active.
+pub(super) fn active_time(fault: &Fault) -> Ms {
     match fault.lasts {
-        Lasts::For(time) => time,
-        Lasts::Platform => PLATFORM,
-        _ => RESTART,
+        FaultDuration::For(time) => time,
+        FaultDuration::Platform => KUBELET_RESTART_TIME,
+        _ => RESTART_TIME,
     }
 }
 
-fn effect(plan: &Plan, fault: &Fault) -> Option<Effect> {
+fn quorum_effect(plan: &Plan, fault: &Fault) -> Option<Effect> {
     effects_of(plan, fault, fault.targets.nodes())
 }
 
-/// Whether the platform has started a node again so often that the next time may take too long.
-fn worn(plan: &Plan, schedule: &[Timed], node: usize) -> bool {
+/// Whether the kubelet has restarted a node so often that its next back-off may be too long.
+fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) -> bool {
     let name = &plan.network.nodes[node].name;
-    let killed = |timed: &&Timed| timed.fault.lasts == Lasts::Platform && timed.fault.targets.nodes().contains(name);
-    schedule.iter().filter(killed).count() >= PLATFORM_TIMES
+    let killed = |timed: &&ScheduledFault| {
+        timed.fault.lasts == FaultDuration::Platform && timed.fault.targets.nodes().contains(name)
+    };
+    schedule.iter().filter(killed).count() >= MAX_KUBELET_RESTARTS
 }
 
-/// Whether these nodes may be struck besides what is on.
-fn has_room(plan: &Plan, net: &Net, budget: Budget, on: &[On], nodes: &BTreeSet<usize>, fault: &Fault) -> bool {
-    if on.iter().any(|on| !on.nodes.is_disjoint(nodes)) {
+/// Whether `fault` may target `nodes` in addition to the active faults.
+fn fits_budget(
+    plan: &Plan,
+    net: &NetworkModel,
+    budget: Budget,
+    active: &[Reservation],
+    nodes: &BTreeSet<usize>,
+    fault: &Fault,
+) -> bool {
+    if active.iter().any(|active| !active.nodes.is_disjoint(nodes)) {
         return false;
     }
-    let struck: usize = on.iter().map(|on| on.nodes.len()).sum();
-    if budget.most.is_some_and(|most| struck + nodes.len() > most) {
+    let targeted: usize = active.iter().map(|active| active.nodes.len()).sum();
+    if budget.max_nodes.is_some_and(|most| targeted + nodes.len() > most) {
         return false;
     }
-    // What cuts or slows no link would have no effect.
-    let idle = match &fault.kind {
-        // And the nodes that were chosen have to be those that are cut off, not those that go on.
-        FaultKind::Partition { .. } => fault.targets.nodes().is_empty() || plan.struck(fault) != *nodes,
-        FaultKind::Isolate => !linked(plan, nodes),
+    // A link fault that affects no link would have no effect.
+    let ineffective = match &fault.kind {
+        // The chosen nodes must also be the side that is cut off, not the side that makes progress.
+        FaultKind::Partition { .. } => fault.targets.nodes().is_empty() || plan.affected_nodes(fault) != *nodes,
+        FaultKind::Isolate => !all_have_links(plan, nodes),
         FaultKind::Delay { links, .. } | FaultKind::Loss { links, .. } => links.is_empty(),
         _ => false,
     };
-    if idle {
+    if ineffective {
         return false;
     }
-    let effects: Vec<Effect> = on.iter().filter_map(|on| on.effect.clone()).collect();
-    let effects: Vec<Effect> = effects.into_iter().chain(effect(plan, fault)).collect();
-    budget.halts || effects.is_empty() || reckon(net, &effects).forecast == Forecast::MustGoOn
+    let effects: Vec<Effect> = active.iter().filter_map(|active| active.effect.clone()).collect();
+    let effects: Vec<Effect> = effects.into_iter().chain(quorum_effect(plan, fault)).collect();
+    budget.allow_halt || effects.is_empty() || evaluate(net, &effects).liveness == ExpectedLiveness::MustGoOn
 }
 
-fn linked(plan: &Plan, nodes: &BTreeSet<usize>) -> bool {
+fn all_have_links(plan: &Plan, nodes: &BTreeSet<usize>) -> bool {
     let links = || plan.network.links.iter();
     nodes.iter().all(|node| links().any(|(a, b)| a == node || b == node))
 }
 
-/// A fault of a kind on some nodes.
-pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, how: (Ms, Force)) -> Fault {
-    let (lasts, force) = how;
+/// Builds a fault of the given kind that targets `nodes`.
+pub(super) fn build_fault(
+    plan: &Plan,
+    id: &str,
+    kind: Kind,
+    nodes: &BTreeSet<usize>,
+    params: (Ms, LinkParams),
+) -> Fault {
+    let (duration, link_params) = params;
     let name = |node: &usize| plan.network.nodes[*node].name.clone();
     let names = |nodes: &mut dyn Iterator<Item = usize>| nodes.map(|node| name(&node)).collect::<Vec<_>>();
     let mut targets: Vec<String> = nodes.iter().map(name).collect();
@@ -250,8 +272,8 @@ pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, 
                 std::mem::take(&mut targets),
             ];
             targets = names(&mut ends.into_iter());
-            if force.mute {
-                // What the first side says is lost.
+            if link_params.outbound {
+                // A one-way cut drops traffic from the first side.
                 sides.reverse();
             }
             FaultKind::Partition {
@@ -261,18 +283,18 @@ pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, 
         }
         Kind::Delay | Kind::Loss => {
             let links = plan.fault_links().into_iter().map(|(a, b)| (a.min(b), a.max(b)));
-            let of_them: BTreeSet<(usize, usize)> =
+            let affected: BTreeSet<(usize, usize)> =
                 links.filter(|(a, b)| nodes.contains(a) || nodes.contains(b)).collect();
-            let links = of_them.iter().map(|(a, b)| (name(a), name(b))).collect();
+            let links = affected.iter().map(|(a, b)| (name(a), name(b))).collect();
             if kind == Kind::Loss {
                 FaultKind::Loss {
                     links,
-                    percent: f64::from(u32::try_from(force.percent).unwrap_or(u32::MAX)),
+                    percent: f64::from(u32::try_from(link_params.percent).unwrap_or(u32::MAX)),
                 }
             } else {
                 FaultKind::Delay {
                     links,
-                    latency: force.latency,
+                    latency: link_params.latency,
                     jitter: Ms(0),
                     each: Vec::new(),
                 }
@@ -282,10 +304,10 @@ pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, 
     Fault {
         id: id.to_owned(),
         lasts: match kind {
-            FaultKind::Restart => Lasts::Itself,
-            // Nobody holds a process down in pods of somebody else.
-            FaultKind::Kill if plan.network.attach.is_some() => Lasts::Platform,
-            _ => Lasts::For(lasts),
+            FaultKind::Restart => FaultDuration::Itself,
+            // Trialnet cannot keep a process down in an attached pod.
+            FaultKind::Kill if plan.network.attach.is_some() => FaultDuration::Platform,
+            _ => FaultDuration::For(duration),
         },
         kind,
         targets: Targets::Nodes(targets),
@@ -295,10 +317,10 @@ pub(super) fn fault(plan: &Plan, id: &str, kind: Kind, nodes: &BTreeSet<usize>, 
     }
 }
 
-/// A stream of choices of its own, so that the picks of the steps do not change it.
-struct Dice(ChaCha8Rng);
+/// A separate random stream, so that the steps' `pick`s do not affect the schedule.
+struct ScheduleRng(ChaCha8Rng);
 
-impl Dice {
+impl ScheduleRng {
     fn new(seed: u64) -> Self {
         let key: [u8; 32] = Sha256::new()
             .chain_update(seed.to_le_bytes())
@@ -308,14 +330,14 @@ impl Dice {
         Self(ChaCha8Rng::from_seed(key))
     }
 
-    /// Below a bound of at least 1.
+    /// Returns a number in `0..bound`. A bound of 0 is treated as 1.
     fn below(&mut self, bound: u64) -> u64 {
         self.0.next_u64() % bound.max(1)
     }
 
-    /// Both ends included.
-    fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.below(most.saturating_sub(least).saturating_add(1))
+    /// Returns a number in `min..=max`.
+    fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.below(max.saturating_sub(min).saturating_add(1))
     }
 
     fn weighted(&mut self, kinds: &[(Kind, u64)]) -> Kind {
@@ -352,7 +374,7 @@ mod tests {
 
     use super::*;
 
-    fn all() -> Vec<(Kind, u64)> {
+    fn default_kinds() -> Vec<(Kind, u64)> {
         [
             Kind::Kill,
             Kind::Pause,
@@ -366,29 +388,29 @@ mod tests {
         .to_vec()
     }
 
-    /// And those that are drawn only when they are asked for.
-    fn all_and_packets() -> Vec<(Kind, u64)> {
-        [all(), vec![(Kind::Loss, 2), (Kind::OneWay, 2)]].concat()
+    /// The default kinds plus the opt-in kinds.
+    fn all_kinds() -> Vec<(Kind, u64)> {
+        [default_kinds(), vec![(Kind::Loss, 2), (Kind::OneWay, 2)]].concat()
     }
 
-    fn draft(nodes: usize) -> Draw {
-        Draw {
+    fn default_params(nodes: usize) -> ScheduleParams {
+        ScheduleParams {
             duration: Ms::secs(60),
             every: Ms(500),
-            lasts: (Ms(200), Ms(4_000)),
-            kinds: all(),
+            fault_duration: (Ms(200), Ms(4_000)),
+            kinds: default_kinds(),
             nodes: (0..nodes).collect(),
             latency: (Ms(20), Ms(200)),
             percent: (5, 20),
             margin: Ms(2_000),
             budget: Budget {
-                most: None,
-                halts: false,
+                max_nodes: None,
+                allow_halt: false,
             },
         }
     }
 
-    fn seeded(seed: u64, powers: &[u64]) -> Plan {
+    fn seeded_plan(seed: u64, powers: &[u64]) -> Plan {
         let mut plan = plan(ChainKind::Devnode, powers.len(), 2);
         plan.seed = seed;
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
@@ -398,40 +420,44 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_else_made_is_killed_for_its_platform_to_start_again_and_not_too_often() {
-        let mut plan = seeded(7, &[10; 4]);
+    fn kills_of_attached_pods_rely_on_the_kubelet_and_are_limited() {
+        let mut plan = seeded_plan(7, &[10; 4]);
         plan.network.attach = Some(trialnet_model::Attach {
             namespace: "chain".to_owned(),
             selector: String::new(),
             rpc_port: None,
             parts: Vec::new(),
         });
-        let settings = Draw {
+        let settings = ScheduleParams {
             duration: Ms::secs(3_000),
             kinds: vec![(Kind::Kill, 1)],
-            ..draft(4)
+            ..default_params(4)
         };
-        let schedule = draw(&plan, Engine::Bft, &settings);
-        assert!(schedule.iter().all(|timed| timed.fault.lasts == Lasts::Platform));
+        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
+        assert!(
+            schedule
+                .iter()
+                .all(|timed| timed.fault.lasts == FaultDuration::Platform)
+        );
         assert_eq!(
             schedule.len(),
-            4 * PLATFORM_TIMES,
-            "one at a time, and each as often as it may"
+            4 * MAX_KUBELET_RESTARTS,
+            "each node should be killed up to the restart limit"
         );
-        let apart = |pair: &[Timed]| pair[1].at >= pair[0].at + PLATFORM + settings.margin;
+        let apart = |pair: &[ScheduledFault]| pair[1].at >= pair[0].at + KUBELET_RESTART_TIME + settings.margin;
         assert!(schedule.windows(2).all(apart));
     }
 
-    /// What is on at a moment, reckoned anew from the schedule alone.
-    fn on_at(schedule: &[Timed], at: Ms, margin: Ms) -> Vec<&Fault> {
-        let on = |timed: &&Timed| timed.at <= at && at < timed.at + held(&timed.fault) + margin;
-        schedule.iter().filter(on).map(|timed| &timed.fault).collect()
+    /// Returns the faults active at a given time, recomputed from the schedule alone.
+    fn active_at(schedule: &[ScheduledFault], at: Ms, margin: Ms) -> Vec<&Fault> {
+        let is_active = |timed: &&ScheduledFault| timed.at <= at && at < timed.at + active_time(&timed.fault) + margin;
+        schedule.iter().filter(is_active).map(|timed| &timed.fault).collect()
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// At no moment is more down or cut off than the engine tolerates, margins included.
+        /// The nodes that are down or cut off, margins included, never exceed the fault tolerance of the consensus.
         #[test]
         fn the_budget_is_never_exceeded(
             seed in any::<u64>(),
@@ -441,41 +467,41 @@ mod tests {
             margin in 0_u64..4_000,
             most in prop::option::of(1_usize..5),
         ) {
-            let plan = seeded(seed, &powers);
-            let net = net_of(&plan, Engine::Bft);
-            let settings = Draw {
+            let plan = seeded_plan(seed, &powers);
+            let net = net_of(&plan, ConsensusModel::Bft);
+            let settings = ScheduleParams {
                 every: Ms(every),
-                lasts: (Ms(200), Ms(longest)),
+                fault_duration: (Ms(200), Ms(longest)),
                 margin: Ms(margin),
-                kinds: all_and_packets(),
-                budget: Budget { most, halts: false },
-                ..draft(powers.len())
+                kinds: all_kinds(),
+                budget: Budget { max_nodes: most, allow_halt: false },
+                ..default_params(powers.len())
             };
-            let schedule = draw(&plan, Engine::Bft, &settings);
+            let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
             prop_assert!(schedule.is_sorted_by_key(|timed| timed.at));
             prop_assert!(schedule.iter().all(|timed| timed.at <= settings.duration));
-            // Every moment at which something begins or ends, and those around it.
+            // Check at and around the start and end of every fault.
             let turns = schedule.iter().flat_map(|timed| {
-                let end = timed.at + held(&timed.fault) + settings.margin;
+                let end = timed.at + active_time(&timed.fault) + settings.margin;
                 [timed.at, timed.at + Ms(1), Ms(end.0 - 1), end]
             });
             for at in turns {
-                let on = on_at(&schedule, at, settings.margin);
-                let effects: Vec<Effect> = on.iter().filter_map(|fault| effect(&plan, fault)).collect();
-                let reckoned = reckon(&net, &effects);
+                let on = active_at(&schedule, at, settings.margin);
+                let effects: Vec<Effect> = on.iter().filter_map(|fault| quorum_effect(&plan, fault)).collect();
+                let reckoned = evaluate(&net, &effects);
                 prop_assert!(
-                    effects.is_empty() || reckoned.forecast == Forecast::MustGoOn,
-                    "at {at}: {}", reckoned.why
+                    effects.is_empty() || reckoned.liveness == ExpectedLiveness::MustGoOn,
+                    "at {at}: {}", reckoned.explanation
                 );
                 let mut struck = BTreeSet::new();
                 for fault in &on {
-                    for node in plan.struck(fault) {
-                        prop_assert!(struck.insert(node), "node {node} is struck twice at {at}");
+                    for node in plan.affected_nodes(fault) {
+                        prop_assert!(struck.insert(node), "node {node} is targeted twice at {at}");
                     }
                 }
                 prop_assert!(most.is_none_or(|most| struck.len() <= most), "at {at}: {struck:?}");
             }
-            prop_assert_eq!(beyond(&plan, Engine::Bft, &schedule), None);
+            prop_assert_eq!(first_quorum_risk(&plan, ConsensusModel::Bft, &schedule), None);
         }
     }
 
@@ -484,51 +510,56 @@ mod tests {
 
         /// The same seed gives the same schedule.
         #[test]
-        fn the_seed_decides(seed in any::<u64>()) {
-            let plan = seeded(seed, &[10; 7]);
-            prop_assert_eq!(draw(&plan, Engine::Bft, &draft(7)), draw(&plan, Engine::Bft, &draft(7)));
+        fn the_schedule_is_deterministic(seed in any::<u64>()) {
+            let plan = seeded_plan(seed, &[10; 7]);
+            prop_assert_eq!(generate_schedule(&plan, ConsensusModel::Bft, &default_params(7)), generate_schedule(&plan, ConsensusModel::Bft, &default_params(7)));
         }
     }
 
     #[test]
     fn the_schedule_of_a_seed_never_changes() {
-        // If this fails, every printed seed of the past gives another rehearsal.
-        let plan = seeded(1, &[10; 7]);
-        let schedule = draw(
+        // If this fails, previously printed seeds no longer reproduce their chaos runs.
+        let plan = seeded_plan(1, &[10; 7]);
+        let schedule = generate_schedule(
             &plan,
-            Engine::Bft,
-            &Draw {
+            ConsensusModel::Bft,
+            &ScheduleParams {
                 duration: Ms::secs(4),
-                ..draft(7)
+                ..default_params(7)
             },
         );
         let words: Vec<String> = schedule
             .iter()
-            .map(|Timed { at, fault }| {
-                let nodes: Vec<String> = plan.struck(fault).iter().map(usize::to_string).collect();
-                format!("{at} {} {} {}", fault.kind.word(), nodes.join("+"), held(fault))
+            .map(|ScheduledFault { at, fault }| {
+                let nodes: Vec<String> = plan.affected_nodes(fault).iter().map(usize::to_string).collect();
+                format!(
+                    "{at} {} {} {}",
+                    fault.kind.keyword(),
+                    nodes.join("+"),
+                    active_time(fault)
+                )
             })
             .collect();
         insta::assert_debug_snapshot!(words);
     }
 
     #[test]
-    fn with_a_budget_it_reaches_it_and_every_kind_comes() {
-        let plan = seeded(3, &[10; 7]);
-        let schedule = draw(&plan, Engine::Bft, &draft(7));
-        let kinds: BTreeSet<&str> = schedule.iter().map(|timed| timed.fault.kind.word()).collect();
+    fn the_schedule_uses_the_full_budget_and_every_kind() {
+        let plan = seeded_plan(3, &[10; 7]);
+        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &default_params(7));
+        let kinds: BTreeSet<&str> = schedule.iter().map(|timed| timed.fault.kind.keyword()).collect();
         assert_eq!(kinds.len(), 7, "{kinds:?}");
-        let at_once = schedule.iter().map(|timed| on_at(&schedule, timed.at, Ms(0)).len());
-        assert!(at_once.max() >= Some(2), "f is two of seven");
+        let at_once = schedule.iter().map(|timed| active_at(&schedule, timed.at, Ms(0)).len());
+        assert!(at_once.max() >= Some(2), "seven validators tolerate two faults");
     }
 
     #[test]
-    fn packets_are_lost_both_ways_and_one() {
-        let settings = Draw {
+    fn loss_rates_vary_and_one_way_cuts_use_both_directions() {
+        let settings = ScheduleParams {
             kinds: vec![(Kind::Loss, 1), (Kind::OneWay, 1)],
-            ..draft(7)
+            ..default_params(7)
         };
-        let schedule = draw(&seeded(3, &[10; 7]), Engine::Bft, &settings);
+        let schedule = generate_schedule(&seeded_plan(3, &[10; 7]), ConsensusModel::Bft, &settings);
         let (mut deaf, mut mute, mut shares) = (0, 0, BTreeSet::new());
         for timed in &schedule {
             match &timed.fault.kind {
@@ -552,27 +583,27 @@ mod tests {
 
     #[test]
     fn a_halt_can_be_allowed() {
-        let plan = seeded(3, &[10; 4]);
-        let settings = Draw {
+        let plan = seeded_plan(3, &[10; 4]);
+        let settings = ScheduleParams {
             kinds: vec![(Kind::Kill, 1)],
             budget: Budget {
-                most: Some(3),
-                halts: true,
+                max_nodes: Some(3),
+                allow_halt: true,
             },
-            ..draft(4)
+            ..default_params(4)
         };
-        let schedule = draw(&plan, Engine::Bft, &settings);
-        assert!(beyond(&plan, Engine::Bft, &schedule).is_some());
-        assert!(!moments(&plan, &schedule, Ms(0)).is_empty());
+        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
+        assert!(first_quorum_risk(&plan, ConsensusModel::Bft, &schedule).is_some());
+        assert!(!peak_effects(&plan, &schedule, Ms(0)).is_empty());
     }
 
     #[test]
-    fn where_nothing_may_fail_nothing_is_struck() {
-        let plan = seeded(3, &[10; 3]);
-        let settings = Draw {
+    fn no_faults_are_scheduled_without_fault_tolerance() {
+        let plan = seeded_plan(3, &[10; 3]);
+        let settings = ScheduleParams {
             kinds: vec![(Kind::Kill, 1), (Kind::Isolate, 1)],
-            ..draft(3)
+            ..default_params(3)
         };
-        assert_eq!(draw(&plan, Engine::Bft, &settings), []);
+        assert_eq!(generate_schedule(&plan, ConsensusModel::Bft, &settings), []);
     }
 }

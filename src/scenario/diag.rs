@@ -1,11 +1,12 @@
-//! Problems of a scenario file: each with a stable code, a place, and a way out, all of them in one report.
+//! Diagnostics for scenario files. Each problem has a stable code, a source span and help text; one report lists them
+//! all.
 
 use std::fmt;
 use std::ops::Range;
 
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 
-/// Everything that is wrong with a scenario file, sorted by place.
+/// All problems in a scenario file, sorted by position.
 #[derive(Clone, Debug)]
 pub struct Diagnostics {
     file: String,
@@ -13,36 +14,36 @@ pub struct Diagnostics {
     problems: Vec<Problem>,
 }
 
-/// One thing that is wrong.
+/// One problem in a scenario file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Stable, for example `scenario/unknown-key`; `trialnet explain` tells more.
+    /// The stable code, such as `scenario/unknown-key`, which `trialnet explain` describes.
     pub code: &'static str,
-    /// What is wrong, in a sentence.
+    /// A one-sentence description.
     pub message: String,
-    /// Where, as a range of bytes of the file.
+    /// The byte range in the file.
     pub span: Range<usize>,
-    /// What to say at that place.
+    /// The label shown at the span.
     pub label: String,
-    /// The way out.
+    /// The suggested fix.
     pub help: Option<String>,
-    /// Other places that matter, each with what to say there.
+    /// Related spans, each with its label.
     pub related: Vec<(Range<usize>, String)>,
 }
 
-/// How a report looks.
+/// Options for rendering a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Look {
-    /// Whether colours are used; they are never the only carrier.
+pub struct RenderStyle {
+    /// Whether to use color. No information is conveyed by color alone.
     pub color: bool,
-    /// Whether lines are drawn with more than ASCII.
+    /// Whether to use Unicode box-drawing characters instead of ASCII.
     pub unicode: bool,
-    /// The most columns of a line of text; lines of the file are not wrapped.
+    /// The maximum width of messages, in columns. Source lines are not wrapped.
     pub width: usize,
 }
 
-impl Look {
-    /// The same everywhere: for files, pipes and snapshots.
+impl RenderStyle {
+    /// A terminal-independent style for files, pipes and snapshots.
     pub const PLAIN: Self = Self {
         color: false,
         unicode: true,
@@ -61,28 +62,28 @@ impl Diagnostics {
         }
     }
 
-    /// The file's name as it was given.
+    /// Returns the file name as it was given.
     #[must_use]
     pub fn file(&self) -> &str {
         &self.file
     }
 
-    /// The problems, sorted by place.
+    /// Returns the problems, sorted by position.
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }
 
-    /// Line and column of a problem, from 1; columns count characters.
+    /// Returns the 1-based line and column of a problem. Columns count characters.
     #[must_use]
-    pub fn place(&self, problem: &Problem) -> (usize, usize) {
-        place(&self.source, problem.span.start)
+    pub fn line_column(&self, problem: &Problem) -> (usize, usize) {
+        line_column(&self.source, problem.span.start)
     }
 
-    /// The whole report: each problem with the lines of the file that it is about, then how many there are.
+    /// Renders each problem with its source lines, followed by the summary.
     #[must_use]
-    pub fn render(&self, look: Look) -> String {
-        let theme = match (look.unicode, look.color) {
+    pub fn render(&self, style: RenderStyle) -> String {
+        let theme = match (style.unicode, style.color) {
             (true, true) => GraphicalTheme::unicode(),
             (true, false) => GraphicalTheme::unicode_nocolor(),
             (false, color) => GraphicalTheme {
@@ -95,7 +96,7 @@ impl Diagnostics {
             },
         };
         let handler = GraphicalReportHandler::new_themed(theme)
-            .with_width(look.width)
+            .with_width(style.width)
             .with_wrap_lines(false)
             .with_links(false)
             .with_context_lines(1)
@@ -107,13 +108,13 @@ impl Diagnostics {
                 text.push_str(&self.render_without_source(problem));
                 continue;
             }
-            let shown = Shown {
+            let diagnostic = MietteProblem {
                 problem,
                 source: &source,
-                width: look.width,
+                width: style.width,
             };
             handler
-                .render_report(&mut text, &shown)
+                .render_report(&mut text, &diagnostic)
                 .expect("writing to a string cannot fail");
             text.push('\n');
         }
@@ -127,11 +128,11 @@ impl Diagnostics {
         const MAX_COLUMN: usize = 10_000;
         let spans = problem.related.iter().map(|(span, _)| span).chain([&problem.span]);
         let mut ends = spans.flat_map(|span| [span.start, span.end]);
-        ends.any(|at| place(&self.source, at).1 > MAX_COLUMN)
+        ends.any(|at| line_column(&self.source, at).1 > MAX_COLUMN)
     }
 
     fn render_without_source(&self, problem: &Problem) -> String {
-        let (line, column) = place(&self.source, problem.span.start);
+        let (line, column) = line_column(&self.source, problem.span.start);
         let help = problem.help.as_ref().map(|help| format!("  help: {help}\n"));
         let (code, file, message) = (problem.code, &self.file, &problem.message);
         format!(
@@ -140,14 +141,14 @@ impl Diagnostics {
         )
     }
 
-    /// How many problems there are, in one line.
+    /// Returns a one-line summary with the number of problems.
     #[must_use]
     pub fn summary(&self) -> String {
         let mut codes: Vec<&str> = self.problems.iter().map(|problem| problem.code).collect();
         codes.dedup();
-        let more = codes
-            .first()
-            .map_or_else(String::new, |code| format!(" `trialnet explain {code}` tells more."));
+        let more = codes.first().map_or_else(String::new, |code| {
+            format!(" Run `trialnet explain {code}` for details.")
+        });
         match self.problems.len() {
             1 => format!("{}: 1 problem; nothing was started.{more}", self.file),
             count => format!("{}: {count} problems; nothing was started.{more}", self.file),
@@ -157,7 +158,7 @@ impl Diagnostics {
 
 impl fmt::Display for Diagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.render(Look::PLAIN))
+        f.write_str(&self.render(RenderStyle::PLAIN))
     }
 }
 
@@ -191,8 +192,8 @@ impl Problem {
     }
 }
 
-/// Line and column of a byte, from 1; columns count characters.
-pub(super) fn place(source: &str, at: usize) -> (usize, usize) {
+/// Returns the 1-based line and column of a byte offset. Columns count characters.
+pub(super) fn line_column(source: &str, at: usize) -> (usize, usize) {
     let mut at = at.min(source.len());
     while !source.is_char_boundary(at) {
         at -= 1;
@@ -205,11 +206,11 @@ pub(super) fn place(source: &str, at: usize) -> (usize, usize) {
     )
 }
 
-/// `did you mean "x"?` if a known word is near, then all known words; for `help`.
+/// Returns help text that suggests the closest known word, if there is one, and lists the known words.
 pub(super) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let known: Vec<&str> = known.into_iter().collect();
     let list = if known.is_empty() {
-        "there are none here".to_owned()
+        "there are no valid values here".to_owned()
     } else {
         format!("known: {}", list(&known, 24))
     };
@@ -219,7 +220,7 @@ pub(super) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a s
     }
 }
 
-/// The known word that somebody may have meant.
+/// Returns the known word most similar to `word`, if it is close enough to suggest.
 pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     // No known word is that long, and comparing would take minutes.
     if word.len() > 200 {
@@ -236,21 +237,21 @@ pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
                 strsim::jaro_winkler(&lower, &other),
             )
         })
-        .filter(|(_, edits, likeness)| *edits <= 1 || *likeness > 0.84)
+        .filter(|(_, edits, similarity)| *edits <= 1 || *similarity > 0.84)
         .min_by(|a, b| a.1.cmp(&b.1).then(b.2.total_cmp(&a.2)))
         .map(|(candidate, _, _)| candidate)
 }
 
-/// `a, b, c`, cut after so many.
-pub(super) fn list<T: AsRef<str>>(words: &[T], most: usize) -> String {
-    let shown: Vec<&str> = words.iter().take(most).map(AsRef::as_ref).collect();
-    match words.len().saturating_sub(most) {
+/// Joins words as `a, b, c`, truncated after `limit` items.
+pub(super) fn list<T: AsRef<str>>(words: &[T], limit: usize) -> String {
+    let shown: Vec<&str> = words.iter().take(limit).map(AsRef::as_ref).collect();
+    match words.len().saturating_sub(limit) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 
-/// Breaks lines at blanks, but not at those between backquotes: what is quoted is there to be copied.
+/// Wraps text at spaces, except between backticks, so that quoted text can be copied.
 fn wrap(text: &str, width: usize) -> String {
     let mut wrapped = String::new();
     let mut column = 0;
@@ -272,28 +273,28 @@ fn wrap(text: &str, width: usize) -> String {
     wrapped
 }
 
-/// A problem as miette wants it.
-struct Shown<'a> {
+/// Adapts a [`Problem`] to miette's `Diagnostic` trait.
+struct MietteProblem<'a> {
     problem: &'a Problem,
     source: &'a NamedSource<String>,
     width: usize,
 }
 
-impl fmt::Debug for Shown<'_> {
+impl fmt::Debug for MietteProblem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.problem.fmt(f)
     }
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for MietteProblem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&wrap(&self.problem.message, self.width.saturating_sub(4)))
     }
 }
 
-impl std::error::Error for Shown<'_> {}
+impl std::error::Error for MietteProblem<'_> {}
 
-impl Diagnostic for Shown<'_> {
+impl Diagnostic for MietteProblem<'_> {
     fn code<'a>(&'a self) -> Option<Box<dyn fmt::Display + 'a>> {
         Some(Box::new(self.problem.code))
     }
@@ -325,14 +326,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_count_characters() {
-        assert_eq!(place("a\nbé = 1", 5), (2, 3));
-        assert_eq!(place("", 0), (1, 1));
-        assert_eq!(place("a\n", 99), (2, 1));
+    fn columns_count_characters() {
+        assert_eq!(line_column("a\nbé = 1", 5), (2, 3));
+        assert_eq!(line_column("", 0), (1, 1));
+        assert_eq!(line_column("a\n", 99), (2, 1));
     }
 
     #[test]
-    fn lines_break_at_blanks_outside_of_quotes() {
+    fn lines_wrap_at_spaces_outside_backticks() {
         assert_eq!(wrap("one two three", 8), "one two\nthree");
         assert_eq!(wrap("write `a = 1` now", 8), "write\n`a = 1`\nnow");
         assert_eq!(wrap("averylongword x", 4), "averylongword\nx");
@@ -340,17 +341,17 @@ mod tests {
     }
 
     #[test]
-    fn guesses_are_near() {
+    fn only_similar_words_are_suggested() {
         assert_eq!(nearest("halth", &["halt", "height"]), Some("halt"));
         assert_eq!(nearest("max-lag", &["max_lag", "max_stall"]), Some("max_lag"));
         assert_eq!(nearest("zebra", &["halt", "height"]), None);
     }
 
     #[test]
-    fn a_report_has_code_place_line_and_way_out() {
+    fn a_report_shows_code_location_source_and_help() {
         let source = "format = 1\nnam = \"x\"\n";
         let problem = Problem::new("scenario/unknown-key", &(11..14), "unknown key `nam`").help("did you mean `name`?");
-        let text = Diagnostics::new("a.toml", source, vec![problem]).render(Look::PLAIN);
+        let text = Diagnostics::new("a.toml", source, vec![problem]).render(RenderStyle::PLAIN);
         for part in [
             "scenario/unknown-key",
             "a.toml:2:1",
@@ -360,6 +361,6 @@ mod tests {
         ] {
             assert!(text.contains(part), "no {part} in\n{text}");
         }
-        assert!(!text.contains('\u{1b}'), "colours in a plain report");
+        assert!(!text.contains('\u{1b}'), "a plain report contains color codes");
     }
 }

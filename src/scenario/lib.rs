@@ -1,10 +1,10 @@
-//! The scenario language: from the text of a file to a [`Plan`], with every problem located.
+//! The scenario language: compiles a scenario file to a [`Plan`] and reports every problem with its source location.
 //!
-//! Three stages: `raw` reads tables and values with their places, `validate` checks what they mean together, `forecast` asks
-//! the quorum arithmetic whether the steps can be true. The first two go on after a problem, so that all are found at once;
-//! the arithmetic needs limits, network and steps that are sound.
+//! There are three stages: `raw` parses tables and values with their spans, `validate` checks their semantics, and
+//! `forecast` runs the quorum analysis on the steps. The first two continue after a problem, so that all problems are
+//! reported at once; the quorum analysis requires valid limits, network and steps.
 
-pub mod forecast;
+pub mod quorum_analysis;
 
 mod chaos;
 mod diag;
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
-pub use diag::{Diagnostics, Look, Problem};
+pub use diag::{Diagnostics, Problem, RenderStyle};
 pub use schema::schema;
 pub use template::template;
 use toml::de::DeValue;
@@ -28,45 +28,45 @@ use trialnet_chain::ChainAdapter;
 use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, ChainKind, Fault, NodeName, Plan, Step};
 
-/// What a scenario is checked against.
+/// The settings and backend that a scenario is validated against.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
     /// Overrides the file's seed.
     pub seed: Option<u64>,
-    /// Where the network is to run.
+    /// The backend that will run the network.
     pub backend: BackendKind,
-    /// What that backend can do.
+    /// The capabilities of that backend.
     pub capabilities: &'a Capabilities,
-    /// The adapter of each chain.
+    /// Returns the adapter for a chain.
     pub adapter: fn(ChainKind) -> &'static dyn ChainAdapter,
 }
 
-/// A run of a scenario file that is sound.
+/// One validated run of a scenario file.
 #[derive(Clone, Debug)]
-pub struct Loaded {
-    /// What it means.
+pub struct LoadedScenario {
+    /// The compiled plan.
     pub plan: Plan,
-    /// The text that the plan was made from, with relative paths made absolute; the file may have changed since.
+    /// The source text of the plan, with relative paths made absolute. The file may have changed since it was read.
     pub text: String,
 }
 
-/// Reads and checks a scenario file of one run.
+/// Reads and validates a scenario file that has a single run.
 ///
 /// # Errors
-/// Everything that is wrong with it, at once; also that its `[matrix]` gives it several runs, for which there is [`load_all`].
-pub fn load(path: &Path, options: &Options<'_>) -> Result<Loaded, Diagnostics> {
+/// All problems in the file. A `[matrix]` with several runs is also an error; use [`load_all`] for such files.
+pub fn load(path: &Path, options: &Options<'_>) -> Result<LoadedScenario, Diagnostics> {
     let runs = load_all(path, options)?;
-    only(&path.display().to_string(), runs)
+    single_run(&path.display().to_string(), runs)
 }
 
-/// Reads and checks a scenario file: its run, or each run that its `[matrix]` gives. Relative paths in the file
-/// resolve from its directory.
+/// Reads and validates a scenario file. Returns its single run, or one run per `[matrix]` combination. Relative paths
+/// in the file resolve from its directory.
 ///
 /// # Errors
-/// Everything that is wrong with any of them, at once.
-pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<Loaded>, Diagnostics> {
+/// All problems in all runs.
+pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let name = path.display().to_string();
-    match read(path) {
+    match read_source(path) {
         Ok(text) => {
             // Diagnostics quote the file as it was written.
             let runs = load_all_text(&name, &text, options)?;
@@ -77,35 +77,36 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<Loaded>, Diagn
                 None => Ok(runs),
             }
         }
-        Err(why) => {
+        Err(reason) => {
             let problem = Problem::new(
                 trialnet_model::codes::scenario::UNREADABLE,
                 &(0..0),
-                format!("the file cannot be read: {why}"),
+                format!("cannot read the file: {reason}"),
             )
-            .label("no text")
-            .help("check the path; `trialnet init FILE` writes a first scenario");
+            .label("unreadable")
+            .help("check the path, or create a scenario with `trialnet init FILE`");
             Err(Diagnostics::new(&name, "", vec![problem]))
         }
     }
 }
 
-/// Checks the text of a scenario of one run; `name` is what messages call the file.
+/// Validates the text of a scenario that has a single run. `name` is the file name shown in diagnostics.
 ///
 /// # Errors
-/// As of [`load`].
+/// See [`load`].
 pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, Diagnostics> {
     let runs = load_all_text(name, text, options)?;
-    only(name, runs).map(|run| run.plan)
+    single_run(name, runs).map(|run| run.plan)
 }
 
-/// Checks the text of a scenario: its run, or each run that its `[matrix]` gives; `name` is what messages call the file.
+/// Validates the text of a scenario. Returns its single run, or one run per `[matrix]` combination. `name` is the file
+/// name shown in diagnostics.
 ///
 /// # Errors
-/// Everything that is wrong with any of them, at once.
-pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Vec<Loaded>, Diagnostics> {
+/// All problems in all runs.
+pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let mut problems = Vec::new();
-    let Some(root) = raw::document(text, &mut problems) else {
+    let Some(root) = raw::parse_document(text, &mut problems) else {
         return Err(Diagnostics::new(name, text, problems));
     };
     if text.trim().is_empty() {
@@ -114,26 +115,27 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
             &(0..0),
             "the file is empty",
         )
-        .label("nothing here")
-        .help("`trialnet init FILE` writes a first scenario");
+        .label("empty file")
+        .help("create a scenario with `trialnet init FILE`");
         return Err(Diagnostics::new(name, text, vec![empty]));
     }
     let cases = raw::cases(root, text, options.seed, &mut problems);
     let names: Vec<String> = cases.iter().map(|case| case.suffix.clone()).collect();
-    // 32 bits are enough to tell runs apart and short enough to be typed again. The runs of a matrix differ by its values alone.
-    let drawn = u64::from(rand::random::<u32>());
+    // 32 bits distinguish runs and are short enough to retype. All runs of a matrix share the seed, so they differ only
+    // in the matrix values.
+    let random_seed = u64::from(rand::random::<u32>());
     let mut runs = Vec::new();
-    let mut found: Vec<Found> = Vec::new();
-    for (at, case) in cases.into_iter().enumerate() {
-        match plan(case, text, drawn, options) {
-            Ok(plan) => runs.push(Loaded {
+    let mut merged: Vec<MatrixProblem> = Vec::new();
+    for (index, case) in cases.into_iter().enumerate() {
+        match build_plan(case, text, random_seed, options) {
+            Ok(plan) => runs.push(LoadedScenario {
                 plan,
                 text: text.to_owned(),
             }),
-            Err(problems) => tell(&mut found, at, problems),
+            Err(problems) => merge_problems(&mut merged, index, problems),
         }
     }
-    problems.extend(found.into_iter().map(|found| found.told(&names)));
+    problems.extend(merged.into_iter().map(|merged| merged.into_problem(&names)));
     if problems.is_empty() {
         Ok(runs)
     } else {
@@ -141,11 +143,11 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
     }
 }
 
-/// The names of a file's runs if it has a `[matrix]` that can be read; nothing else is checked.
+/// Returns the names of a file's runs if it has a readable `[matrix]`. Does no other validation.
 #[must_use]
 pub fn run_names(text: &str) -> Vec<String> {
     let mut problems = Vec::new();
-    let Some(root) = raw::document(text, &mut problems).filter(|root| root.contains_key("matrix")) else {
+    let Some(root) = raw::parse_document(text, &mut problems).filter(|root| root.contains_key("matrix")) else {
         return Vec::new();
     };
     let name = root.get("name").and_then(|name| name.get_ref().as_str());
@@ -155,11 +157,12 @@ pub fn run_names(text: &str) -> Vec<String> {
     named.map(|case| format!("{name}-{}", case.suffix)).collect()
 }
 
-/// The text of one run of a file with a `[matrix]` as a file of its own, without its comments; `None` if the file has none, or no such run.
+/// Returns one run of a `[matrix]` as a standalone scenario file, without comments. `None` if the file has no matrix or
+/// no such run.
 #[must_use]
 pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let mut problems = Vec::new();
-    let root = raw::document(text, &mut problems).filter(|root| root.contains_key("matrix"))?;
+    let root = raw::parse_document(text, &mut problems).filter(|root| root.contains_key("matrix"))?;
     let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
     let cases = raw::cases(root, text, seed, &mut problems);
     let case = cases.into_iter().find(|case| case.values == run.matrix)?;
@@ -167,8 +170,8 @@ pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     toml::to_string(&table).ok()
 }
 
-/// Reads and checks one run of a file. `drawn` is its seed where neither the file nor the options have one.
-fn plan(case: raw::Case<'_>, text: &str, drawn: u64, options: &Options<'_>) -> Result<Plan, Vec<Problem>> {
+/// Parses and validates one run of a file. `random_seed` is used if neither the file nor the options set a seed.
+fn build_plan(case: raw::Case<'_>, text: &str, random_seed: u64, options: &Options<'_>) -> Result<Plan, Vec<Problem>> {
     let raw::Case { suffix, values, root } = case;
     let mut problems = Vec::new();
     let Some(raw) = raw::read::<raw::Scenario>(root, &mut problems) else {
@@ -176,7 +179,7 @@ fn plan(case: raw::Case<'_>, text: &str, drawn: u64, options: &Options<'_>) -> R
     };
     let seed = options.seed.or(raw.seed.as_ref().map(|seed| seed.value));
     let options = Options {
-        seed: seed.or(Some(drawn)),
+        seed: seed.or(Some(random_seed)),
         ..*options
     };
     let mut plan = validate::validate(&raw, text, problems, &options)?;
@@ -187,15 +190,15 @@ fn plan(case: raw::Case<'_>, text: &str, drawn: u64, options: &Options<'_>) -> R
     Ok(plan)
 }
 
-/// A problem, and the runs of the file that have it.
-struct Found {
+/// A problem and the indices of the matrix runs that have it.
+struct MatrixProblem {
     problem: Problem,
     runs: Vec<usize>,
 }
 
-impl Found {
-    /// The problem, with the runs where not all have it.
-    fn told(mut self, names: &[String]) -> Problem {
+impl MatrixProblem {
+    /// Returns the problem. Its message names the affected runs unless all runs are affected.
+    fn into_problem(mut self, names: &[String]) -> Problem {
         if self.runs.len() < names.len() {
             let runs: Vec<&String> = self.runs.iter().map(|run| &names[*run]).collect();
             self.problem.message = format!("{} (in {})", self.problem.message, diag::list(&runs, 3));
@@ -204,16 +207,16 @@ impl Found {
     }
 }
 
-/// Adds the problems of a run. One with the same code at the same place is the same, also where its numbers differ.
-fn tell(found: &mut Vec<Found>, run: usize, problems: Vec<Problem>) {
+/// Merges the problems of one run. Problems with the same code and span count as one, even if their messages differ.
+fn merge_problems(merged: &mut Vec<MatrixProblem>, run: usize, problems: Vec<Problem>) {
     for problem in problems {
-        let same = |old: &&mut Found| {
+        let same = |old: &&mut MatrixProblem| {
             let earlier = old.runs.last() != Some(&run);
             earlier && (old.problem.code, &old.problem.span) == (problem.code, &problem.span)
         };
-        match found.iter_mut().find(same) {
+        match merged.iter_mut().find(same) {
             Some(old) => old.runs.push(run),
-            None => found.push(Found {
+            None => merged.push(MatrixProblem {
                 problem,
                 runs: vec![run],
             }),
@@ -221,55 +224,55 @@ fn tell(found: &mut Vec<Found>, run: usize, problems: Vec<Problem>) {
     }
 }
 
-/// The only run of a file.
-fn only(name: &str, mut runs: Vec<Loaded>) -> Result<Loaded, Diagnostics> {
+/// Returns the file's single run, or an error if it has several.
+fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenario, Diagnostics> {
     match (runs.pop(), runs.len()) {
         (Some(run), 0) => Ok(run),
         (run, more) => {
             let text = run.map(|run| run.text).unwrap_or_default();
-            let message = format!("the file has {} runs, and one is wanted here", more + 1);
+            let message = format!("the file has {} runs, but exactly one is required here", more + 1);
             let problem = Problem::new(trialnet_model::codes::scenario::MATRIX, &(0..0), message)
                 .label("several runs")
-                .help("leave `[matrix]` out");
+                .help("remove `[matrix]`");
             Err(Diagnostics::new(name, &text, vec![problem]))
         }
     }
 }
 
-/// A network that is up, for a step that is not in its file.
+/// The state of a running network, used to validate a step that is not in its scenario file.
 #[derive(Clone, Debug)]
-pub struct Given<'a> {
-    /// What it was made from.
+pub struct NetworkContext<'a> {
+    /// The plan that the network was created from.
     pub plan: &'a Plan,
-    /// The nodes that were started.
-    pub present: &'a BTreeSet<NodeName>,
-    /// The faults that are on.
-    pub on: Vec<On<'a>>,
+    /// The nodes that have been started.
+    pub started: &'a BTreeSet<NodeName>,
+    /// The active faults.
+    pub active: Vec<ActiveFaultRef<'a>>,
 }
 
-/// A fault that is on.
+/// An active fault of a running network.
 #[derive(Clone, Debug)]
-pub struct On<'a> {
+pub struct ActiveFaultRef<'a> {
     /// The fault.
     pub fault: &'a Fault,
-    /// Whom it still strikes.
+    /// The nodes that it still targets.
     pub targets: Vec<NodeName>,
 }
 
-/// Checks one step, written as in a file but without `[[steps]]`, against a network that is up; `name` is what messages call the text. A
-/// fault without an id gets one that is free.
+/// Validates one step, written as in a file but without `[[steps]]`, against a running network. `name` is the source
+/// name shown in diagnostics. A fault without an ID gets an unused one.
 ///
 /// # Errors
-/// Everything that is wrong with it, at once.
+/// All problems in the step.
 pub fn load_step(
     name: &str,
     text: &str,
     id: Option<&str>,
-    given: &Given<'_>,
+    context: &NetworkContext<'_>,
     options: &Options<'_>,
 ) -> Result<Step, Diagnostics> {
     let mut problems = Vec::new();
-    let root = raw::document(text, &mut problems);
+    let root = raw::parse_document(text, &mut problems);
     let Some(step) = root.and_then(|root| raw::read::<raw::Step>(root, &mut problems)) else {
         return Err(Diagnostics::new(name, text, problems));
     };
@@ -279,24 +282,24 @@ pub fn load_step(
         at: whole,
         value: step,
     };
-    validate::desk::step(&step, text, problems, id, given, options)
+    validate::session::step(&step, text, problems, id, context, options)
         .map_err(|problems| Diagnostics::new(name, text, problems))
 }
 
-/// No scenario is longer, in bytes.
-const LONGEST: u64 = 4 << 20;
+/// The maximum size of a scenario file, in bytes.
+const MAX_FILE_SIZE: u64 = 4 << 20;
 
-/// The text of a file, or why there is none.
-fn read(path: &Path) -> Result<String, String> {
+/// Reads a file as UTF-8 text. Returns the reason on failure.
+fn read_source(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
-    let read = file.take(LONGEST + 1).read_to_end(&mut bytes);
+    let read = file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes);
     read.map_err(|error| error.to_string())?;
-    if bytes.len() as u64 > LONGEST {
-        return Err(format!("it is longer than {} MiB, and no scenario is", LONGEST >> 20));
+    if bytes.len() as u64 > MAX_FILE_SIZE {
+        return Err(format!("it exceeds the size limit of {} MiB", MAX_FILE_SIZE >> 20));
     }
     String::from_utf8(bytes).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
-        format!("it is not UTF-8 text from byte {at} on")
+        format!("invalid UTF-8 at byte {at}")
     })
 }

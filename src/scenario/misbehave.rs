@@ -1,32 +1,36 @@
-//! The misbehaviours of a devnode, as far as a plan has to know them.
+//! Validates devnode misbehaviors for a plan.
 
 use trialnet_model::misbehave::{ALL, Misbehaviour, Spec};
 
 use super::diag::did_you_mean;
 
-/// Whether the power of a node that does this cannot be counted on. `nodes` are the names of the network's.
+/// Returns whether the misbehavior makes a node Byzantine, so that its voting power cannot be relied on. `nodes` are
+/// the names of the network's nodes.
 ///
 /// # Errors
-/// Why there is no such misbehaviour, and the way out.
-pub(super) fn byzantine<'a>(how: &str, nodes: impl Iterator<Item = &'a str> + Clone) -> Result<bool, (String, String)> {
+/// A message and help text if the misbehavior is unknown or invalid.
+pub(super) fn is_byzantine<'a>(
+    how: &str,
+    nodes: impl Iterator<Item = &'a str> + Clone,
+) -> Result<bool, (String, String)> {
     let word = how.split(['=', ':', '@']).next().unwrap_or_default();
     if Misbehaviour::find(word).is_none() {
         let help = did_you_mean(word, ALL.iter().map(|known| known.name()));
-        return Err((format!("a devnode cannot be told \"{word}\""), help));
+        return Err((format!("unknown devnode misbehavior \"{word}\""), help));
     }
     let spec: Spec = how
         .parse()
         .map_err(|error: trialnet_model::misbehave::SpecError| (error.problem, error.help))?;
     match spec.peers.iter().find(|peer| !nodes.clone().any(|node| node == *peer)) {
         Some(peer) => Err((format!("the network has no node \"{peer}\""), did_you_mean(peer, nodes))),
-        None => Ok(spec.what.byzantine()),
+        None => Ok(spec.kind.byzantine()),
     }
 }
 
-/// Whether it counts only when a process starts.
-pub(super) fn at_start(how: &str) -> bool {
+/// Whether the misbehavior takes effect only when a process starts.
+pub(super) fn applies_at_start(how: &str) -> bool {
     let word = how.split(['=', ':', '@']).next().unwrap_or_default();
-    Misbehaviour::find(word).is_some_and(Misbehaviour::at_start)
+    Misbehaviour::find(word).is_some_and(Misbehaviour::is_startup_only)
 }
 
 #[cfg(test)]
@@ -34,8 +38,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_values_peers_and_heights() {
-        let byzantine = |how: &str| byzantine(how, ["validator-0", "full-0"].into_iter());
+    fn names_values_peers_and_heights_are_validated() {
+        let byzantine = |how: &str| is_byzantine(how, ["validator-0", "full-0"].into_iter());
         assert_eq!(byzantine("wrong-hash@12"), Ok(false));
         assert_eq!(byzantine("go-back=3@20"), Ok(false));
         assert_eq!(byzantine("silent"), Ok(true));

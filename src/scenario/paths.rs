@@ -14,7 +14,7 @@ use super::raw;
 /// Returns `text` with each relative path on the local host made absolute from `directory`; line numbers are preserved.
 /// `None` if there is no such path, or if the text is not TOML.
 pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
-    let root = raw::document(text, &mut Vec::new())?;
+    let root = raw::parse_document(text, &mut Vec::new())?;
     let mut paths = Vec::new();
     for (key, value) in &root {
         collect(key.get_ref(), value, &mut paths);
@@ -89,7 +89,7 @@ mod tests {
             backend: BackendKind::Local,
             capabilities: &trialnet_model::spec::Capabilities {
                 backend: "local",
-                lacks: [].into(),
+                unsupported: [].into(),
             },
             adapter: trialnet_chain::adapter,
         };

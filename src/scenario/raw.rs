@@ -1,721 +1,755 @@
-//! The scenario file as it is written: tables of optional values, each with its place.
+//! The unvalidated scenario file: tables of optional values with their source spans.
 //!
-//! These types are the one source of the language's words: the reader, the lists of known keys in messages and the JSON
-//! schema come from them. Reading never stops at the first mistake. A value that cannot be read leaves its field empty and
-//! a problem behind, so that everything else is still checked. (Serde stops at the first error, which is why it is not used here.)
+//! These types are the single definition of the language's keys. The parser, the key lists in diagnostics and the JSON
+//! schema are generated from them. Parsing continues after an error: an invalid value leaves its field empty and
+//! reports a problem, so the rest of the file is still checked. Serde is not used because it stops at the first error.
 
 mod matrix;
 mod read;
 mod value;
 
 pub(super) use matrix::{Case, Matrix, cases};
-pub(super) use read::{At, document, read};
+pub(super) use read::{At, parse_document, read};
 use read::{table, words};
 use schemars::JsonSchema;
-use trialnet_model::quorum::Engine;
-pub(super) use value::{Config, Down, Json, Latency, Named, Power, Question, Rate, Time, json};
+use trialnet_model::quorum::ConsensusModel;
+pub(super) use value::{Config, Down, Json, Latency, Named, Power, Rate, RpcQuery, Time, json};
 
-/// A list of selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"all"`, `"@id"` (the targets of an earlier fault),
-/// each with `!` before it to leave these out.
+/// A list of node selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"all"` or `"@id"` (the targets of an
+/// earlier fault). A leading `!` excludes the matching nodes.
 pub(super) type Selectors = Vec<At<String>>;
 
 table! {
-    /// A trialnet scenario: a network, what happens to it, and what has to be seen.
+    /// A trialnet scenario: a network, the steps to run against it, and the expected results.
     Scenario "the scenario" {
         needs {
-            /// The version of the scenario language: 1.
+            /// Version of the scenario format. Must be 1.
             format: u64,
-            /// What the scenario is called: lower-case letters, digits and dashes, at most 40.
+            /// Name of the scenario: up to 40 lower-case letters, digits and dashes.
             name: String,
-            /// The network before the first step.
+            /// The initial network.
             network: Network,
-            /// What happens, strictly in this order.
+            /// The steps, run in order.
             steps: Vec<At<Step>>,
         }
         may {
-            /// What the scenario shows, in a sentence.
+            /// One-sentence description of the scenario.
             about: String,
-            /// Where every random choice comes from. Left out: a random one, which is printed; `--seed` overrides it.
+            /// Seed for all random choices. Default: a random seed, which is printed. `--seed` overrides it.
             seed: u64,
-            /// What each version is, by its name; only for versions that the chain's adapter does not know.
+            /// Version definitions by name. Only needed for versions that the chain adapter does not know.
             versions: Named<Version>,
-            /// How long things may take.
-            limits: Limits,
-            /// What is judged all the time; each has a safe default.
+            /// Timeouts.
+            limits: Timeouts,
+            /// Invariants that are checked throughout the run. Each has a safe default.
             invariants: Invariants,
-            /// What a test runner expects of this file; `run` keeps the true verdict.
+            /// The result that a test runner expects from this scenario. `run` still reports the actual verdict.
             outcome: Outcome,
-            /// Transactions at a rate, from *ready* to the end of the steps.
-            load: Steady,
-            /// A rehearsal: faults at moments that the seed decides, beside the steps and within a budget.
+            /// Background transaction load, from the time the network is ready until the steps finish.
+            load: SteadyLoad,
+            /// A chaos schedule: faults injected at seeded random times, concurrently with the steps and within a fault
+            /// budget.
             chaos: Chaos,
-            /// What single backends need to know; the others pass it over.
+            /// Backend-specific settings. Other backends ignore them.
             backend: Backend,
-            /// From where the nodes are observed.
+            /// Observer settings.
             observe: Observe,
-            /// Runs the file once for each combination of these values: lists for `seed` and for keys of `network` by their dotted names, for example
-            /// version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
+            /// Runs the scenario once for each combination of values. Takes lists for `seed` and for dotted keys of
+            /// `network`, for example version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
             matrix: Matrix,
         }
     }
 }
 
 table! {
-    /// The network before the first step.
+    /// The initial network.
     Network "`network`" {
         needs {
-            /// Which chain the nodes run.
+            /// The chain that the nodes run.
             chain: Chain,
-            /// Groups of equal nodes, by name; the nodes are called `NAME-0`, `NAME-1`, …
+            /// Groups of identical nodes, by name. The nodes are named `NAME-0`, `NAME-1`, …
             groups: Named<Group>,
         }
         may {
-            /// The version that nodes run unless their group says otherwise.
+            /// The version that nodes run, unless their group overrides it.
             version: String,
-            /// The interval between blocks that is asked of the chain, from 50ms to 60s.
+            /// Target interval between blocks, from 50ms to 60s.
             block_time: Time,
-            /// Whether a node's data outlives its process; "volume" if left out.
+            /// Whether a node's data survives a restart. Default: "volume".
             persistence: Persistence,
-            /// The chain's own configuration keys, for every node.
+            /// Chain-specific configuration for all nodes.
             config: Config,
-            /// Your own application, beside each node and reached over a unix socket, instead of the built-in one; for CometBFT.
+            /// A custom ABCI application that replaces the built-in one. It runs next to each node and listens on a
+            /// Unix socket. CometBFT only.
             app: App,
-            /// Where the validators' keys are made; "seed" if left out.
+            /// How validator keys are generated. Default: "seed".
             keys: Keys,
-            /// The nodes are pods that somebody else made; only on Kubernetes.
+            /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
             attach: Attach,
-            /// What the nodes of `chain = "custom"` are, and how they are asked.
+            /// How to run and query the nodes of `chain = "custom"`.
             custom: Custom,
         }
     }
 }
 
 table! {
-    /// A chain that the file describes: any program, and how its nodes are asked. In `args`, `env` and `files` stand `{ip}` and `{rpc}` for where a node has
-    /// to listen, `{home}` for its folder, `{peers}` for whom it dials; `trialnet explain scenario/custom` lists all of these.
+    /// A custom chain: the binary to run and how to query its nodes. `args`, `env` and `files` can use placeholders:
+    /// `{ip}` and `{rpc}` for the listen address, `{home}` for the node's home directory, `{peers}` for the peers to
+    /// dial. `trialnet explain scenario/custom` lists them all.
     Custom "`custom`" {
         needs {}
         may {
-            /// A program on PATH or a path to one. Left out where `version` names one of `versions`.
+            /// Name of a binary on PATH, or a path to one. Omit it if `version` names an entry of `versions`.
             binary: String,
-            /// An image, for backends that run images; then `program` says what runs in it.
+            /// Container image, for backends that run containers. Requires `program`.
             image: String,
-            /// The program's name or path in the image.
+            /// Name or path of the binary inside the image.
             program: String,
-            /// Its arguments; one with `{peer}` is given once for each peer.
+            /// Command-line arguments. An argument that contains `{peer}` is repeated for each peer.
             args: Vec<At<String>>,
-            /// Its environment.
+            /// Environment variables.
             env: Named<String>,
-            /// Texts by their path below the node's home, written at each start.
+            /// File contents by path, relative to the node's home directory. Written at every start.
             files: Named<String>,
-            /// The ports at which a node listens, by name; left out: { rpc = 8545 }. `p2p` is where the others dial it: without it the nodes do not know
-            /// each other.
+            /// Listening ports by name. Default: { rpc = 8545 }. Peers dial the `p2p` port; without it, the nodes are
+            /// not connected to each other.
             ports: Named<u64>,
-            /// How a peer is written, with `{address}` (or `{ip}` and `{port}`), `{name}`, `{index}` and `{enode}`; "{address}" if left out.
+            /// Template for one peer, using `{address}` (or `{ip}` and `{port}`), `{name}`, `{index}` and `{enode}`.
+            /// Default: "{address}".
             peer: String,
-            /// What stands between two peers in `{peers}`; "," if left out.
+            /// Separator between the peers in `{peers}`. Default: ",".
             separator: String,
-            /// What a node has to be told at its port `p2p` before it says anything, as text, or in hex after `0x`. Left out: it speaks first.
+            /// Handshake bytes that a probe must send to the `p2p` port to get a response, as text or as hex with a
+            /// `0x` prefix. Omit it if the node sends first.
             knock: String,
-            /// The RPC that its nodes speak; or say it in `rpc`.
-            dialect: Speaks,
-            /// How its nodes are asked.
+            /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
+            dialect: Dialect,
+            /// Custom RPC queries, as an alternative to `dialect`.
             rpc: Rpc,
-            /// How its consensus counts; "none" if left out: then nothing is said beforehand of whether the chain goes on.
-            engine: Counts,
-            /// With "longest-chain": so many blocks have to stand on a block before it counts as final.
+            /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
+            /// progress.
+            engine: Consensus,
+            /// Number of confirmations after which a block counts as final. Only for "longest-chain".
             depth: u64,
         }
     }
 }
 
 table! {
-    /// How nodes are asked: a path ("/status") or a method of JSON-RPC ("getinfo"), and behind `#` a JSON pointer to what is wanted in its answer:
-    /// "/status#/sync/height". Of a method it counts from the result. What is left out is not known of the nodes, and so not judged.
+    /// RPC queries. Each is an HTTP path ("/status") or a JSON-RPC method ("getinfo"), followed by `#` and a JSON
+    /// pointer into the response: "/status#/sync/height". For a method, the pointer is relative to `result`. Checks
+    /// that depend on an omitted query are skipped.
     Rpc "`rpc`" {
         needs {
-            /// The latest height.
-            height: Question,
+            /// Query for the latest height.
+            height: RpcQuery,
         }
         may {
-            /// The block of a height.
+            /// Query for the block at a given height.
             block: Block,
-            /// The number of peers, or a list of them.
-            peers: Question,
-            /// Whether the node is catching up.
-            syncing: Question,
-            /// What the node calls itself.
-            version: Question,
-            /// How a height is written in questions; "number" if left out. Answers are understood in any of these forms.
+            /// Query for the number of peers, or for a list of peers.
+            peers: RpcQuery,
+            /// Query for whether the node is catching up.
+            syncing: RpcQuery,
+            /// Query for the version that the node reports.
+            version: RpcQuery,
+            /// Encoding of heights in requests. Default: "number". Responses may use any of the encodings.
             numbers: Numbering,
-            /// Headers of every request, for example { Authorization = "Basic …" }.
+            /// HTTP headers for every request, for example { Authorization = "Basic …" }.
             headers: Named<String>,
         }
     }
 }
 
 table! {
-    /// A question with parameters.
-    Asked "a question" {
+    /// An RPC query with parameters.
+    RpcRequest "an RPC query" {
         needs {
-            /// A path or a method, with a JSON pointer behind `#`.
+            /// An HTTP path or a JSON-RPC method, followed by `#` and a JSON pointer.
             ask: String,
         }
         may {
-            /// The parameters of a method.
+            /// Parameters of the JSON-RPC method.
             params: Vec<At<Json>>,
         }
     }
 }
 
 table! {
-    /// The block of a height, for which `{height}` stands in the path or the parameters. A node that answers `null` or an error has no such block.
+    /// Query for a block. Use `{height}` in the path or the parameters. A `null` or error response means that the node
+    /// does not have the block.
     Block "`block`" {
         needs {
-            /// A path or a method.
+            /// An HTTP path or a JSON-RPC method.
             ask: String,
         }
         may {
-            /// The parameters of a method, for example ["{height}", false].
+            /// Parameters of the JSON-RPC method, for example ["{height}", false].
             params: Vec<At<Json>>,
-            /// A JSON pointer to the block's hash; left out: the whole answer is that.
+            /// JSON pointer to the block hash. Default: the whole response.
             hash: String,
-            /// To the hash of the block before it.
+            /// JSON pointer to the parent block's hash.
             parent: String,
-            /// To the state after it.
+            /// JSON pointer to the state hash after the block.
             state: String,
         }
     }
 }
 
 table! {
-    /// An application that runs as a component `app` beside each node, over a unix socket.
+    /// An application that runs next to each node as the component `app`, connected over a Unix socket.
     App "`app`" {
         needs {}
         may {
-            /// A program on PATH or a path to one.
+            /// Name of a binary on PATH, or a path to one.
             binary: String,
-            /// An image, for backends that run images; then `program` says what runs in it.
+            /// Container image, for backends that run containers. Requires `program`.
             image: String,
-            /// The program's name or path in the image.
+            /// Name or path of the binary inside the image.
             program: String,
-            /// Its arguments; `{socket}` stands for the path of the unix socket at which it has to listen.
+            /// Command-line arguments. `{socket}` expands to the path of the Unix socket that the application must
+            /// listen on.
             args: Vec<At<String>>,
-            /// Its environment.
+            /// Environment variables.
             env: Named<String>,
         }
     }
 }
 
 table! {
-    /// Pods that somebody else made are the nodes: those that match, in the natural order of their names, are the nodes of the
-    /// groups in the order of the file. They are named, observed, judged and struck like any other, and left as they were found.
+    /// Uses existing pods as the nodes. Matching pods are sorted by name (natural order) and assigned to the groups in
+    /// file order. They are observed, judged and targeted by faults like any other node, and are left in their original
+    /// state.
     Attach "`attach`" {
         needs {
-            /// The namespace that they are in.
+            /// Namespace of the pods.
             namespace: String,
         }
         may {
-            /// A label selector as Kubernetes writes it, for example "app=node,tier!=seed"; may be left out where each group has one.
+            /// Kubernetes label selector, for example "app=node,tier!=seed". Optional if every group has its own
+            /// `selector`.
             selector: String,
-            /// Where their RPC listens; the chain's usual port if left out.
+            /// RPC port of the pods. Default: the chain's standard port.
             rpc_port: u64,
         }
     }
 }
 
 table! {
-    /// A group of equal nodes.
+    /// A group of identical nodes.
     Group "a group" {
         needs {
-            /// What the nodes do for consensus.
+            /// The nodes' role in consensus.
             role: Role,
         }
         may {
-            /// How many nodes; 1 if left out.
+            /// Number of nodes. Default: 1.
             count: u64,
-            /// Voting power: one number for each of the validators, or a list with one number a node; 10 if left out.
+            /// Voting power: one number for all validators in the group, or a list with one number per node. Default:
+            /// 10.
             power: Power,
-            /// The version that these nodes run at first.
+            /// The version that these nodes run initially.
             version: String,
-            /// Configuration keys over those of the network.
+            /// Configuration that overrides the network's `config`.
             config: Config,
-            /// Whether the nodes start with the network or by a `start` step; "auto" if left out.
+            /// Whether the nodes start with the network or in a `start` step. Default: "auto".
             start: Start,
-            /// How nodes that start later come to where the others are; "blocks" if left out.
+            /// How nodes that start late catch up. Default: "blocks".
             sync: Sync,
-            /// What each of the nodes' components asks of a cluster.
+            /// Resource requests and limits for each of a node's containers.
             resources: Resources,
-            /// With `attach`: which of the pods are the nodes of this group, as a label selector. Either every group has one, or none.
+            /// Label selector for this group's pods; only with `attach`. Set it on all groups or on none.
             selector: String,
         }
     }
 }
 
 table! {
-    /// What a component asks of a cluster, as Kubernetes writes quantities; means nothing on this machine.
+    /// Resource requests and limits of a container, as Kubernetes quantities. The local backend ignores them.
     Resources "`resources`" {
         needs {}
         may {
-            /// Requested, for example "50m".
+            /// CPU request, for example "50m".
             cpu: String,
-            /// Requested, for example "128Mi".
+            /// Memory request, for example "128Mi".
             memory: String,
-            /// At most.
+            /// CPU limit.
             cpu_limit: String,
-            /// At most.
+            /// Memory limit.
             memory_limit: String,
         }
     }
 }
 
 table! {
-    /// What single backends need to know.
+    /// Backend-specific settings.
     Backend "`backend`" {
         needs {}
         may {
-            /// How and where the Kubernetes backend runs the network.
+            /// Settings for the Kubernetes backend.
             kubernetes: Kubernetes,
         }
     }
 }
 
 table! {
-    /// How and where the Kubernetes backend runs the network; flags of the command line go before.
+    /// Settings for the Kubernetes backend. Command-line flags take precedence.
     Kubernetes "`backend.kubernetes`" {
         needs {}
         may {
-            /// What kind of cluster it is; left out: as the context shows.
+            /// Type of cluster. Default: detected from the context.
             provider: Provider,
-            /// The context of the kubeconfig; left out: the current one, if it is local.
+            /// The kubeconfig context. Default: the current context, if its cluster is local.
             context: String,
-            /// The cluster's name, for kind and minikube.
+            /// Name of the kind or minikube cluster.
             cluster: String,
-            /// The node image of a kind cluster that trialnet makes.
+            /// Node image for a kind cluster that trialnet creates.
             node_image: String,
-            /// The storage class of the volumes; left out: the cluster's default.
+            /// Storage class of the volumes. Default: the cluster's default class.
             storage_class: String,
-            /// The size of each volume, for example "1Gi", which it is if left out. With `persistence = "memory"` that is "64Mi".
+            /// Size of each volume. Default: "1Gi", or "64Mi" with `persistence = "memory"`.
             storage: String,
-            /// When images are pulled.
+            /// Image pull policy.
             pull_policy: PullPolicy,
-            /// What trialnet's own image is called in a registry (`trialnet image` makes it); needed where nothing can be loaded: "existing".
+            /// Registry reference of trialnet's own image, which `trialnet image` builds. Required with the provider
+            /// "existing", which cannot load images directly.
             own_image: String,
-            /// Secrets with registry credentials, "namespace/name" or a name in the namespace `default`; they are copied for the pods.
+            /// Image pull secrets, each as "namespace/name" or as a name in the `default` namespace. They are copied
+            /// into the run's namespace.
             pull_secrets: Vec<At<String>>,
-            /// Hard limits of the namespace, for example { "requests.cpu" = "2" }.
+            /// Hard limits of the namespace's ResourceQuota, for example { "requests.cpu" = "2" }.
             quota: Named<String>,
-            /// How `partition`, `isolate` and `delay` are injected; left out: "proxies".
+            /// How `partition`, `isolate` and `delay` are injected. Default: "proxies".
             link_faults: LinkFaults,
         }
     }
 }
 
 table! {
-    /// From where the nodes are observed.
+    /// Observer settings.
     Observe "`observe`" {
         needs {}
         may {
-            /// "here" if left out: from trialnet's own process. "cluster": from a pod beside the nodes.
+            /// Where the observer runs: "here" (default) in the trialnet process, or "cluster" in a pod next to the
+            /// nodes.
             from: ObserveFrom,
         }
     }
 }
 
 table! {
-    /// What a version is.
+    /// Definition of a version.
     Version "a version" {
         needs {}
         may {
-            /// A program on PATH or a path to one. A backend that runs images makes one from it if the file gives none.
+            /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
+            /// `image` is set.
             binary: String,
-            /// An image, for backends that run images.
+            /// Container image, for backends that run containers.
             image: String,
-            /// The program's name or path in the image; left out: as in the chain's own image.
+            /// Name or path of the binary inside the image. Default: the same as in the chain's standard image.
             program: String,
-            /// The user that runs it in the image, by number; 1000 if left out.
+            /// Numeric ID of the user that runs the binary in the container. Default: 1000.
             user: u64,
-            /// What a node of this version calls itself over RPC.
+            /// The version string that these nodes report over RPC.
             reports: String,
         }
     }
 }
 
 table! {
-    /// How long things may take.
-    Limits "`limits`" {
+    /// Timeouts.
+    Timeouts "`limits`" {
         needs {}
         may {
-            /// From the first process until every node answers and there is a block; 2m if left out.
+            /// Timeout from starting the first process until every node responds and the first block exists. Default:
+            /// 2m.
             start: Time,
-            /// From ready to the end of the last step; 10m if left out.
+            /// Timeout from the time the network is ready until the last step finishes. Default: 10m.
             run: Time,
-            /// For a node that was started to come up with the others, and for the recovery that is judged after the last step; 30s if left out.
+            /// Timeout for a started node to catch up, and for the recovery check after the last step. Default: 30s.
             settle: Time,
         }
     }
 }
 
 table! {
-    /// What is judged all the time.
+    /// Invariants that are checked throughout the run.
     Invariants "`invariants`" {
         needs {}
         may {
-            /// The longest time without growth of the quorum's height, wherever the faults that are on leave a quorum.
+            /// Longest time that the quorum height may stall while the active faults leave a quorum.
             max_stall: Time,
-            /// The most blocks that a node may be behind the quorum's height, outside declared faults.
+            /// Maximum number of blocks that a node without an active fault may lag behind the quorum height.
             max_lag: u64,
-            /// Invariants that are not judged; printed beside the verdict.
+            /// Invariants to disable. They are listed with the verdict.
             off: Vec<At<Invariant>>,
         }
     }
 }
 
 table! {
-    /// What a test runner expects of a scenario that is meant to fail.
+    /// The result that a test runner expects from a scenario that is meant to fail.
     Outcome "`outcome`" {
         needs {
-            /// The verdict.
+            /// The expected verdict.
             verdict: Verdict,
         }
         may {
-            /// The code of a finding that has to be there.
+            /// Code of a finding that must be reported.
             code: String,
-            /// The node that the finding is about.
+            /// The node that the finding must refer to.
             node: String,
-            /// Text that has to stand in what that finding has seen.
+            /// Text that the finding's observed value must contain.
             says: String,
-            /// Nothing else may be found, and every step that no finding is about has to succeed.
+            /// Allows no other findings, and requires every step without a finding to succeed.
             only: bool,
-            /// As `only`, but findings with these codes may be there too, on the same node.
+            /// Implies `only`, but also allows findings with these codes on the same node.
             also: Vec<At<String>>,
         }
     }
 }
 
 table! {
-    /// A step: exactly one action, and what goes with every step.
+    /// A step: exactly one action, plus optional common keys.
     Step "a step" {
         needs {}
         may {
-            /// The name that other steps refer to; faults without one are called `step-N`.
+            /// ID that other steps use to refer to this step. Default for faults: `step-N`.
             id: String,
-            /// For people.
+            /// Human-readable name.
             name: String,
             /// Delays the step.
             when: When,
-            /// Go on with the next step although this one's expectation failed; for `expect` and `upgrade`.
+            /// Continues with the next step even if this one fails. For `expect` and `upgrade`.
             r#continue: bool,
-            /// Do not wait for the step's end; for `load`, `wait`, `restart`, `upgrade` and `expect`.
+            /// Starts the next step without waiting for this one. For `load`, `wait`, `restart`, `upgrade` and
+            /// `expect`.
             background: bool,
-            /// Ends nodes at once (SIGKILL) and holds them down; or deletes their pods.
+            /// Kills nodes (SIGKILL) and keeps them down, or deletes their pods.
             kill: Kill,
-            /// Halts nodes (SIGSTOP).
-            pause: Lasting,
-            /// Drains the machines of the cluster on which nodes are; only on backends with machines.
+            /// Pauses nodes (SIGSTOP).
+            pause: TimedFault,
+            /// Drains the cluster nodes that host the targets. Kubernetes only.
             drain: Drain,
-            /// Has the machines of the cluster on which nodes are take no more pods, and leaves who is there; only on backends with machines.
+            /// Cordons the cluster nodes that host the targets; running pods stay. Kubernetes only.
             cordon: Cordon,
-            /// Makes the machines of the cluster fail on which nodes are; only on kind clusters.
-            machine: Machine,
-            /// Has the API server of the cluster answer nobody for so long, from 2 s to 45 s; only on kind clusters, with an observer in the cluster.
+            /// Stops or pauses the cluster nodes that host the targets. Only on kind clusters.
+            machine: NodeFailure,
+            /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
+            /// and an in-cluster observer.
             api_outage: Time,
-            /// Ends nodes gracefully and holds them down.
+            /// Stops nodes gracefully and keeps them down.
             stop: Stop,
-            /// Starts nodes: late ones, stopped ones, killed ones.
+            /// Starts nodes that have `start = "manual"` or were stopped or killed.
             start: StartNodes,
-            /// Starts the next nodes of a group, or stops its last ones.
+            /// Scales a group by starting its next nodes or stopping its last ones.
             scale: Scale,
-            /// Stops nodes gracefully and starts them at once.
+            /// Stops nodes gracefully and starts them again immediately.
             restart: Restart,
-            /// Moves nodes to another version, on the data that they have.
+            /// Upgrades nodes to another version, keeping their data.
             upgrade: Upgrade,
-            /// Takes an upgrade back.
+            /// Rolls back an upgrade.
             rollback: Rollback,
-            /// Adds validators, removes them, or changes their powers, and waits until the chain's own validator set says so.
+            /// Adds or removes validators or changes their voting power, then waits until the on-chain validator set
+            /// reflects the change.
             validators: Membership,
-            /// Cuts the links between sides.
+            /// Partitions the network by cutting the links between sides.
             partition: Partition,
-            /// Cuts all links of nodes.
+            /// Cuts all links of the target nodes.
             isolate: Isolate,
-            /// Makes links slow.
+            /// Adds latency to links.
             delay: Delay,
-            /// Loses packets; only on backends that can do it honestly.
+            /// Drops a percentage of packets. Requires a backend with packet-level faults.
             loss: Loss,
-            /// Bounds the rate of links; only on backends that can do it honestly.
+            /// Limits the bandwidth of links. Requires a backend that can shape traffic.
             bandwidth: Bandwidth,
-            /// Uses processors and memory beside the programs of nodes; only on backends where these have limits.
+            /// Runs CPU and memory stressors in the nodes' containers. Requires a backend with resource limits.
             stress: Stress,
-            /// Fills the volumes of nodes; only on backends where these have a size.
+            /// Fills the nodes' volumes. Requires a backend with size-limited volumes.
             fill: Fill,
-            /// Ends nodes and starts them on a volume that nobody can write to; only in a cluster.
-            read_only: Lasting,
-            /// Damages files of nodes that are held down.
+            /// Restarts nodes on a read-only volume. Kubernetes only.
+            read_only: TimedFault,
+            /// Corrupts files of nodes that are down.
             corrupt: Corrupt,
-            /// Copies the data of nodes that are held down.
-            snapshot: Keep,
-            /// Puts copies of a `snapshot` in the place of the data of nodes that are held down.
+            /// Takes a snapshot of the data of nodes that are down.
+            snapshot: Snapshot,
+            /// Restores the data of nodes that are down from a `snapshot`.
             restore: Restore,
-            /// Ends faults, by their ids.
+            /// Reverts the faults with these IDs.
             heal: Vec<At<String>>,
-            /// Lets time pass.
+            /// Waits for this duration.
             wait: Time,
-            /// Sends transactions at a rate.
+            /// Sends transactions at a fixed rate.
             load: Load,
             /// Sends one transaction.
             tx: Tx,
-            /// Tells devnodes to misbehave.
+            /// Makes devnodes misbehave.
             misbehave: Misbehave,
-            /// Waits for a background step.
+            /// Waits for a background step to finish.
             join: Join,
-            /// Asks the judge.
+            /// Checks an expectation.
             expect: Expect,
         }
     }
 }
 
 table! {
-    /// A rehearsal: faults beside the steps, drawn from the seed (`every`, `duration`) or as `schedule` says. Times count from *ready*;
-    /// the run goes on until the last of them is over. What finds no room when its time comes is left out, and the records say why.
+    /// A chaos schedule: faults that run concurrently with the steps, either generated from the seed (`every`,
+    /// `duration`) or listed in `schedule`. Times are relative to when the network is ready, and the run continues
+    /// until the last fault ends. A fault that would exceed the budget when it is due is skipped, and the reason is
+    /// recorded.
     Chaos "`chaos`" {
         needs {}
         may {
-            /// For how long faults begin.
+            /// Length of the period in which faults start.
             duration: Time,
-            /// The mean time from the beginning of one fault to that of the next, at least 50ms.
+            /// Mean interval between the starts of consecutive faults, at least 50ms.
             every: Time,
-            /// How long each lasts: the shortest and the longest; ["500ms", "3s"] if left out.
+            /// Minimum and maximum duration of each fault. Default: ["500ms", "3s"].
             r#for: Vec<At<Time>>,
-            /// The kinds of faults, each with a weight, for example { kill = 2, pause = 1 }; left out: all alike.
+            /// Fault kinds with their weights, for example { kill = 2, pause = 1 }. Default: equal weights.
             kinds: Kinds,
-            /// Which nodes; left out: all that start with the network.
+            /// Candidate targets. Default: all nodes that start with the network.
             nodes: Selectors,
-            /// What may be struck at once: "f" (if left out), as much as the chain's engine tolerates, or a number of nodes such as
-            /// "1", and still never more than f unless `halts = true`.
+            /// How many nodes may have a fault at the same time: "f" (default) for as many as consensus tolerates, or a
+            /// count such as "1". A count is capped at f unless `halts = true`.
             budget: String,
-            /// The chain may halt; then `budget` is a number of nodes.
+            /// Allows the chain to halt. `budget` must then be a node count.
             halts: bool,
-            /// How slow a `delay` makes links: the least and the most; ["20ms", "200ms"] if left out.
+            /// Minimum and maximum latency of a `delay`. Default: ["20ms", "200ms"].
             latency: Vec<At<Time>>,
-            /// How many percent of the packets a `loss` loses: the least and the most, from 1 to 90; [5, 20] if left out.
+            /// Minimum and maximum percentage of packets that a `loss` drops, from 1 to 90. Default: [5, 20].
             percent: Vec<At<u64>>,
-            /// For so long after the end of its fault a node still counts against the budget when the schedule is drawn: it has to catch
-            /// up; 3s if left out.
+            /// Catch-up time after a fault ends, during which its targets still count against the budget when the
+            /// schedule is generated. Default: 3s.
             margin: Time,
-            /// The targets of each fault have to be with the others again so long after its end; the limit `settle` if left out.
+            /// Timeout for a fault's targets to catch up after it ends. Default: `limits.settle`.
             recovery: Time,
-            /// The schedule itself, instead of drawing one.
+            /// An explicit schedule, used instead of generating one.
             schedule: Vec<At<Scheduled>>,
         }
     }
 }
 
 table! {
-    /// How often each kind of fault is drawn, in proportion.
+    /// Relative weights of the fault kinds in a generated schedule.
     Kinds "`kinds`" {
         needs {}
         may {
-            /// SIGKILL, and held down.
+            /// Kills nodes (SIGKILL) and keeps them down.
             kill: u64,
-            /// SIGSTOP.
+            /// Pauses nodes (SIGSTOP).
             pause: u64,
-            /// SIGTERM, and held down.
+            /// Stops nodes (SIGTERM) and keeps them down.
             stop: u64,
-            /// Stopped and started at once.
+            /// Restarts nodes.
             restart: u64,
-            /// Each of some nodes alone.
+            /// Isolates each target from all other nodes.
             isolate: u64,
-            /// Some nodes from the rest.
+            /// Partitions the targets from the other nodes.
             partition: u64,
-            /// Slow links of some nodes.
+            /// Adds latency to the targets' links.
             delay: u64,
-            /// Packets lost on the links of some nodes. Drawn only where it has a weight, and only on backends that can do it honestly.
+            /// Drops packets on the targets' links. Only generated if given a weight. Requires a backend with
+            /// packet-level faults.
             loss: u64,
-            /// Some nodes hear nothing from the rest, or the rest nothing from them. As `loss`.
+            /// Partitions the targets from the other nodes in one direction. Same requirements as `loss`.
             one_way: u64,
         }
     }
 }
 
 table! {
-    /// A fault of a schedule: exactly one, on nodes that are named, and one that ends by itself.
-    Scheduled "a fault of a schedule" {
+    /// A schedule entry: exactly one fault, with known targets and a limited duration.
+    Scheduled "a scheduled fault" {
         needs {
-            /// When it begins, from *ready*.
+            /// Start time, relative to when the network is ready.
             at: Time,
         }
         may {
-            /// What it is called; `chaos-N` if left out.
+            /// ID of the fault. Default: `chaos-N`.
             id: String,
-            /// Ends nodes at once (SIGKILL) and holds them down for a time.
+            /// Kills nodes (SIGKILL) and keeps them down for a time.
             kill: Kill,
-            /// Halts nodes (SIGSTOP).
-            pause: Lasting,
-            /// Ends nodes gracefully and holds them down.
+            /// Pauses nodes (SIGSTOP).
+            pause: TimedFault,
+            /// Stops nodes gracefully and keeps them down.
             stop: Stop,
-            /// Stops nodes gracefully and starts them at once.
+            /// Stops nodes gracefully and starts them again immediately.
             restart: Restart,
-            /// Cuts the links between sides.
+            /// Partitions the network by cutting the links between sides.
             partition: Partition,
-            /// Cuts all links of nodes.
+            /// Cuts all links of the target nodes.
             isolate: Isolate,
-            /// Makes links slow.
+            /// Adds latency to links.
             delay: Delay,
-            /// Loses packets; only on backends that can do it honestly.
+            /// Drops a percentage of packets. Requires a backend with packet-level faults.
             loss: Loss,
         }
     }
 }
 
 table! {
-    /// Delays a step, by a height or by a time.
+    /// Delays a step until a height, a time, or a point in an upgrade.
     When "`when`" {
         needs {}
         may {
-            /// Until the quorum's height is at least this.
+            /// Waits until the quorum height is at least this value.
             height: u64,
-            /// How long that may take; with `height` and `progress_of`.
+            /// Timeout for `height` or `progress_of`.
             within: Time,
-            /// For this long.
+            /// Waits for this duration.
             after: Time,
-            /// Until so much of this `upgrade` in the background is done.
+            /// ID of a background `upgrade` to wait on. Requires `nodes_done`.
             progress_of: String,
-            /// How many of its nodes have passed their gates; with `progress_of`.
+            /// Number of upgraded nodes that must have passed the gate. Requires `progress_of`.
             nodes_done: u64,
         }
     }
 }
 
 table! {
-    /// Ends nodes at once and holds them down; or deletes their pods, which the platform makes anew.
+    /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.
     Kill "`kill`" {
         needs {}
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1", "minority" or "leader".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
+            /// "leader".
             pick: String,
-            /// How long they are held down: a duration, "until-start" (if left out) or "platform": whatever the platform does by
-            /// itself. A process of this machine stays dead; a container is started again at once by the kubelet.
+            /// How long the nodes stay down: a duration, "until-start" (default) or "platform". With "platform",
+            /// trialnet does not intervene: a local process stays down, and the kubelet restarts a container
+            /// immediately.
             down: Down,
-            /// What ends: the "process" (if left out), or the pod.
-            how: How,
-            /// With `how = "delete"`: how long the processes have to end, in whole seconds.
+            /// Whether to kill the "process" (default) or to remove the pod.
+            how: KillMode,
+            /// Termination grace period, in whole seconds. Only with `how = "delete"`.
             grace: Time,
-            /// Only this component of each node, for example "app"; left out: all.
+            /// Kills only this component of each node, for example "app". Default: all components.
             component: String,
-            /// Their data is lost with them. Needed where `persistence = "ephemeral"`, and of pods where it is "memory"; see `unsafe_double_sign`.
+            /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with "memory" if the pod is
+            /// removed. Validators also need `unsafe_double_sign`.
             wipe: bool,
-            /// With `how = "evict"`: the disruption budget must refuse it, and nothing dies.
+            /// Expects the PodDisruptionBudget to block the eviction, so no pod is removed. Only with `how = "evict"`.
             refused: bool,
-            /// A validator without its data has forgotten what it signed, and may sign for one height twice. `wipe` of a
-            /// validator is refused unless this says that it is meant.
+            /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
             unsafe_double_sign: bool,
-            /// Strike again so long after the effect was seen the first time, and again; with `times`. Needs a fault that ends by itself.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and a
+            /// fault that ends on its own.
             every: Time,
-            /// How many times in all, from 2 to 1000; with `every`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
         }
     }
 }
 
 table! {
-    /// The machines of the cluster on which nodes are take no more pods, and the nodes' pods are evicted from them, as the disruption
-    /// budget lets them go. Each of these nodes has a machine on which no other node of the network is. Its pod waits until the
-    /// machine takes pods again, unless another one is free and the node's volumes are not bound to the first.
+    /// Cordons the cluster nodes that host the targets and evicts the targets' pods, subject to the
+    /// PodDisruptionBudget. Each target gets a dedicated cluster node. Its pod stays pending until that cluster node is
+    /// uncordoned, unless another one is free and the pod's volumes are not bound to the first.
     Drain "`drain`" {
         needs {}
         may {
-            /// The nodes whose machines are drained; left out: those of all started nodes without a declared fault.
+            /// Nodes whose cluster nodes are drained. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// The disruption budget must refuse to let any of them go for some seconds; then the machines take pods again.
+            /// Expects the PodDisruptionBudget to block every eviction for several seconds. The cluster nodes are then
+            /// uncordoned.
             refused: bool,
-            /// Their data is lost. Needed where `persistence = "ephemeral"`; see `unsafe_double_sign` of `kill`.
+            /// Deletes the targets' data. Required with `persistence = "ephemeral"`. Validators also need
+            /// `unsafe_double_sign`.
             wipe: bool,
-            /// As in `kill`.
+            /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
             unsafe_double_sign: bool,
         }
     }
 }
 
 table! {
-    /// The machines of the cluster on which nodes are take no more pods, and who is there stays: as while somebody is about to work on them. Each of
-    /// these nodes has a machine on which no other node of the network is.
+    /// Marks the cluster nodes that host the targets as unschedulable, as before maintenance. Running pods stay. Each
+    /// target gets a dedicated cluster node.
     Cordon "`cordon`" {
         needs {}
         may {
-            /// The nodes whose machines are cordoned; left out: those of all started nodes without a declared fault.
+            /// Nodes whose cluster nodes are cordoned. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
         }
     }
 }
 
 table! {
-    /// The machines of the cluster on which nodes are fail: of a kind cluster, their containers. Each of these nodes has a machine on which no
-    /// other node of the network is.
-    Machine "`machine`" {
+    /// Fails the cluster nodes that host the targets, by stopping or pausing their kind containers. Each target gets a
+    /// dedicated cluster node.
+    NodeFailure "`machine`" {
         needs {
-            /// "stop": it is off, and everything on it has ended; "pause": it halts, and nothing on it moves.
-            how: Fails,
+            /// "stop" powers the cluster node off, which terminates its processes. "pause" freezes it.
+            how: OutageKind,
         }
         may {
-            /// The nodes whose machines fail; left out: those of all started nodes without a declared fault.
+            /// Nodes whose cluster nodes fail. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
         }
     }
 }
 
 table! {
-    /// Ends nodes gracefully and holds them down.
+    /// Stops nodes gracefully and keeps them down.
     Stop "`stop`" {
         needs {}
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1", "minority" or "leader".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
+            /// "leader".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// Their data is lost. Needed where `persistence = "ephemeral"`; see `unsafe_double_sign` of `kill`.
+            /// Deletes the targets' data. Required with `persistence = "ephemeral"`. Validators also need
+            /// `unsafe_double_sign`.
             wipe: bool,
-            /// As in `kill`.
+            /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
             unsafe_double_sign: bool,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
         }
     }
 }
 
 table! {
-    /// A fault on nodes that lasts.
-    Lasting "this fault" {
+    /// A node fault with a duration.
+    TimedFault "this fault" {
         needs {}
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1", "minority" or "leader".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
+            /// "leader".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// What becomes of it when another pod or container takes a target's place; "reapply" if left out. Only where nodes are pods.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
@@ -725,7 +759,7 @@ table! {
     /// Starts nodes.
     StartNodes "`start`" {
         needs {
-            /// Which nodes.
+            /// Nodes to start.
             nodes: Selectors,
         }
         may {}
@@ -733,12 +767,13 @@ table! {
 }
 
 table! {
-    /// Has so many nodes of a group run: the next ones are started, as by `start`, or the last ones stopped, as by `stop`.
+    /// Sets the number of running nodes in a group, by starting the next ones (like `start`) or stopping the last ones
+    /// (like `stop`).
     Scale "`scale`" {
         needs {
-            /// The group.
+            /// Name of the group.
             group: String,
-            /// How many of its nodes run then, from 0 to its `count`.
+            /// Number of nodes that should be running, from 0 to the group's `count`.
             to: u64,
         }
         may {}
@@ -746,68 +781,74 @@ table! {
 }
 
 table! {
-    /// Stops nodes gracefully and starts them at once.
+    /// Stops nodes gracefully and starts them again immediately.
     Restart "`restart`" {
         needs {}
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1", "minority" or "leader".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
+            /// "leader".
             pick: String,
-            /// Their data is lost. Needed where `persistence = "ephemeral"`; see `unsafe_double_sign` of `kill`.
+            /// Deletes the targets' data. Required with `persistence = "ephemeral"`. Validators also need
+            /// `unsafe_double_sign`.
             wipe: bool,
-            /// As in `kill`.
+            /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
             unsafe_double_sign: bool,
         }
     }
 }
 
 table! {
-    /// Moves nodes to another version (an older one is one too), to other settings, or to both, on the data that they have: batch by batch, each has to pass a
-    /// gate before the next begins.
+    /// Changes the version (a downgrade is allowed), the settings, or both, keeping the nodes' data. Nodes are upgraded
+    /// in batches, and each batch must pass a gate before the next one starts.
     Upgrade "`upgrade`" {
         needs {}
         may {
-            /// The version to which they move: one that the chain's adapter knows, or one of `versions`. Left out: they stay what they are, and only their
-            /// settings change.
+            /// Target version: one that the chain adapter knows, or an entry of `versions`. Omit it to change only the
+            /// settings.
             to: String,
-            /// Configuration keys that they have from then on, over those that they had; of the genesis those that a running chain takes, as the heights of Ethereum's hard forks.
+            /// Configuration to merge into the nodes' current configuration. Genesis keys are allowed only if a running
+            /// chain accepts them, such as Ethereum's hard fork heights.
             config: Config,
-            /// The environment that their program has from then on, over what it had.
+            /// Environment variables to merge into the nodes' current environment.
             env: Named<String>,
-            /// Arguments that their program gets besides from then on.
+            /// Additional command-line arguments.
             args: Vec<At<String>>,
-            /// Which nodes; left out: all started nodes without a declared fault that run another version.
+            /// Nodes to upgrade. Default: all started nodes that have no active fault and run a different version.
             nodes: Selectors,
-            /// Which of them at once; "rolling" if left out.
+            /// How the nodes are divided into batches. Default: "rolling".
             strategy: Strategy,
-            /// With "at-height": the last height before.
+            /// Last height before the upgrade. Only with "at-height".
             height: u64,
-            /// With "at-height": the upgrade plan that the chain's governance passes before, by the name that the new program knows. All nodes stand still at `height`
-            /// then, with their RPC alive. Without `to` and settings nobody has the new program, and they stay there.
+            /// Name of an upgrade plan to pass through on-chain governance, as the new binary knows it. Only with
+            /// "at-height". All nodes halt at `height` and keep serving RPC. Without `to` or new settings, no node is
+            /// upgraded and the chain stays halted.
             plan: String,
-            /// How many at once; for "batch", which needs it, and for what follows the first node of a "canary" (1 if left out).
+            /// Batch size. Required for "batch". For "canary", it applies after the first node and defaults to 1.
             batch: u64,
-            /// Time between a batch that has passed its gate and the next; none if left out.
+            /// Time to wait after a batch passes its gate, before the next batch. Default: none.
             pause: Time,
-            /// What each batch has to show before the next.
+            /// The health check that each batch must pass before the next one starts.
             gate: Gate,
-            /// At most so many nodes are away at once, and the network has to go on without any so many of them.
+            /// Maximum number of nodes that are unavailable at the same time. The network must make progress without
+            /// any set of nodes of this size.
             max_unavailable: u64,
-            /// What follows when a node does not come back, says another version or does not pass its gate; "stop" if left out.
+            /// Action to take if a node does not come back, reports the wrong version or fails the gate. Default:
+            /// "stop".
             on_failure: OnFailure,
-            /// What each of them calls itself afterwards; left out: what its version `reports`.
+            /// The version string that the nodes must report afterwards. Default: the target version's `reports`.
             expect_version: String,
         }
     }
 }
 
 table! {
-    /// Takes an upgrade back: its nodes become what they were before it, version and settings, the last batch first, on the data that they have by now. Each
-    /// batch has to pass the same gate.
+    /// Rolls back an upgrade. Its nodes return to their previous version and settings, in reverse batch order, and keep
+    /// their current data. Each batch must pass the upgrade's gate.
     Rollback "`rollback`" {
         needs {
-            /// The id of the `upgrade`.
+            /// ID of the `upgrade` step.
             of: String,
         }
         may {}
@@ -815,51 +856,55 @@ table! {
 }
 
 table! {
-    /// What a batch of an upgrade has to show: its nodes are with the others again, beyond the highest height of the moment at which they answered,
-    /// and the network has grown.
+    /// The health check after each upgrade batch. The upgraded nodes must catch up beyond the highest height seen when
+    /// they first responded, and the chain must make progress.
     Gate "`gate`" {
         needs {}
         may {
-            /// The quorum's height grows by this much, at least 1; 2 if left out.
+            /// Number of blocks by which the quorum height must grow, at least 1. Default: 2.
             grow: u64,
-            /// How long that may take, from the moment at which they answer; the limit `start` if left out.
+            /// Timeout, measured from when the upgraded nodes respond. Default: `limits.start`.
             within: Time,
         }
     }
 }
 
 table! {
-    /// Adds validators, removes them, or changes their powers: one after the other, each once the chain's own validator set has the one before.
+    /// Adds or removes validators or changes their voting power. Changes are applied one at a time, each after the
+    /// on-chain validator set reflects the previous one.
     Membership "`validators`" {
         needs {}
         may {
-            /// Nodes that become validators; their own keys do, which they have from the beginning. They need not be started.
+            /// Nodes to add as validators, using the keys they already have. They do not need to be started.
             add: Selectors,
-            /// The voting power of each of them; as of a group, 10 if left out.
+            /// Voting power of each added validator. Default: 10, as for a group.
             power: u64,
-            /// The new voting power of nodes by name, for example { validator-0 = 20 }.
+            /// New voting power by node name, for example { validator-0 = 20 }.
             powers: Named<u64>,
-            /// Validators that are none any more; as nodes they go on.
+            /// Validators to remove from the set. The nodes keep running.
             remove: Selectors,
-            /// Another node takes a validator's place with the same key. It goes with nothing else but `within`.
+            /// Moves a validator's key to another node. Can only be combined with `within`.
             r#move: MoveKey,
-            /// Validators that are away for so long that the chain jails them, which is awaited: from then on they have no power. It goes with nothing else but `within`.
+            /// Waits until the chain jails these validators for downtime, which removes their voting power. Can only be
+            /// combined with `within`.
             jailed: Selectors,
-            /// Jailed validators that are there again: they ask to be let out, and have the power back that they had. It goes with nothing else but `within`.
+            /// Unjails these validators, which must be back online, and restores their voting power. Can only be
+            /// combined with `within`.
             unjail: Selectors,
-            /// How long that may take for all of them together; the limit `start` if left out.
+            /// Timeout for all changes together. Default: `limits.start`.
             within: Time,
         }
     }
 }
 
 table! {
-    /// Two nodes are stopped and change their consensus keys, each with what it has signed: one validates in the other's place, which goes on as a full node.
+    /// Stops two nodes and swaps their consensus keys and signing state. `to` takes over as the validator, and `from`
+    /// continues as a full node.
     MoveKey "`move`" {
         needs {
-            /// The validator whose key it is.
+            /// The validator that currently has the key.
             from: String,
-            /// The node that has it from then on; it is started, and no validator.
+            /// The node that receives the key. It must be started and must not be a validator.
             to: String,
         }
         may {}
@@ -867,202 +912,225 @@ table! {
 }
 
 table! {
-    /// Cuts the links between sides.
+    /// Partitions the network by cutting the links between sides.
     Partition "`partition`" {
         needs {
-            /// The sides, each a list of nodes; no node on two.
+            /// The sides, each a list of nodes. A node can be on only one side.
             sides: Vec<At<Selectors>>,
         }
         may {
-            /// What becomes of nodes on no side; left out: there may be none.
+            /// Where to put nodes that are not listed. If omitted, `sides` must list every node.
             others: Others,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// "both" if left out.
+            /// Whether traffic is dropped in both directions or in one. Default: "both".
             direction: Direction,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Cuts all links of nodes.
+    /// Cuts all links of the target nodes.
     Isolate "`isolate`" {
         needs {}
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1", "minority" or "leader".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
+            /// "leader".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Makes links slow: all links of some nodes, those between two sets of nodes, or those between regions.
+    /// Adds latency to all links of some nodes, to the links between two sets of nodes, or to the links between
+    /// regions.
     Delay "`delay`" {
         needs {
-            /// Added each way, from 1ms to 60s; with `regions` a table, for example { eu-us = "40ms", eu-ap = "120ms", us-ap = "90ms" }.
+            /// Latency added in each direction, from 1ms to 60s. With `regions`, a table such as { eu-us = "40ms",
+            /// eu-ap = "120ms", us-ap = "90ms" }.
             latency: Latency,
         }
         may {
-            /// Which nodes; left out (and no `between`): all started nodes without a declared fault.
+            /// Nodes whose links are affected. Default (without `between`): all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// Two lists of nodes: only the links from the one to the other.
+            /// Two lists of nodes. Only the links between the two lists are affected.
             between: Vec<At<Selectors>>,
-            /// Regions by name, each a list of nodes: links from one region to another are as slow as `latency` says of the two.
+            /// Lists of nodes by region name. `latency` sets the latency for each pair of regions.
             regions: Named<Selectors>,
-            /// Uniform in ± around the latency, at most the latency.
+            /// Maximum random deviation from the latency (uniform, ±). Cannot exceed the latency.
             jitter: Time,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Loses packets: on all links of some nodes, or on those between two sets of nodes.
+    /// Drops packets on all links of some nodes, or on the links between two sets of nodes.
     Loss "`loss`" {
         needs {
-            /// How many of a hundred packets, each way and each packet by itself, from 1 to 90.
+            /// Percentage of packets to drop, from 1 to 90. Applied independently to each packet, in each direction.
             percent: f64,
         }
         may {
-            /// Which nodes; left out (and no `between`): all started nodes without a declared fault.
+            /// Nodes whose links are affected. Default (without `between`): all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// Two lists of nodes: only the links from the one to the other.
+            /// Two lists of nodes. Only the links between the two lists are affected.
             between: Vec<At<Selectors>>,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Bounds what passes over links: what is beyond the rate waits, and packets that find no room are lost. On all links of some nodes, or on those between two sets of nodes.
+    /// Limits the bandwidth of all links of some nodes, or of the links between two sets of nodes. Excess traffic is
+    /// queued, and packets are dropped when the queue is full.
     Bandwidth "`bandwidth`" {
         needs {
-            /// What passes in a second from each node to each other, each way, from "100kbit" to "100mbit".
+            /// Rate limit per link and direction, from "100kbit" to "100mbit".
             rate: Rate,
         }
         may {
-            /// Which nodes; left out (and no `between`): all started nodes without a declared fault.
+            /// Nodes whose links are affected. Default (without `between`): all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// Two lists of nodes: only the links from the one to the other.
+            /// Two lists of nodes. Only the links between the two lists are affected.
             between: Vec<At<Selectors>>,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Uses processors and memory beside each program of nodes, in its container and under the limits of that: `cpu`, `memory`, or both.
+    /// Runs stressors in each container of the target nodes, subject to the container's limits. Set `cpu`, `memory`, or
+    /// both.
     Stress "`stress`" {
         needs {}
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// How many threads want a processor all the time, from 1 to 64.
+            /// Number of busy threads, from 1 to 64.
             cpu: u64,
-            /// How much memory is held, as Kubernetes writes it, for example "128Mi". The nodes need a larger `memory_limit`.
+            /// Memory to allocate, as a Kubernetes quantity such as "128Mi". Must be less than the nodes'
+            /// `memory_limit`.
             memory: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Fills the first volume of nodes, which has a size of its own: what they write may fail, and they may end for it. Who has ended is started when it is over.
+    /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes
+    /// that exited are restarted when the fault is reverted.
     Fill "`fill`" {
         needs {
-            /// How much of it is used at least, in percent, from 1 to 100.
+            /// Minimum volume usage in percent, from 1 to 100.
             percent: u64,
         }
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1" or "minority".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1" or "minority".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
-            /// As in `kill`.
+            /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and
+            /// `for`.
             every: Time,
-            /// As in `kill`.
+            /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// As in `pause`.
+            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// only.
             on_restart: OnRestart,
         }
     }
 }
 
 table! {
-    /// Turns over bits in files of nodes that are held down. Nobody takes that back: a declared loss, after which heights may begin anew.
+    /// Flips bits in files of nodes that are down. This cannot be reverted. It counts as declared data loss, so the
+    /// nodes' heights may reset.
     Corrupt "`corrupt`" {
         needs {
-            /// Which nodes; all are held down by an earlier `kill` or `stop`.
+            /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
             nodes: Selectors,
-            /// Which files, below the node's first volume, which is its home; `*` stands for any part of a name: "data/cs.wal/*".
+            /// File pattern, relative to the node's home directory (its first volume). `*` matches any part of a name:
+            /// "data/cs.wal/*".
             file: String,
         }
         may {
-            /// How many bytes of each file, by the seed, from 1 to 4096; 16 if left out.
+            /// Number of bytes to corrupt in each file, from 1 to 4096, chosen using the seed. Default: 16.
             bytes: u64,
         }
     }
 }
 
 table! {
-    /// Copies the data of nodes that are held down, to put them back later.
-    Keep "`snapshot`" {
+    /// Takes a snapshot of the data of nodes that are down, for a later `restore`.
+    Snapshot "`snapshot`" {
         needs {
-            /// Which nodes; all are held down by an earlier `kill` or `stop`.
+            /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
             nodes: Selectors,
         }
         may {}
@@ -1070,53 +1138,53 @@ table! {
 }
 
 table! {
-    /// Nodes go back to the data that they had at a `snapshot`, and have to catch up from there. What a validator has signed since it does not forget, where its chain
-    /// keeps that in a file of its own (CometBFT, Cosmos SDK).
+    /// Restores nodes' data from a `snapshot`; the nodes must then catch up. A validator's signing state is kept if the
+    /// chain stores it in a separate file (CometBFT, Cosmos SDK).
     Restore "`restore`" {
         needs {
-            /// The id of the `snapshot`; its nodes are held down by an earlier `kill` or `stop`.
+            /// ID of the `snapshot` step. An earlier `kill` or `stop` must be keeping its nodes down.
             of: String,
         }
         may {
-            /// As in `kill`; for chains on which a validator forgets with its data what it has signed.
+            /// Allows restoring a validator on a chain where that also resets its signing state, so it may double-sign.
             unsafe_double_sign: bool,
         }
     }
 }
 
 table! {
-    /// Sends transactions at a rate.
+    /// Sends transactions at a fixed rate.
     Load "`load`" {
         needs {
-            /// Transactions a second, above 0 and up to 10000.
+            /// Transactions per second: greater than 0, at most 10000.
             rate: f64,
-            /// For how long.
+            /// Duration.
             r#for: Time,
         }
         may {
-            /// Bytes of a transaction, from 32 to 65536; 64 if left out.
+            /// Transaction size in bytes, from 32 to 65536. Default: 64.
             size: u64,
-            /// The nodes that receive them, in turn; left out: all started nodes without a declared fault.
+            /// Nodes that receive the transactions, round-robin. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// Each calls a contract on Ethereum: the id of the `tx` step that has made it.
+            /// Makes each transaction call an Ethereum contract: the ID of the `tx` step that deployed it.
             call: String,
-            /// What each `call` hands over, as hexadecimal digits after `0x`; nothing if left out.
+            /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
             input: String,
         }
     }
 }
 
 table! {
-    /// Sends transactions at a rate for as long as the steps go on, and the rehearsal beside them: a `load` in the background.
-    Steady "`load`" {
+    /// Sends transactions at a fixed rate in the background, until the steps and the chaos schedule finish.
+    SteadyLoad "`load`" {
         needs {
-            /// Transactions a second, above 0 and up to 10000.
+            /// Transactions per second: greater than 0, at most 10000.
             rate: f64,
         }
         may {
-            /// Bytes of a transaction, from 32 to 65536; 64 if left out.
+            /// Transaction size in bytes, from 32 to 65536. Default: 64.
             size: u64,
-            /// The nodes that receive them, in turn; left out: all that start with the network.
+            /// Nodes that receive the transactions, round-robin. Default: all nodes that start with the network.
             nodes: Selectors,
         }
     }
@@ -1127,17 +1195,17 @@ table! {
     Tx "`tx`" {
         needs {}
         may {
-            /// A `key=value` of the built-in application.
+            /// A `key=value` transaction for the built-in application.
             value: String,
             /// Changes a validator's voting power.
             power: TxPower,
-            /// Makes a contract on Ethereum: the code that constructs it, as hexadecimal digits after `0x`.
+            /// Deploys an Ethereum contract: its creation bytecode, as hex with a `0x` prefix.
             code: String,
-            /// Calls a contract: the id of the `tx` step that has made it.
+            /// Calls a contract: the ID of the `tx` step that deployed it.
             call: String,
-            /// What a `call` hands over, as hexadecimal digits after `0x`; nothing if left out.
+            /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
             input: String,
-            /// The node that receives it; left out: the first started node without a declared fault.
+            /// The node that receives the transaction. Default: the first started node without an active fault.
             node: String,
         }
     }
@@ -1147,9 +1215,9 @@ table! {
     /// Changes a validator's voting power.
     TxPower "`power`" {
         needs {
-            /// The node whose key it is.
+            /// Name of the validator's node.
             validator: String,
-            /// The new power; 0 removes the validator.
+            /// New voting power. 0 removes the validator.
             to: u64,
         }
         may {}
@@ -1157,30 +1225,32 @@ table! {
 }
 
 table! {
-    /// Tells devnodes to misbehave.
+    /// Makes devnodes misbehave.
     Misbehave "`misbehave`" {
         needs {
-            /// What they do: a word, for some with `=VALUE` or `:PEER+PEER`, then `@HEIGHT` if it begins at a height; `trialnet explain` lists them.
+            /// The behavior: a keyword, for some followed by `=VALUE` or `:PEER+PEER`, and optionally `@HEIGHT` to
+            /// start at a height. `trialnet explain` lists them.
             how: String,
         }
         may {
-            /// Which nodes; left out: all started nodes without a declared fault.
+            /// Target nodes. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// How many of them, by the seed: "1", "half", "f", "f+1", "minority" or "leader".
+            /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
+            /// "leader".
             pick: String,
-            /// For how long; left out: until `heal`, or the end of the run.
+            /// Duration of the fault. Default: until `heal` or the end of the run.
             r#for: Time,
         }
     }
 }
 
 table! {
-    /// Waits for a background step.
+    /// Waits for a background step to finish.
     Join "`join`" {
         needs {
-            /// The background step's id.
+            /// ID of the background step.
             id: String,
-            /// How long that may take.
+            /// Timeout.
             within: Time,
         }
         may {}
@@ -1188,67 +1258,67 @@ table! {
 }
 
 table! {
-    /// Asks the judge: exactly one question.
+    /// An expectation: exactly one condition for the judge to check.
     Expect "`expect`" {
         needs {}
         may {
-            /// The height of nodes, or of the quorum.
+            /// Checks the height of nodes, or the quorum height.
             height: Height,
-            /// The quorum's height grows.
+            /// Expects the quorum height to grow.
             progress: Progress,
-            /// Nothing grows, because of a fault.
+            /// Expects a fault to halt the chain.
             halt: Halt,
-            /// The targets of a fault are with the others again.
+            /// Expects the targets of a fault to catch up.
             recovery: Recovery,
-            /// Blocks behind the quorum's height.
-            lag: Numbers,
-            /// Number of peers.
-            peers: Numbers,
-            /// What nodes call themselves.
-            version: Is,
-            /// The validator set.
+            /// Checks how many blocks nodes lag behind the quorum height.
+            lag: ExpectNumber,
+            /// Checks the number of peers.
+            peers: ExpectNumber,
+            /// Checks the version that nodes report.
+            version: ExpectVersion,
+            /// Checks the validator set.
             validators: Validators,
-            /// A line in a node's log.
+            /// Checks for a line in the nodes' logs.
             log: Log,
-            /// Restarts of a node's process that no step caused.
-            restarts: Numbers,
-            /// A transaction is committed, once, and on every node.
-            tx: Committed,
-            /// All balances add up to what there is of the chain's money, on every node.
+            /// Checks the number of process restarts that no step caused.
+            restarts: ExpectNumber,
+            /// Expects a transaction to be committed exactly once, on every node.
+            tx: ExpectTx,
+            /// Expects all balances to add up to the total supply, on every node.
             balances: Balances,
         }
     }
 }
 
 table! {
-    /// The height of nodes; without `nodes`, the height that a quorum has reached.
+    /// Checks the height of nodes or, without `nodes`, the quorum height (the height that a quorum has reached).
     Height "`height`" {
         needs {}
         may {
-            /// At least so high.
+            /// Minimum height.
             at_least: u64,
-            /// At most so high.
+            /// Maximum height.
             at_most: u64,
-            /// Of which nodes.
+            /// Nodes to check.
             nodes: Selectors,
-            /// At some moment before this limit.
+            /// The condition must become true before this timeout.
             within: Time,
-            /// All the time for this long.
+            /// The condition must stay true for this duration.
             r#for: Time,
-            /// At no moment to the end of the run.
+            /// The condition must never be true from this step to the end of the run.
             never: bool,
         }
     }
 }
 
 table! {
-    /// The quorum's height grows by so many blocks from the step's start. If the step starts under a fault, only blocks committed
-    /// while that fault is active count.
+    /// Expects the quorum height to grow by a number of blocks from the start of the step. If the step starts during a
+    /// fault, only blocks committed while that fault is active count.
     Progress "`progress`" {
         needs {
-            /// How many, at least 1.
+            /// Number of blocks, at least 1.
             blocks: u64,
-            /// How long that may take.
+            /// Timeout.
             within: Time,
         }
         may {}
@@ -1256,12 +1326,12 @@ table! {
 }
 
 table! {
-    /// Nothing grows from the moment that the fault's effect was verified, plus one block time.
+    /// Expects no new blocks, starting one block time after the fault's injection was verified.
     Halt "`halt`" {
         needs {
-            /// The id of the fault that causes it, or of the `validators` step.
+            /// ID of the fault or `validators` step that causes the halt.
             of: String,
-            /// For how long.
+            /// How long the chain must stay halted.
             r#for: Time,
         }
         may {}
@@ -1269,12 +1339,12 @@ table! {
 }
 
 table! {
-    /// All targets of a fault (of a partition: all nodes) are with the others again.
+    /// Expects all targets of a fault (for a partition, all nodes) to catch up.
     Recovery "`recovery`" {
         needs {
-            /// The id of the fault.
+            /// ID of the fault.
             of: String,
-            /// How long that may take.
+            /// Timeout.
             within: Time,
         }
         may {}
@@ -1282,92 +1352,92 @@ table! {
 }
 
 table! {
-    /// A number between bounds.
-    Numbers "this expectation" {
+    /// Checks that a number is within bounds.
+    ExpectNumber "this expectation" {
         needs {}
         may {
-            /// At least so many.
+            /// Minimum value.
             at_least: u64,
-            /// At most so many.
+            /// Maximum value.
             at_most: u64,
-            /// Of which nodes; left out: all started nodes without a declared fault.
+            /// Nodes to check. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// At some moment before this limit.
+            /// The condition must become true before this timeout.
             within: Time,
-            /// All the time for this long.
+            /// The condition must stay true for this duration.
             r#for: Time,
-            /// At no moment to the end of the run.
+            /// The condition must never be true from this step to the end of the run.
             never: bool,
         }
     }
 }
 
 table! {
-    /// What nodes call themselves.
-    Is "`version`" {
+    /// Checks the version that nodes report.
+    ExpectVersion "`version`" {
         needs {
-            /// Exactly this.
+            /// The exact version string.
             is: String,
         }
         may {
-            /// Of which nodes; left out: all started nodes without a declared fault.
+            /// Nodes to check. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// At some moment before this limit.
+            /// The condition must become true before this timeout.
             within: Time,
-            /// All the time for this long.
+            /// The condition must stay true for this duration.
             r#for: Time,
-            /// At no moment to the end of the run.
+            /// The condition must never be true from this step to the end of the run.
             never: bool,
         }
     }
 }
 
 table! {
-    /// The validator set as nodes report it.
+    /// Checks the validator set that nodes report.
     Validators "`validators`" {
         needs {}
         may {
-            /// How many there are.
+            /// Number of validators.
             count: u64,
-            /// The voting power of these nodes.
+            /// Voting power by node name.
             powers: Named<u64>,
-            /// As which nodes report it; left out: all started nodes without a declared fault.
+            /// Nodes to query. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// At some moment before this limit.
+            /// The condition must become true before this timeout.
             within: Time,
-            /// All the time for this long.
+            /// The condition must stay true for this duration.
             r#for: Time,
-            /// At no moment to the end of the run.
+            /// The condition must never be true from this step to the end of the run.
             never: bool,
         }
     }
 }
 
 table! {
-    /// A line of a node's log.
+    /// Checks for a line in the nodes' logs.
     Log "`log`" {
         needs {
-            /// Text that the line contains.
+            /// Text that the line must contain.
             contains: String,
         }
         may {
-            /// Of which nodes; left out: all started nodes without a declared fault.
+            /// Nodes to check. Default: all started nodes without an active fault.
             nodes: Selectors,
-            /// At some moment before this limit.
+            /// The condition must become true before this timeout.
             within: Time,
-            /// At no moment to the end of the run.
+            /// The condition must never be true from this step to the end of the run.
             never: bool,
         }
     }
 }
 
 table! {
-    /// A transaction is committed, once, and on every node.
-    Committed "`tx`" {
+    /// Expects a transaction to be committed exactly once, on every node.
+    ExpectTx "`tx`" {
         needs {
-            /// The id of the `tx` step.
+            /// ID of the `tx` step.
             of: String,
-            /// How long that may take.
+            /// Timeout.
             within: Time,
         }
         may {}
@@ -1375,10 +1445,11 @@ table! {
 }
 
 table! {
-    /// All balances add up to what there is by the chain's own rules, and to the same on every node, after one and the same block.
+    /// Expects all balances at one block to add up to the total supply under the chain's rules, with the same total on
+    /// every node.
     Balances "`balances`" {
         needs {
-            /// How long the nodes may take to say it. A wrong sum fails at once.
+            /// Timeout for the nodes to report their balances. A wrong total fails immediately.
             within: Time,
         }
         may {}
@@ -1386,74 +1457,74 @@ table! {
 }
 
 words! {
-    /// Which chain the nodes run.
+    /// The chain that the nodes run.
     Chain "chain" -> trialnet_model::ChainKind {
-        /// Trialnet's own small BFT chain; nothing has to be installed.
+        /// Trialnet's built-in minimal BFT chain. Needs no installation.
         "devnode" => trialnet_model::ChainKind::Devnode,
         /// CometBFT with its built-in key-value application.
         "cometbft" => trialnet_model::ChainKind::Cometbft,
-        /// Ethereum: geth with Clique, the proof of authority.
+        /// Ethereum: geth with Clique (proof of authority).
         "ethereum" => trialnet_model::ChainKind::Ethereum,
-        /// The Cosmos SDK: its own `simd`, or any program made with it.
+        /// The Cosmos SDK's `simd`, or any binary built with the SDK.
         "cosmos-sdk" => trialnet_model::ChainKind::CosmosSdk,
-        /// Any program, as `custom` describes it.
+        /// Any binary, as defined in `custom`.
         "custom" => trialnet_model::ChainKind::Custom,
     } later {
         "cita-cloud",
     }
 }
 
-/// The RPC of a chain that the file describes.
+/// A built-in RPC dialect that a custom chain can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Spoken {
+pub(super) enum BuiltinDialect {
     Ethereum,
     Cometbft,
 }
 
 words! {
-    /// The RPC of a chain that the file describes.
-    Speaks "dialect" -> Spoken {
+    /// A built-in RPC dialect that a custom chain can use.
+    Dialect "dialect" -> BuiltinDialect {
         /// Ethereum's JSON-RPC.
-        "ethereum" => Spoken::Ethereum,
-        /// CometBFT's.
-        "cometbft" => Spoken::Cometbft,
+        "ethereum" => BuiltinDialect::Ethereum,
+        /// CometBFT's RPC.
+        "cometbft" => BuiltinDialect::Cometbft,
     } later {}
 }
 
 words! {
-    /// How the consensus of a chain counts that the file describes.
-    Counts "engine" -> Engine {
-        /// Nobody says: nothing is forecast.
-        "none" => Engine::Unknown,
-        /// More than two thirds of the power.
-        "bft" => Engine::Bft,
-        /// A majority of the sealers, who may not seal twice in a row; final by depth.
-        "clique" => Engine::Clique,
-        /// A majority of the members.
-        "raft" => Engine::Raft,
-        /// Any block producer goes on; final below `depth`.
-        "longest-chain" => Engine::LongestChain { depth: 0 },
+    /// The consensus model of a custom chain.
+    Consensus "engine" -> ConsensusModel {
+        /// Unspecified: quorum analysis is skipped.
+        "none" => ConsensusModel::Unknown,
+        /// Needs more than two thirds of the voting power.
+        "bft" => ConsensusModel::Bft,
+        /// Needs a majority of the sealers, which may not seal consecutive blocks. Blocks become final by depth.
+        "clique" => ConsensusModel::Clique,
+        /// Needs a majority of the members.
+        "raft" => ConsensusModel::Raft,
+        /// Any block producer can make progress. Blocks are final after `depth` confirmations.
+        "longest-chain" => ConsensusModel::LongestChain { depth: 0 },
     } later {}
 }
 
 words! {
-    /// How a height is written in a question.
-    Numbering "numbers" -> trialnet_model::custom::Numbers {
+    /// The encoding of heights in RPC requests.
+    Numbering "numbers" -> trialnet_model::custom::HeightFormat {
         /// 16
-        "number" => trialnet_model::custom::Numbers::Number,
+        "number" => trialnet_model::custom::HeightFormat::Number,
         /// "16"
-        "decimal" => trialnet_model::custom::Numbers::Decimal,
+        "decimal" => trialnet_model::custom::HeightFormat::Decimal,
         /// "0x10"
-        "hex" => trialnet_model::custom::Numbers::Hex,
+        "hex" => trialnet_model::custom::HeightFormat::Hex,
     } later {}
 }
 
 words! {
-    /// What a node does for consensus.
+    /// A node's role in consensus.
     Role "role" -> trialnet_model::Role {
-        /// Votes with its power.
+        /// Votes in consensus.
         "validator" => trialnet_model::Role::Validator,
-        /// Follows and relays.
+        /// Follows the chain and relays messages, but does not vote.
         "full" => trialnet_model::Role::Full,
     } later { "seed", "light", }
 }
@@ -1461,127 +1532,129 @@ words! {
 words! {
     /// When a node is started.
     Start "start" -> trialnet_model::Start {
-        /// With the network.
+        /// Starts with the network.
         "auto" => trialnet_model::Start::Auto,
-        /// By a `start` step.
+        /// Starts in a `start` step.
         "manual" => trialnet_model::Start::Manual,
     } later {}
 }
 
 words! {
-    /// How a node that starts later comes to where the others are.
-    Sync "sync" -> trialnet_model::SyncBy {
-        /// It fetches every block from the first on.
-        "blocks" => trialnet_model::SyncBy::Blocks,
-        /// It begins with the application's state of a late height, as others offer it (state sync), and fetches the blocks after that.
-        "state" => trialnet_model::SyncBy::State,
+    /// How a node that starts late catches up.
+    Sync "sync" -> trialnet_model::SyncMode {
+        /// Block sync: fetches every block since genesis.
+        "blocks" => trialnet_model::SyncMode::Blocks,
+        /// State sync: fetches a recent application state from its peers, then the blocks after it.
+        "state" => trialnet_model::SyncMode::State,
     } later {}
 }
 
 words! {
-    /// Whether a node's data outlives its process.
+    /// Whether a node's data survives a restart.
     Persistence "persistence" -> trialnet_model::Persistence {
-        /// Data stays when the process is killed or replaced.
+        /// Data survives when the process is killed or replaced.
         "volume" => trialnet_model::Persistence::Volume,
-        /// Data stays when the process is killed or replaced, and goes with the pod: volumes of memory, of the size `storage`.
+        /// Data survives when the process is killed or replaced, but is lost with the pod. Uses memory-backed volumes
+        /// of size `storage`.
         "memory" => trialnet_model::Persistence::Memory,
-        /// Data goes with the process.
+        /// Data is lost when the process exits.
         "ephemeral" => trialnet_model::Persistence::Ephemeral,
     } later {}
 }
 
-/// What a `kill` ends.
+/// The method that a `kill` uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ends {
+pub(super) enum KillMethod {
     Process,
-    Pod,
-    PodByForce,
-    PodByEviction,
+    Delete,
+    ForceDelete,
+    Evict,
 }
 
 words! {
-    /// What a `kill` ends.
-    How "how" -> Ends {
-        /// The process, by SIGKILL.
-        "process" => Ends::Process,
-        /// The pod is deleted with a grace; the platform makes a new one.
-        "delete" => Ends::Pod,
-        /// The pod is deleted without waiting for its processes: for a moment a node may run twice.
-        "force-delete" => Ends::PodByForce,
-        /// The pod is evicted, as when a machine is drained; the disruption budget may refuse it.
-        "evict" => Ends::PodByEviction,
+    /// The method that a `kill` uses.
+    KillMode "how" -> KillMethod {
+        /// Kills the process with SIGKILL.
+        "process" => KillMethod::Process,
+        /// Deletes the pod with a grace period. Kubernetes recreates it.
+        "delete" => KillMethod::Delete,
+        /// Deletes the pod without waiting for its processes to exit, so two instances of a node may briefly run.
+        "force-delete" => KillMethod::ForceDelete,
+        /// Evicts the pod, as a drain does. The PodDisruptionBudget may block the eviction.
+        "evict" => KillMethod::Evict,
     } later {}
 }
 
 words! {
-    /// Which nodes of an upgrade at once.
+    /// How an upgrade divides the nodes into batches.
     Strategy "strategy" -> trialnet_model::upgrade::Strategy {
-        /// One node after the other.
+        /// One node at a time.
         "rolling" => trialnet_model::upgrade::Strategy::Rolling,
-        /// As many at once as `batch` says.
+        /// `batch` nodes at a time.
         "batch" => trialnet_model::upgrade::Strategy::Batch,
-        /// One node first, then the others, as many at once as `batch` says.
+        /// One node first, then `batch` nodes at a time.
         "canary" => trialnet_model::upgrade::Strategy::Canary,
-        /// All at once.
+        /// All nodes at the same time.
         "all-at-once" => trialnet_model::upgrade::Strategy::AllAtOnce,
-        /// All end by themselves when they have the block of `height`, as the chain's own setting for that says, and go on as what they become.
+        /// All nodes exit after the block at `height`, using the chain's halt-height setting, and restart upgraded.
         "at-height" => trialnet_model::upgrade::Strategy::AtHeight,
     } later {}
 }
 
 words! {
-    /// What follows when an upgrade fails on a node.
+    /// The action to take when an upgrade fails on a node.
     OnFailure "on_failure" -> trialnet_model::upgrade::OnFailure {
-        /// Everything stays as it is, and the step has failed.
+        /// Leaves the nodes as they are and fails the step.
         "stop" => trialnet_model::upgrade::OnFailure::Stop,
-        /// What was moved goes back to the version that it had, the last batch first, and the step has failed.
+        /// Returns the upgraded nodes to their previous version, in reverse batch order, and fails the step.
         "rollback" => trialnet_model::upgrade::OnFailure::Rollback,
-        /// The same, and each node gets the data back that it had before it moved, but for what it has signed since: for programs that leave data behind which
-        /// the older one cannot read.
+        /// Like "rollback", but also restores each node's pre-upgrade data, except for its signing state. Use it when
+        /// the old version cannot read the new version's data.
         "restore" => trialnet_model::upgrade::OnFailure::Restore,
     } later {}
 }
 
 words! {
-    /// How a machine fails.
-    Fails "how" -> trialnet_model::Outage {
-        /// It is off: everything on it has ended.
+    /// How a cluster node fails.
+    OutageKind "how" -> trialnet_model::Outage {
+        /// Powers the cluster node off, which terminates its processes.
         "stop" => trialnet_model::Outage::Stop,
-        /// It halts: nothing on it moves.
+        /// Freezes the cluster node and its processes.
         "pause" => trialnet_model::Outage::Pause,
     } later {}
 }
 
 words! {
-    /// Where the validators' keys are made.
+    /// How validator keys are generated.
     Keys "keys" -> trialnet_model::Keys {
-        /// By trialnet, from the seed.
+        /// Derived from the seed by trialnet.
         "seed" => trialnet_model::Keys::Seed,
-        /// By the chain's own program where the node runs, once; they outlive every kill and never leave the node.
+        /// Generated once by the chain's binary, where the node runs. The keys survive every kill and never leave the
+        /// node.
         "in-place" => trialnet_model::Keys::InPlace,
     } later {}
 }
 
 words! {
-    /// What kind of cluster it is.
+    /// The type of cluster.
     Provider "provider" -> trialnet_model::Provider {
-        /// Kubernetes in docker: images are loaded into its nodes.
+        /// kind (Kubernetes in Docker). Images are loaded into the cluster nodes.
         "kind" => trialnet_model::Provider::Kind,
-        /// minikube: images are loaded by its own program.
+        /// minikube. Images are loaded with the `minikube` command.
         "minikube" => trialnet_model::Provider::Minikube,
-        /// Any other cluster: images come from a registry.
+        /// Any other cluster. Images are pulled from a registry.
         "existing" => trialnet_model::Provider::Existing,
     } later {}
 }
 
 words! {
-    /// When images are pulled.
+    /// Image pull policy.
     PullPolicy "pull_policy" -> trialnet_model::PullPolicy {
-        /// Each time.
+        /// Always pulls the image.
         "always" => trialnet_model::PullPolicy::Always,
-        /// Unless the node has it.
+        /// Pulls the image only if the cluster node does not have it.
         "if-not-present" => trialnet_model::PullPolicy::IfNotPresent,
-        /// Not at all.
+        /// Never pulls the image.
         "never" => trialnet_model::PullPolicy::Never,
     } later {}
 }
@@ -1589,7 +1662,8 @@ words! {
 words! {
     /// How link faults are injected between pods.
     LinkFaults "link_faults" -> trialnet_model::LinkFaults {
-        /// By TCP proxies inside the pods. Needs no privileges, but the nodes must dial only the peer addresses that trialnet gives them.
+        /// By TCP proxies inside the pods. Needs no privileges, but the nodes must dial only the peer addresses that
+        /// trialnet gives them.
         "proxies" => trialnet_model::LinkFaults::Proxies,
         /// By the privileged node agent, in all packets between two pods. Works with peer discovery, UDP and QUIC.
         "packets" => trialnet_model::LinkFaults::Packets,
@@ -1599,65 +1673,67 @@ words! {
 words! {
     /// Where the observer runs.
     ObserveFrom "from" -> trialnet_model::ObserveFrom {
-        /// In trialnet's own process.
+        /// In the trialnet process.
         "here" => trialnet_model::ObserveFrom::Here,
-        /// In a pod of the namespace: it asks the nodes without the API server in between, and still sees them when that is out.
+        /// In a pod in the run's namespace. It queries the nodes directly, so it keeps working during an API server
+        /// outage.
         "cluster" => trialnet_model::ObserveFrom::Cluster,
     } later {}
 }
 
 words! {
-    /// What becomes of nodes on no side of a partition: `false` each alone, `true` with the first side.
+    /// Where a partition puts nodes that are not listed: `false` isolates each one, `true` adds them to the first side.
     Others "others" -> bool {
-        /// Each of them is on a side of its own.
+        /// Puts each unlisted node on its own side.
         "alone" => false,
-        /// They are on the first side.
+        /// Adds the unlisted nodes to the first side.
         "with-first" => true,
     } later {}
 }
 
 words! {
-    /// Which way a cut goes: whether one way only.
+    /// The direction of a partition: `true` if it is one-way.
     Direction "direction" -> bool {
-        /// Nothing passes either way.
+        /// Drops traffic in both directions.
         "both" => false,
-        /// Packets from the first of two sides to the second are lost, those back pass; only on backends that can do it honestly.
+        /// Drops packets from the first side to the second only. Requires exactly two sides and a backend with
+        /// packet-level faults.
         "one-way" => true,
     } later {}
 }
 
 words! {
-    /// What becomes of a fault when another pod or container takes a target's place.
+    /// Whether a fault continues when a target's pod or container is replaced.
     OnRestart "on_restart" -> trialnet_model::OnRestart {
-        /// It goes on: whoever takes the target's place suffers it too.
+        /// Applies the fault to the replacement.
         "reapply" => trialnet_model::OnRestart::Reapply,
-        /// It is over for that target.
+        /// Ends the fault for that target.
         "drop" => trialnet_model::OnRestart::Drop,
     } later {}
 }
 
 words! {
-    /// Something that is judged all the time.
+    /// An invariant that is checked throughout the run.
     Invariant "invariant" -> trialnet_model::Invariant {
-        /// One hash at a height on all nodes.
+        /// All nodes have the same block hash at each height.
         "fork" => trialnet_model::Invariant::Fork,
-        /// One application state at a height on all nodes.
+        /// All nodes have the same application state at each height.
         "app-state" => trialnet_model::Invariant::AppState,
-        /// The hash that a node gave for a height never changes.
+        /// The hash that a node reported for a height never changes.
         "hash-change" => trialnet_model::Invariant::HashChange,
-        /// A node's height never goes back.
+        /// A node's height never decreases.
         "height-back" => trialnet_model::Invariant::HeightBack,
         /// The parent of block h+1 is block h.
         "parent-link" => trialnet_model::Invariant::ParentLink,
-        /// A side without quorum does not grow.
+        /// A partition side without a quorum makes no progress.
         "minority" => trialnet_model::Invariant::Minority,
-        /// The limit `max_stall`.
+        /// The chain never stalls for longer than `max_stall`.
         "max-stall" => trialnet_model::Invariant::MaxStall,
-        /// The limit `max_lag`.
+        /// No node lags by more than `max_lag` blocks.
         "max-lag" => trialnet_model::Invariant::MaxLag,
-        /// No exit or restart that no step caused.
+        /// No node exits or restarts unless a step caused it.
         "restarts" => trialnet_model::Invariant::Restarts,
-        /// Every height compared on two nodes or more.
+        /// Every height is compared on at least two nodes.
         "coverage" => trialnet_model::Invariant::Coverage,
     } later {}
 }
@@ -1665,19 +1741,19 @@ words! {
 words! {
     /// The verdict of a run.
     Verdict "verdict" -> trialnet_model::verdict::Verdict {
-        /// The chain broke its own promise.
+        /// The chain violated a safety property.
         "safety-violated" => trialnet_model::verdict::Verdict::SafetyViolated,
-        /// The chain did not go on where it had to.
+        /// The chain did not make progress when it should have.
         "liveness-failed" => trialnet_model::verdict::Verdict::LivenessFailed,
-        /// An expectation of the file was not met.
+        /// An expectation in the scenario was not met.
         "expectation-failed" => trialnet_model::verdict::Verdict::ExpectationFailed,
         /// Something outside the chain failed.
         "infrastructure" => trialnet_model::verdict::Verdict::Infrastructure,
-        /// Somebody ended the run.
+        /// The run was interrupted.
         "interrupted" => trialnet_model::verdict::Verdict::Interrupted,
-        /// Evidence is missing and no cause is known.
+        /// Evidence is missing, for an unknown reason.
         "inconclusive" => trialnet_model::verdict::Verdict::Inconclusive,
-        /// Everything was evaluated and held.
+        /// All checks were evaluated and passed.
         "passed" => trialnet_model::verdict::Verdict::Passed,
     } later {}
 }

@@ -1,22 +1,22 @@
-//! The JSON schema of scenario files, made from the types that read them.
+//! The JSON Schema for scenario files, generated from the types that parse them.
 
 use serde_json::Value;
 
 use super::raw;
 
-/// The schema as JSON: what editors check a scenario file with while it is written.
+/// Returns the JSON Schema that editors use to validate scenario files.
 #[must_use]
 pub fn schema() -> Value {
     let mut schema = Value::from(schemars::schema_for!(raw::Scenario));
-    without_null(&mut schema);
+    remove_null(&mut schema);
     if let Some(root) = schema.as_object_mut() {
         root.insert("title".into(), "Trialnet scenario".into());
     }
     schema
 }
 
-/// TOML has no null, so an optional value is either there or not.
-fn without_null(value: &mut Value) {
+/// Removes `null` from a schema recursively: TOML has no null, so an optional value is simply absent.
+fn remove_null(value: &mut Value) {
     if let Some(Value::Array(types)) = value.get_mut("type") {
         types.retain(|name| name != "null");
         if let [only] = types.as_slice() {
@@ -27,7 +27,7 @@ fn without_null(value: &mut Value) {
         choices.retain(|choice| choice.get("type") != Some(&Value::from("null")));
         if let [only] = choices.as_slice() {
             let only = only.clone();
-            let object = value.as_object_mut().expect("it has a member");
+            let object = value.as_object_mut().expect("a value with `anyOf` is an object");
             object.remove("anyOf");
             for (key, inner) in only.as_object().into_iter().flatten() {
                 object.entry(key.clone()).or_insert_with(|| inner.clone());
@@ -35,8 +35,8 @@ fn without_null(value: &mut Value) {
         }
     }
     match value {
-        Value::Array(elements) => elements.iter_mut().for_each(without_null),
-        Value::Object(members) => members.values_mut().for_each(without_null),
+        Value::Array(elements) => elements.iter_mut().for_each(remove_null),
+        Value::Object(members) => members.values_mut().for_each(remove_null),
         _ => {}
     }
 }

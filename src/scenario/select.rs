@@ -1,4 +1,4 @@
-//! Who is meant: selectors, picks, and which nodes are free of faults at a step.
+//! Resolves node selectors and `pick`, and tracks which nodes have an active fault at each step.
 
 use std::collections::BTreeSet;
 
@@ -8,68 +8,68 @@ use sha2::{Digest, Sha256};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::net_of;
 use trialnet_model::quorum::{Effect, Pick};
-use trialnet_model::{Fault, FaultKind, Lasts, Ms, NodeName, Role, Targets, quorum};
+use trialnet_model::{Fault, FaultDuration, FaultKind, Ms, NodeName, Role, Targets, quorum};
 
 use super::diag::{Problem, did_you_mean, list};
-use super::forecast;
+use super::quorum_analysis;
 use super::raw::{At, Selectors};
-use super::validate::{Check, Here, Refer};
+use super::validate::{Checker, RefKind, StepContext};
 
-/// Nodes by index.
+/// A set of node indices.
 pub(super) type Nodes = BTreeSet<usize>;
 
-/// What is known of the network's state before a step, whatever happens in the run.
+/// The statically known state of the network before a step.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timeline {
     /// Nodes that have been started.
     pub(super) started: Nodes,
-    /// The least time that has passed for certain.
+    /// Lower bound on the elapsed time.
     pub(super) elapsed: Ms,
-    /// Every fault so far.
-    pub(super) faults: Vec<Live>,
+    /// All faults planned so far.
+    pub(super) faults: Vec<TrackedFault>,
 }
 
 /// A fault on the timeline.
 #[derive(Clone, Debug)]
-pub(super) struct Live {
+pub(super) struct TrackedFault {
     pub(super) fault: Fault,
-    /// The nodes that it concerns; those that a `start` brought back are gone from it.
+    /// The fault's targets, minus those that a `start` step has brought back.
     pub(super) targets: Nodes,
-    /// Those that a step without `nodes` leaves out because of it.
-    pub(super) touched: Nodes,
-    /// [`Timeline::elapsed`] when its effect was verified.
+    /// Nodes that this fault excludes from steps that omit `nodes`.
+    pub(super) impaired: Nodes,
+    /// [`Timeline::elapsed`] when the injection was verified.
     pub(super) since: Ms,
-    /// For so long after its first time the last of its repetitions may begin.
-    pub(super) repeated: Ms,
-    /// Whether it has ended for certain.
+    /// Latest start of the last repetition, relative to the first injection.
+    pub(super) repeat_span: Ms,
+    /// Whether the fault has definitely ended.
     pub(super) ended: bool,
-    /// The platform brings its targets back within this time.
-    pub(super) comes_back: Option<Ms>,
+    /// Time within which Kubernetes restarts the targets. `None` if it does not restart them.
+    pub(super) restart_timeout: Option<Ms>,
 }
 
-impl Live {
-    /// Whether a `start` ends it for the nodes that it names.
-    pub(super) const fn ends_by_start(&self) -> bool {
-        matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop) && self.comes_back.is_none()
+impl TrackedFault {
+    /// Returns whether a `start` step ends this fault for the nodes that it starts.
+    pub(super) const fn is_ended_by_start(&self) -> bool {
+        matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop) && self.restart_timeout.is_none()
     }
 
-    fn may_be_on(&self, now: Ms) -> bool {
+    fn may_be_active(&self, now: Ms) -> bool {
         !self.ended
             && match self.fault.lasts {
-                Lasts::For(time) => now.since(self.since) < time + self.repeated,
-                Lasts::Platform => self
-                    .comes_back
-                    .is_none_or(|limit| now.since(self.since) < limit + self.repeated),
-                Lasts::UntilHealed => true,
-                Lasts::Itself => false,
+                FaultDuration::For(time) => now.since(self.since) < time + self.repeat_span,
+                FaultDuration::Platform => self
+                    .restart_timeout
+                    .is_none_or(|limit| now.since(self.since) < limit + self.repeat_span),
+                FaultDuration::UntilHealed => true,
+                FaultDuration::Itself => false,
             }
     }
 
-    /// Whether it holds its targets down until another step ends it.
-    fn holds_down(&self) -> bool {
+    /// Returns whether the fault keeps its targets down until another step ends it.
+    fn keeps_down(&self) -> bool {
         !self.ended
-            && self.comes_back.is_none()
-            && matches!(self.fault.lasts, Lasts::UntilHealed | Lasts::Platform)
+            && self.restart_timeout.is_none()
+            && matches!(self.fault.lasts, FaultDuration::UntilHealed | FaultDuration::Platform)
             && matches!(
                 self.fault.kind,
                 FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::ReadOnly
@@ -79,81 +79,84 @@ impl Live {
 }
 
 impl Timeline {
-    /// Faults that may be on.
-    pub(super) fn on(&self) -> impl Iterator<Item = &Live> {
-        self.faults.iter().filter(|live| live.may_be_on(self.elapsed))
+    /// Returns the faults that may be active.
+    pub(super) fn active_faults(&self) -> impl Iterator<Item = &TrackedFault> {
+        self.faults.iter().filter(|tracked| tracked.may_be_active(self.elapsed))
     }
 
-    /// Started nodes without a declared fault that may be on.
-    pub(super) fn free(&self) -> Nodes {
-        let touched: Nodes = self.on().flat_map(|live| live.touched.iter().copied()).collect();
+    /// Returns the started nodes that no possibly active fault impairs.
+    pub(super) fn healthy_nodes(&self) -> Nodes {
+        let touched: Nodes = self
+            .active_faults()
+            .flat_map(|tracked| tracked.impaired.iter().copied())
+            .collect();
         self.started.difference(&touched).copied().collect()
     }
 
-    /// Whether a fault is on a node until another step ends it.
-    pub(super) fn is_away(&self, node: usize) -> bool {
-        let stays = |live: &&Live| !live.ended && live.fault.lasts == Lasts::UntilHealed;
+    /// Returns whether a fault impairs the node until another step ends it.
+    pub(super) fn is_impaired_until_healed(&self, node: usize) -> bool {
+        let stays = |tracked: &&TrackedFault| !tracked.ended && tracked.fault.lasts == FaultDuration::UntilHealed;
         self.faults
             .iter()
             .filter(stays)
-            .any(|live| live.touched.contains(&node))
+            .any(|tracked| tracked.impaired.contains(&node))
     }
 
-    /// The fault that certainly holds a node down (`or_paused`: or halts it).
-    pub(super) fn down(&self, node: usize, or_paused: bool) -> Option<&Live> {
+    /// Returns the fault that definitely keeps a node down, or paused if `or_paused` is set.
+    pub(super) fn fault_keeping_down(&self, node: usize, or_paused: bool) -> Option<&TrackedFault> {
         self.faults
             .iter()
-            .filter(|live| or_paused || live.fault.kind != FaultKind::Pause)
-            .find(|live| live.holds_down() && live.targets.contains(&node))
+            .filter(|tracked| or_paused || tracked.fault.kind != FaultKind::Pause)
+            .find(|tracked| tracked.keeps_down() && tracked.targets.contains(&node))
     }
 }
 
-impl Check<'_> {
-    /// The nodes that a list of selectors means, in the order of the file. `None`: a problem was reported, or the network is not known.
+impl Checker<'_> {
+    /// Resolves a list of selectors to nodes. Returns `None` if a problem was reported or the node list is unknown.
     pub(super) fn select(&mut self, selectors: &At<Selectors>) -> Option<Nodes> {
-        if !self.sound {
+        if !self.nodes_known {
             return None;
         }
-        let mut with = Nodes::new();
-        let mut without = Nodes::new();
-        let mut only_without = true;
-        let mut good = true;
+        let mut included = Nodes::new();
+        let mut excluded = Nodes::new();
+        let mut only_exclusions = true;
+        let mut valid = true;
         for selector in selectors.iter() {
             let (text, set) = match selector.strip_prefix('!') {
-                Some(rest) => (rest, &mut without),
+                Some(rest) => (rest, &mut excluded),
                 None => {
-                    only_without = false;
-                    (selector.as_str(), &mut with)
+                    only_exclusions = false;
+                    (selector.as_str(), &mut included)
                 }
             };
-            match self.selector(selector, text) {
+            match self.resolve_selector(selector, text) {
                 Some(found) => set.extend(found),
-                None => good = false,
+                None => valid = false,
             }
         }
-        if !good {
+        if !valid {
             return None;
         }
-        if only_without && !selectors.is_empty() {
-            with = (0..self.plan.network.nodes.len()).collect();
+        if only_exclusions && !selectors.is_empty() {
+            included = (0..self.plan.network.nodes.len()).collect();
         }
-        let selected: Nodes = with.difference(&without).copied().collect();
+        let selected: Nodes = included.difference(&excluded).copied().collect();
         if selected.is_empty() {
             let problem = if selectors.is_empty() {
-                Problem::new(code::EMPTY_SELECTION, &selectors.at, "an empty list selects no node")
-                    .help("leave the key out for all started nodes without a declared fault, or write [\"all\"]")
+                Problem::new(code::EMPTY_SELECTION, &selectors.at, "an empty list selects no nodes")
+                    .help("omit the key to select all started nodes without an active fault, or write [\"all\"]")
             } else {
-                Problem::new(code::EMPTY_SELECTION, &selectors.at, "this list selects no node")
-                    .help("everything that it selects is left out again by `!`")
+                Problem::new(code::EMPTY_SELECTION, &selectors.at, "this list selects no nodes")
+                    .help("the `!` selectors exclude every selected node")
             };
-            self.problems.push(problem.label("nothing is left"));
+            self.problems.push(problem.label("empty selection"));
             return None;
         }
         Some(selected)
     }
 
-    /// The nodes of one selector without its `!`.
-    fn selector(&mut self, place: &At<String>, text: &str) -> Option<Nodes> {
+    /// Resolves one selector, given without its `!` prefix.
+    fn resolve_selector(&mut self, place: &At<String>, text: &str) -> Option<Nodes> {
         let nodes = &self.plan.network.nodes;
         let all = || nodes.iter().enumerate();
         if text == "all" {
@@ -168,7 +171,7 @@ impl Check<'_> {
                 return Some(all().filter(|(_, node)| node.group == group).map(|(i, _)| i).collect());
             }
             let help = did_you_mean(group, groups.iter().copied());
-            return self.unknown(place, format!("there is no group `{group}`"), help);
+            return self.report_unknown_node(place, format!("unknown group `{group}`"), help);
         }
         if let Some(word) = text.strip_prefix("role:") {
             let role = match word {
@@ -176,13 +179,13 @@ impl Check<'_> {
                 "full" => Role::Full,
                 _ => {
                     let help = did_you_mean(word, ["validator", "full"]);
-                    return self.unknown(place, format!("there is no role `{word}`"), help);
+                    return self.report_unknown_node(place, format!("unknown role `{word}`"), help);
                 }
             };
             let found: Nodes = all().filter(|(_, node)| node.role == role).map(|(i, _)| i).collect();
             if found.is_empty() {
                 let help = format!("groups: {}", list(&groups.into_iter().collect::<Vec<_>>(), 12));
-                return self.unknown(place, format!("no node has the role `{word}`"), help);
+                return self.report_unknown_node(place, format!("no node has the role `{word}`"), help);
             }
             return Some(found);
         }
@@ -197,10 +200,8 @@ impl Check<'_> {
                     &place.at,
                     format!("`{text}` is both a node and a group"),
                 )
-                .label("two meanings")
-                .help(format!(
-                    "write `group:{text}` for the group, or give the group another name"
-                ));
+                .label("ambiguous name")
+                .help(format!("write `group:{text}` to select the group, or rename the group"));
                 self.problems.push(problem);
                 None
             }
@@ -208,66 +209,68 @@ impl Check<'_> {
                 let mut known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
                 known.extend(groups);
                 let help = did_you_mean(text, known);
-                self.unknown(place, format!("there is no node or group `{text}`"), help)
+                self.report_unknown_node(place, format!("unknown node or group `{text}`"), help)
             }
         }
     }
 
-    fn unknown(&mut self, place: &At<String>, message: String, help: String) -> Option<Nodes> {
+    fn report_unknown_node(&mut self, place: &At<String>, message: String, help: String) -> Option<Nodes> {
         self.problems.push(
             Problem::new(code::UNKNOWN_NODE, &place.at, message)
-                .label("nothing by this name")
+                .label("not found")
                 .help(help),
         );
         None
     }
 
-    /// The targets of an earlier fault.
+    /// Returns the targets of an earlier fault.
     fn targets_of(&mut self, place: &At<String>, id: &str) -> Option<Nodes> {
         let place = At {
             key: place.key.clone(),
             at: place.at.clone(),
             value: id.to_owned(),
         };
-        self.refer(&place, Refer::Fault)?;
-        let live = self.timeline.faults.iter().find(|live| live.fault.id == id)?;
-        if let Targets::Nodes(names) = &live.fault.targets {
+        self.resolve_ref(&place, RefKind::Fault)?;
+        let tracked = self.timeline.faults.iter().find(|tracked| tracked.fault.id == id)?;
+        if let Targets::Nodes(names) = &tracked.fault.targets {
             return Some(names.iter().filter_map(|name| self.plan.node_index(name)).collect());
         }
         let problem = Problem::new(
             code::PICK,
             &place.at,
-            format!("whom `{id}` strikes is known only in the run"),
+            format!("the targets of `{id}` are not known until run time"),
         )
-        .label("the leader of that moment")
-        .help("`pick = \"leader\"` chooses when the step begins; name the nodes in one of the two steps instead");
+        .label("targets the current leader")
+        .help(
+            "`pick = \"leader\"` is resolved when the step starts; list the nodes explicitly in one of the two steps",
+        );
         self.problems.push(problem);
         None
     }
 
-    /// Whom a fault strikes.
-    pub(super) fn targets(
+    /// Resolves a fault's `nodes` and `pick` to its targets.
+    pub(super) fn resolve_targets(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         nodes: Option<&At<Selectors>>,
         pick: Option<&At<String>>,
     ) -> Option<Targets> {
-        let free = self.timeline.free();
+        let free = self.timeline.healthy_nodes();
         let candidates = match nodes {
             Some(selectors) => {
                 let selected = self.select(selectors)?;
-                if !self.all_started(&selected, selectors) {
+                if !self.require_started(&selected, selectors) {
                     return None;
                 }
                 if pick.is_some() {
                     selected.intersection(&free).copied().collect()
                 } else {
-                    let or_paused = matches!(here.word, "pause" | "misbehave" | "restart");
-                    self.none_down(&selected, selectors, or_paused)?;
+                    let or_paused = matches!(here.action, "pause" | "misbehave" | "restart");
+                    self.require_up(&selected, selectors, or_paused)?;
                     selected
                 }
             }
-            None if !self.sound || self.broken => return None,
+            None if !self.nodes_known || self.step_has_parse_error => return None,
             None => free,
         };
         let span = pick.map_or(nodes.map_or(&here.key, |nodes| &nodes.at), |pick| &pick.at);
@@ -275,10 +278,13 @@ impl Check<'_> {
             let problem = Problem::new(
                 code::EMPTY_SELECTION,
                 span,
-                "every node that could be struck is under a declared fault that may still be on, or was never started",
+                "no eligible targets: every candidate may have an active fault or has not been started",
             )
-            .label("nobody is left")
-            .help(format!("heal first: {}", list(&self.faults_on(), 6)));
+            .label("no eligible nodes")
+            .help(format!(
+                "heal a fault first; possibly active: {}",
+                list(&self.active_fault_ids(), 6)
+            ));
             self.problems.push(problem);
             return None;
         }
@@ -288,9 +294,9 @@ impl Check<'_> {
         }
     }
 
-    fn pick(&mut self, here: &Here, word: &At<String>, candidates: &Nodes) -> Option<Targets> {
+    fn pick(&mut self, here: &StepContext, word: &At<String>, candidates: &Nodes) -> Option<Targets> {
         let pick = match word.as_str() {
-            "leader" => return self.leader(word, candidates),
+            "leader" => return self.pick_leader(word, candidates),
             "half" => Pick::Half,
             "f" => Pick::F,
             "f+1" => Pick::FPlusOne,
@@ -299,8 +305,8 @@ impl Check<'_> {
                 Ok(count) if count > 0 => Pick::Count(count),
                 _ => {
                     let words = ["1", "half", "f", "f+1", "minority", "leader"];
-                    let problem = Problem::new(code::PICK, &word.at, format!("`pick` cannot be \"{number}\""))
-                        .label("not a pick")
+                    let problem = Problem::new(code::PICK, &word.at, format!("invalid value \"{number}\" for `pick`"))
+                        .label("unknown value")
                         .help(did_you_mean(number, words));
                     self.problems.push(problem);
                     return None;
@@ -309,33 +315,40 @@ impl Check<'_> {
         };
         let order = shuffled(self.plan.seed, &here.id, candidates);
         let picked = match pick {
-            // A count needs no arithmetic.
+            // A count needs no quorum calculation.
             Pick::Count(count) if count <= order.len() => order[..count].to_vec(),
             Pick::Count(count) => {
                 let names = self.names(candidates);
                 let problem = Problem::new(
                     code::PICK,
                     &word.at,
-                    format!("{count} are to be picked, but there are only {}: {}", names.len(), list(&names, 12)),
+                    format!(
+                        "cannot pick {count} nodes from {} candidates: {}",
+                        names.len(),
+                        list(&names, 12)
+                    ),
                 )
                 .label("too many")
-                .help("candidates are the nodes of the list that are started and under no declared fault that may still be on");
+                .help("only selected nodes that are started and cannot have an active fault are candidates");
                 self.problems.push(problem);
                 return None;
             }
             _ => {
                 let mut net = net_of(&self.plan, self.plan.network.engine);
                 net.powers.clone_from(&self.powers);
-                match quorum::pick(&net, &self.effects(), &order, pick) {
+                match quorum::pick(&net, &self.quorum_effects(), &order, pick) {
                     Ok(picked) => picked,
                     Err(why) => {
                         let problem = Problem::new(
                             code::QUORUM_PICK,
                             &word.at,
-                            format!("`pick = \"{}\"` cannot be made: {why}", word.value),
+                            format!("cannot satisfy `pick = \"{}\"`: {why}", word.value),
                         )
-                        .label("by the arithmetic of the quorum")
-                        .help(format!("faults that may be on: {}", list(&self.faults_on(), 6)));
+                        .label("rejected by quorum analysis")
+                        .help(format!(
+                            "faults that may be active: {}",
+                            list(&self.active_fault_ids(), 6)
+                        ));
                         self.problems.push(problem);
                         return None;
                     }
@@ -345,24 +358,24 @@ impl Check<'_> {
         Some(Targets::Nodes(self.names(&picked.into_iter().collect())))
     }
 
-    fn leader(&mut self, word: &At<String>, candidates: &Nodes) -> Option<Targets> {
-        let help = "pick by number, or name the nodes";
-        if self.not_for_found(
+    fn pick_leader(&mut self, word: &At<String>, candidates: &Nodes) -> Option<Targets> {
+        let help = "pick a number of nodes, or list them in `nodes`";
+        if self.reject_if_attached(
             &word.at,
-            "nobody knows which found node has which key, so the leader cannot be told",
+            "cannot identify the leader: the keys of attached pods are unknown",
             help,
         ) {
             return None;
         }
-        self.known_keys(&word.at)?;
+        self.require_known_keys(&word.at)?;
         let among: Nodes = candidates.iter().copied().filter(|&i| self.powers[i] > 0).collect();
         if among.is_empty() {
             let problem = Problem::new(
                 code::PICK,
                 &word.at,
-                "no candidate is a validator, so none can be the leader",
+                "cannot pick the leader: none of the candidates is a validator",
             )
-            .label("no leader among them")
+            .label("requires a validator")
             .help(format!("candidates: {}", list(&self.names(candidates), 12)));
             self.problems.push(problem);
             return None;
@@ -372,12 +385,14 @@ impl Check<'_> {
         })
     }
 
-    /// What the faults that may be on, and the nodes that were never started, take away.
-    fn effects(&self) -> Vec<Effect> {
+    /// Returns the effects on the quorum of possibly active faults and of nodes that have not been started.
+    fn quorum_effects(&self) -> Vec<Effect> {
         let mut effects: Vec<Effect> = self
             .timeline
-            .on()
-            .filter_map(|live| forecast::effects_of(&self.plan, &live.fault, &self.names(&live.targets)))
+            .active_faults()
+            .filter_map(|tracked| {
+                quorum_analysis::effects_of(&self.plan, &tracked.fault, &self.names(&tracked.targets))
+            })
             .collect();
         let missing: Nodes = (0..self.plan.network.nodes.len())
             .filter(|node| !self.timeline.started.contains(node))
@@ -388,56 +403,60 @@ impl Check<'_> {
         effects
     }
 
-    fn faults_on(&self) -> Vec<String> {
-        let on: Vec<String> = self.timeline.on().map(|live| format!("`{}`", live.fault.id)).collect();
+    fn active_fault_ids(&self) -> Vec<String> {
+        let on: Vec<String> = self
+            .timeline
+            .active_faults()
+            .map(|tracked| format!("`{}`", tracked.fault.id))
+            .collect();
         if on.is_empty() { vec!["none".into()] } else { on }
     }
 
-    /// Complains if some of these nodes have not been started by now.
-    pub(super) fn all_started(&mut self, nodes: &Nodes, place: &At<Selectors>) -> bool {
+    /// Reports a problem and returns `false` if any of the nodes has not been started yet.
+    pub(super) fn require_started(&mut self, nodes: &Nodes, place: &At<Selectors>) -> bool {
         let late: Nodes = nodes.difference(&self.timeline.started).copied().collect();
         if late.is_empty() {
             return true;
         }
-        self.missed.extend(&late);
-        if self.may_have_been(&["start"]) {
+        self.used_before_start.extend(&late);
+        if self.may_have_rejected(&["start"]) {
             return false;
         }
         let names = list(&self.names(&late), 6);
         let problem = Problem::new(
             code::NOT_STARTED,
             &place.at,
-            format!("not started by this step: {names}"),
+            format!("nodes not started before this step: {names}"),
         )
-        .label("selects nodes that are not there yet")
+        .label("selects nodes that are not running yet")
         .help(format!(
-            "add a step `start = {{ nodes = [\"{}\"] }}` before, or leave them out",
+            "add `start = {{ nodes = [\"{}\"] }}` before this step, or exclude these nodes",
             names.replace(", ", "\", \"")
         ));
         self.problems.push(problem);
         false
     }
 
-    /// Complains if some of these nodes are held down by an earlier fault.
-    pub(super) fn none_down(&mut self, nodes: &Nodes, place: &At<Selectors>, or_paused: bool) -> Option<()> {
-        let Some((node, live)) = nodes
+    /// Reports a problem if an earlier fault keeps any of the nodes down.
+    pub(super) fn require_up(&mut self, nodes: &Nodes, place: &At<Selectors>, or_paused: bool) -> Option<()> {
+        let Some((node, tracked)) = nodes
             .iter()
-            .find_map(|&node| Some((node, self.timeline.down(node, or_paused)?)))
+            .find_map(|&node| Some((node, self.timeline.fault_keeping_down(node, or_paused)?)))
         else {
             return Some(());
         };
-        let (name, id) = (&self.plan.network.nodes[node].name, &live.fault.id);
+        let (name, id) = (&self.plan.network.nodes[node].name, &tracked.fault.id);
         let problem = Problem::new(
             code::ALREADY_DOWN,
             &place.at,
             format!(
-                "`{name}` is held down by the {} of `{id}` until another step ends it",
-                live.fault.kind.word()
+                "`{name}` is down: the {} fault `{id}` has not been healed",
+                tracked.fault.kind.keyword()
             ),
         )
         .label(format!("`{name}` is down here"))
         .help(format!(
-            "heal it first (`heal = [\"{id}\"]`), or leave it out with \"!{name}\""
+            "heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\""
         ));
         self.problems.push(problem);
         None
@@ -448,7 +467,8 @@ impl Check<'_> {
     }
 }
 
-/// A permutation of the candidates that depends on the seed and the step's id only, so that other steps do not change it.
+/// Shuffles the candidates. The order depends only on the seed and the step's ID, so editing other steps does not
+/// change it.
 fn shuffled(seed: u64, id: &str, candidates: &Nodes) -> Vec<usize> {
     let key: [u8; 32] = Sha256::new()
         .chain_update(seed.to_le_bytes())
@@ -457,10 +477,10 @@ fn shuffled(seed: u64, id: &str, candidates: &Nodes) -> Vec<usize> {
         .into();
     let mut random = ChaCha8Rng::from_seed(key);
     let mut order: Vec<usize> = candidates.iter().copied().collect();
-    // By hand, so that another release of a library does not choose other nodes for the same seed.
+    // Hand-written Fisher-Yates, so that a library update cannot change which nodes a seed picks.
     for last in (1..order.len()).rev() {
-        let bound = u64::try_from(last + 1).expect("a network's size fits");
-        let other = usize::try_from(random.next_u64() % bound).expect("smaller than a usize");
+        let bound = u64::try_from(last + 1).expect("the node count fits in a u64");
+        let other = usize::try_from(random.next_u64() % bound).expect("the index fits in a usize");
         order.swap(last, other);
     }
     order
@@ -482,8 +502,8 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_a_seed_never_changes() {
-        // If this fails, every printed seed of the past picks other nodes.
+    fn order_for_a_seed_is_stable() {
+        // If this fails, previously printed seeds now pick different nodes.
         let nodes: Nodes = (0..6).collect();
         assert_eq!(shuffled(1, "victim", &nodes), [1, 5, 0, 3, 4, 2]);
     }

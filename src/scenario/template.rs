@@ -1,6 +1,7 @@
-//! What `trialnet init` writes.
+//! The scenario templates for `trialnet init`.
 
-/// A commented scenario that runs as it is: for `cometbft`, `ethereum`, `cosmos-sdk` and `custom` those chains, for anything else the devnode.
+/// Returns a commented, runnable scenario for `cometbft`, `ethereum`, `cosmos-sdk` or `custom`. Any other `kind` gets
+/// the devnode template.
 #[must_use]
 pub fn template(kind: &str) -> &'static str {
     match kind {

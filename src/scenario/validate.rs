@@ -1,26 +1,26 @@
-//! From what is written to what is meant: every check of a scenario that needs more than one value.
+//! Validates a parsed scenario and builds its plan. Contains every check that involves more than one value.
 
 mod chaos;
 mod contract;
 mod corrupt;
 mod custom;
-pub(super) mod desk;
+mod disk;
 mod expect;
 mod faults;
-mod fill;
-mod foregone;
 mod jail;
-mod key;
 mod kubernetes;
 mod membership;
+mod move_key;
 mod network;
 mod regions;
 mod repeat;
 mod scale;
+pub(super) mod session;
 mod snapshot;
 mod steps;
 mod stress;
 mod upgrade;
+mod vacuous;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,52 +28,52 @@ use std::ops::Range;
 use indexmap::IndexMap;
 use trialnet_chain::ChainAdapter;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::quorum::Engine;
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{ChainKind, FORMAT, Invariants, Limits, Ms, Network, Outcome, Persistence, Plan};
 
 use super::Options;
-use super::diag::{Problem, did_you_mean, nearest, place};
-use super::forecast::forecast;
+use super::diag::{Problem, did_you_mean, line_column, nearest};
+use super::quorum_analysis::analyze_plan;
 use super::raw::{self, At, Time};
 use super::select::{Nodes, Timeline};
 
-/// Checks a scenario that could be read, as far as it could be.
+/// Validates the parts of a scenario that could be parsed, and returns its plan.
 ///
 /// # Errors
-/// All problems, those found before included.
+/// All problems, including those passed in.
 pub(super) fn validate(
     raw: &raw::Scenario,
     source: &str,
     problems: Vec<Problem>,
     options: &Options<'_>,
 ) -> Result<Plan, Vec<Problem>> {
-    let mut check = Check::new(source, problems, options);
-    if check.other_format(raw) {
+    let mut check = Checker::new(source, problems, options);
+    if check.reject_other_format(raw) {
         return Err(check.problems);
     }
     check.header(raw);
     check.kubernetes(raw);
-    check.reckoned(|check| {
+    check.check_quorum_input(|check| {
         if let Some(network) = &raw.network {
             check.network(network, raw.versions.as_ref());
         }
     });
-    check.reckoned(|check| check.limits(raw.limits.as_ref()));
+    check.check_quorum_input(|check| check.limits(raw.limits.as_ref()));
     check.observe(raw);
-    check.reckoned(|check| check.invariants(raw.invariants.as_ref()));
-    let beyond = check.plan.network.beyond_judgement();
-    check.plan.invariants.off.extend(beyond);
+    check.check_quorum_input(|check| check.invariants(raw.invariants.as_ref()));
+    let uncheckable = check.plan.network.uncheckable_invariants();
+    check.plan.invariants.off.extend(uncheckable);
     check.outcome(raw.outcome.as_ref());
-    check.reckoned(|check| {
+    check.check_quorum_input(|check| {
         let begin = check.timeline.clone();
-        let load = raw.load.as_ref().map(|load| (load, check.steady(load)));
+        let load = raw.load.as_ref().map(|load| (load, check.steady_load(load)));
         if let Some(steps) = &raw.steps {
             check.steps(steps);
             if let Some((at, Some(load))) = load {
-                check.beside_the_steps(at, load);
+                check.add_steady_load(at, load);
             }
             if let Some(groups) = raw.network.as_ref().and_then(|network| network.groups.as_ref()) {
-                check.never_started(groups, steps);
+                check.check_never_started(groups, steps);
             }
         }
         check.chaos(raw.chaos.as_ref(), begin);
@@ -81,98 +81,100 @@ pub(super) fn validate(
     check.finish()
 }
 
-/// A check under way: the plan so far, and everything found wrong.
-pub(super) struct Check<'a> {
+/// Validation state: the plan so far and all problems found.
+pub(super) struct Checker<'a> {
     source: &'a str,
     options: &'a Options<'a>,
     pub(super) problems: Vec<Problem>,
-    /// Where something could not be read.
-    unread: Vec<usize>,
-    /// Whether that was in the step that is being checked: then what seems to be missing may be there.
-    pub(super) broken: bool,
-    /// The actions of steps that are not in the plan; empty where not even that is known. What later steps miss may be what these were to do.
-    unplanned: BTreeSet<&'static str>,
-    /// Whether what the arithmetic reckons with is as it was meant, so that its sums say something.
-    sums: bool,
-    /// Grows from top to bottom; complete only if there are no problems.
+    /// Byte offsets of the parse errors.
+    parse_errors: Vec<usize>,
+    /// Whether the current step has a parse error, in which case a key that seems missing may only be invalid.
+    pub(super) step_has_parse_error: bool,
+    /// Actions of steps that were rejected, or an empty string if the action is unknown. Used to suppress follow-on
+    /// errors in later steps.
+    rejected_actions: BTreeSet<&'static str>,
+    /// Whether all inputs to quorum analysis are valid, so that its results are meaningful.
+    quorum_inputs_valid: bool,
+    /// The plan under construction. Complete only if there are no problems.
     pub(super) plan: Plan,
-    /// `None`: the chain is not known.
+    /// The chain adapter, or `None` if the chain is unknown.
     pub(super) adapter: Option<&'static dyn ChainAdapter>,
-    /// Whether all nodes are known, so that a name that is not among them is wrong.
-    pub(super) sound: bool,
+    /// Whether the node list is complete, so that an unknown node name is an error.
+    pub(super) nodes_known: bool,
     pub(super) timeline: Timeline,
-    /// Nodes that some step wanted before they were started.
-    pub(super) missed: Nodes,
+    /// Nodes that a step used before they were started.
+    pub(super) used_before_start: Nodes,
     /// The steps that can be referred to.
-    ids: Vec<Id>,
+    ids: Vec<NamedStep>,
     /// The step that is being checked.
     current: usize,
-    /// Where each step of the plan stands.
+    /// Span of each step in the plan.
     spans: Vec<Range<usize>>,
-    /// Where `limits.run` stands, if it does.
+    /// Span of `limits.run`, if it is set.
     run_limit: Option<Range<usize>>,
-    /// Voting powers as the steps so far make them.
+    /// Each node's voting power after the steps so far.
     pub(super) powers: Vec<u64>,
-    /// Who is jailed by the steps so far, and the power that it had.
+    /// Validators jailed by the steps so far, with their previous voting power.
     jailed: BTreeMap<usize, u64>,
-    /// The version that each node runs as the upgrades of the steps so far make it.
-    runs: Vec<String>,
-    /// The network's own keys and those of each group as the file has them, for versions to which nodes move.
+    /// Each node's version after the upgrades so far.
+    node_versions: Vec<String>,
+    /// The `config` of the network (`None`) and of each group, kept to validate them against the target versions of
+    /// upgrades.
     configs: Vec<(Option<String>, At<raw::Config>)>,
 }
 
 /// A step that can be referred to.
 #[derive(Clone, Debug)]
-struct Id {
+struct NamedStep {
     id: String,
-    /// Where the id, or else the step's action, stands.
+    /// Span of the ID, or of the action if the step has no explicit ID.
     at: Range<usize>,
     index: usize,
-    /// The action.
-    word: String,
+    /// The action's key.
+    action: String,
     background: bool,
-    /// An expectation that goes on to the end of the run.
+    /// Whether the step is a `never` expectation, which lasts until the end of the run.
     never: bool,
 }
 
-/// What a reference has to name.
+/// The kind of step that a reference must name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refer {
+pub(super) enum RefKind {
     Fault,
-    /// What can halt a chain: a fault, or another validator set.
-    Cause,
+    /// A step that can halt the chain: a fault or a validator set change.
+    HaltCause,
     /// A fault that can be healed.
-    Lasting,
+    Healable,
     Tx,
     Background,
     /// An upgrade in the background.
-    Upgrade,
+    BackgroundUpgrade,
     /// Any upgrade.
-    Moved,
+    AnyUpgrade,
     Snapshot,
 }
 
 /// The step that is being checked.
 #[derive(Clone, Debug)]
-pub(super) struct Here {
-    /// Its id, or `step-N`.
+pub(super) struct StepContext {
+    /// The step's ID, or `step-N`.
     pub(super) id: String,
-    /// The action.
-    pub(super) word: &'static str,
-    /// Where the action stands.
+    /// The action's key.
+    pub(super) action: &'static str,
+    /// Span of the action's key.
     pub(super) key: Range<usize>,
     pub(super) background: bool,
-    pub(super) go_on: bool,
-    /// Why no fault can be repeated here.
-    pub(super) once: Option<&'static str>,
+    pub(super) continue_on_failure: bool,
+    /// The reason why faults cannot repeat in this context. `None` if they can.
+    pub(super) no_repeat_reason: Option<&'static str>,
 }
 
-/// The longest duration that any key takes.
-const A_DAY: Ms = Ms::secs(24 * 60 * 60);
-/// So many blocks fit into the time to settle, unless the file says how long that is.
+/// The longest duration that any key accepts.
+const MAX_DURATION: Ms = Ms::secs(24 * 60 * 60);
+/// The default `limits.settle` is at least this many block times.
 const SETTLE_BLOCKS: u64 = 5;
 
-impl<'a> Check<'a> {
+impl<'a> Checker<'a> {
     fn new(source: &'a str, problems: Vec<Problem>, options: &'a Options<'a>) -> Self {
         let plan = Plan {
             format: FORMAT,
@@ -183,7 +185,7 @@ impl<'a> Check<'a> {
             kubernetes: trialnet_model::Kubernetes::default(),
             network: Network {
                 chain: ChainKind::Devnode,
-                engine: Engine::default(),
+                engine: ConsensusModel::default(),
                 jails: false,
                 custom: None,
                 version: String::new(),
@@ -218,39 +220,39 @@ impl<'a> Check<'a> {
         Self {
             source,
             options,
-            sums: problems.is_empty(),
-            unread: problems.iter().map(|problem| problem.span.start).collect(),
-            broken: false,
-            unplanned: BTreeSet::new(),
+            quorum_inputs_valid: problems.is_empty(),
+            parse_errors: problems.iter().map(|problem| problem.span.start).collect(),
+            step_has_parse_error: false,
+            rejected_actions: BTreeSet::new(),
             problems,
             plan,
             adapter: None,
-            sound: false,
+            nodes_known: false,
             timeline: Timeline::default(),
-            missed: Nodes::new(),
+            used_before_start: Nodes::new(),
             ids: Vec::new(),
             current: 0,
             spans: Vec::new(),
             run_limit: None,
             powers: Vec::new(),
             jailed: BTreeMap::new(),
-            runs: Vec::new(),
+            node_versions: Vec::new(),
             configs: Vec::new(),
         }
     }
 
-    /// Whether the file is written in another version of the language, so that nothing else can be said of it.
-    fn other_format(&mut self, raw: &raw::Scenario) -> bool {
+    /// Returns whether the file uses an unsupported format version. If so, that becomes the only reported problem.
+    fn reject_other_format(&mut self, raw: &raw::Scenario) -> bool {
         match &raw.format {
             Some(format) if format.value != u64::from(FORMAT) => {
                 let problem = Problem::new(
                     code::FORMAT,
                     &format.at,
-                    format!("this trialnet reads format {FORMAT}, not {}", format.value),
+                    format!("unsupported scenario format: expected {FORMAT}, found {}", format.value),
                 )
-                .label("another version of the language")
+                .label("unsupported format")
                 .help(if format.value > u64::from(FORMAT) {
-                    "a newer trialnet is needed for this file"
+                    "this file requires a newer version of trialnet"
                 } else {
                     "write `format = 1`"
                 });
@@ -263,18 +265,18 @@ impl<'a> Check<'a> {
 
     fn header(&mut self, raw: &raw::Scenario) {
         if let Some(name) = &raw.name {
-            self.name("a scenario's name", name, 40);
+            self.check_name("scenario name", name, 40);
             self.plan.scenario.clone_from(name);
         }
         self.plan.about = raw.about.as_ref().map(|about| about.value.clone());
         self.plan.seed = self.options.seed.unwrap_or_default();
     }
 
-    fn limits(&mut self, raw: Option<&At<raw::Limits>>) {
+    fn limits(&mut self, raw: Option<&At<raw::Timeouts>>) {
         // After the last step every node has to see a few more blocks.
         let blocks = Ms(self.plan.network.block_time.0.saturating_mul(SETTLE_BLOCKS));
         self.plan.limits.settle = self.plan.limits.settle.max(blocks);
-        let Some(raw::Limits {
+        let Some(raw::Timeouts {
             start,
             run,
             settle,
@@ -284,21 +286,21 @@ impl<'a> Check<'a> {
             return;
         };
         let second = Ms::secs(1);
-        if let Some(start) = self.time(start.as_ref(), second, Ms::secs(3600)) {
+        if let Some(start) = self.duration_in_range(start.as_ref(), second, Ms::secs(3600)) {
             self.plan.limits.start = start;
         }
         self.run_limit = run.as_ref().map(|run| run.at.clone());
-        if let Some(run) = self.time(run.as_ref(), second, A_DAY) {
+        if let Some(run) = self.duration_in_range(run.as_ref(), second, MAX_DURATION) {
             self.plan.limits.run = run;
         }
-        if let Some(settle) = self.time(settle.as_ref(), second, Ms::secs(3600)) {
+        if let Some(settle) = self.duration_in_range(settle.as_ref(), second, Ms::secs(3600)) {
             self.plan.limits.settle = settle;
         }
     }
 
     fn invariants(&mut self, raw: Option<&At<raw::Invariants>>) {
         if let Some(adapter) = self.adapter
-            && self.sound
+            && self.nodes_known
         {
             let (max_stall, max_lag) = adapter.default_invariants(&self.plan.network);
             self.plan.invariants.max_stall = max_stall;
@@ -314,10 +316,10 @@ impl<'a> Check<'a> {
             return;
         };
         let block_time = self.plan.network.block_time;
-        if let Some(stall) = self.time(max_stall.as_ref(), block_time.max(Ms(1)), Ms::secs(3600)) {
+        if let Some(stall) = self.duration_in_range(max_stall.as_ref(), block_time.max(Ms(1)), Ms::secs(3600)) {
             self.plan.invariants.max_stall = stall;
         }
-        if let Some(lag) = self.number(max_lag.as_ref(), "max_lag", 1, 1_000_000) {
+        if let Some(lag) = self.number_in_range(max_lag.as_ref(), "max_lag", 1, 1_000_000) {
             self.plan.invariants.max_lag = lag;
         }
         if let Some(off) = off {
@@ -349,13 +351,13 @@ impl<'a> Check<'a> {
             let problem = Problem::new(
                 code::UNKNOWN_WORD,
                 &finding.at,
-                format!("no finding has the code \"{}\"", finding.value),
+                format!("unknown finding code \"{}\"", finding.value),
             )
             .label("unknown code")
             .help(help);
             self.problems.push(problem);
         }
-        let node = node.as_ref().and_then(|node| self.node(node));
+        let node = node.as_ref().and_then(|node| self.resolve_node(node));
         if let Some(verdict) = verdict {
             let only = also.is_some() || only.as_ref().is_some_and(|only| only.value);
             self.plan.outcome = Some(Outcome {
@@ -368,8 +370,8 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Reports a problem; `None`, for the sake of the callers.
-    fn odd<T>(
+    /// Reports a problem. Always returns `None`, so that callers can return the result.
+    fn reject<T>(
         &mut self,
         code: &'static str,
         at: &Range<usize>,
@@ -382,25 +384,25 @@ impl<'a> Check<'a> {
         None
     }
 
-    /// Checks a part with which the arithmetic reckons.
-    fn reckoned(&mut self, part: impl FnOnce(&mut Self)) {
+    /// Validates an input to quorum analysis, and disables the analysis if the input is invalid.
+    fn check_quorum_input(&mut self, part: impl FnOnce(&mut Self)) {
         let before = self.problems.len();
         part(self);
-        self.sums &= self.problems.len() == before;
+        self.quorum_inputs_valid &= self.problems.len() == before;
     }
 
-    /// The plan, if nothing was wrong and the arithmetic agrees.
+    /// Runs quorum analysis and returns the plan if there are no problems.
     fn finish(mut self) -> Result<Plan, Vec<Problem>> {
-        if self.adapter.is_none() || !self.sums {
+        if self.adapter.is_none() || !self.quorum_inputs_valid {
             return Err(self.problems);
         }
-        self.names_nobody_has();
-        let forecasted = forecast(&self.plan, self.plan.network.engine);
-        if forecasted.problems.is_empty() && self.problems.is_empty() {
-            self.plan.sums = forecasted.sums;
+        self.check_never_versions();
+        let analysis = analyze_plan(&self.plan, self.plan.network.engine);
+        if analysis.problems.is_empty() && self.problems.is_empty() {
+            self.plan.sums = analysis.steps;
             return Ok(self.plan);
         }
-        for problem in forecasted.problems {
+        for problem in analysis.problems {
             let span = self.spans.get(problem.step).cloned().unwrap_or(0..0);
             self.problems.push(
                 Problem::new(problem.code, &span, problem.message)
@@ -411,61 +413,59 @@ impl<'a> Check<'a> {
         Err(self.problems)
     }
 
-    /// The index of a node that is named exactly.
-    fn node(&mut self, name: &At<String>) -> Option<usize> {
-        if !self.sound {
+    /// Resolves an exact node name to its index.
+    fn resolve_node(&mut self, name: &At<String>) -> Option<usize> {
+        if !self.nodes_known {
             return None;
         }
         let found = self.plan.node_index(name);
         if found.is_none() {
             let known = self.plan.network.nodes.iter().map(|node| node.name.as_str());
             let help = did_you_mean(name, known);
-            let problem = Problem::new(
-                code::UNKNOWN_NODE,
-                &name.at,
-                format!("there is no node `{}`", name.value),
-            )
-            .label("one node is wanted here")
-            .help(help);
+            let problem = Problem::new(code::UNKNOWN_NODE, &name.at, format!("unknown node `{}`", name.value))
+                .label("expected the name of a single node")
+                .help(help);
             self.problems.push(problem);
         }
         found
     }
 
-    /// Checks a name that becomes part of other names.
-    fn name(&mut self, what: &str, name: &At<String>, longest: usize) -> bool {
-        let good = name.len() <= longest
+    /// Checks a name that is used as part of other names. Returns whether it is valid.
+    fn check_name(&mut self, what: &str, name: &At<String>, longest: usize) -> bool {
+        let valid = name.len() <= longest
             && name.starts_with(|first: char| first.is_ascii_lowercase())
             && !name.ends_with('-')
             && name
                 .chars()
                 .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-');
-        if !good {
-            let better = tidy_name(name, longest);
-            let mut help =
-                format!("lower-case letters, digits and dashes, at most {longest}, a letter first and no dash last");
+        if !valid {
+            let better = suggest_name(name, longest);
+            let mut help = format!(
+                "use up to {longest} lower-case letters, digits and dashes, starting with a letter and not ending \
+                     with a dash"
+            );
             if !better.is_empty() {
-                help = format!("{help}: for example `{better}`");
+                help = format!("{help}, for example `{better}`");
             }
             let shown: String = name.chars().take(60).collect();
-            let problem = Problem::new(code::BAD_NAME, &name.at, format!("{what} cannot be \"{shown}\""))
-                .label("not a name")
+            let problem = Problem::new(code::BAD_NAME, &name.at, format!("invalid {what} \"{shown}\""))
+                .label("invalid name")
                 .help(help);
             self.problems.push(problem);
         }
-        good
+        valid
     }
 
-    /// A duration within its range, both ends included.
-    fn time(&mut self, time: Option<&At<Time>>, least: Ms, most: Ms) -> Option<Ms> {
+    /// Checks that a duration is within an inclusive range.
+    fn duration_in_range(&mut self, time: Option<&At<Time>>, min: Ms, max: Ms) -> Option<Ms> {
         let time = time?;
         let value = time.value.0;
-        if value < least || value > most {
+        if value < min || value > max {
             let name = self.source.get(time.key.clone()).unwrap_or("this").to_owned();
             let problem = Problem::new(
                 code::OUT_OF_RANGE,
                 &time.at,
-                format!("`{name}` is from {least} to {most}, not {value}"),
+                format!("`{name}` must be between {min} and {max}, found {value}"),
             )
             .label("out of range");
             self.problems.push(problem);
@@ -474,47 +474,47 @@ impl<'a> Check<'a> {
         Some(value)
     }
 
-    /// A duration that lasts at all.
-    fn lasting(&mut self, time: Option<&At<Time>>) -> Option<Ms> {
-        self.time(time, Ms(1), A_DAY)
+    /// Checks that a duration is between 1 ms and one day.
+    fn positive_duration(&mut self, time: Option<&At<Time>>) -> Option<Ms> {
+        self.duration_in_range(time, Ms(1), MAX_DURATION)
     }
 
-    /// How long something is waited for. The run may not be over before.
-    fn limited(&mut self, time: Option<&At<Time>>) -> Option<Ms> {
-        let limit = self.lasting(time)?;
+    /// Checks a timeout, which must expire before `limits.run` does.
+    fn check_timeout(&mut self, time: Option<&At<Time>>) -> Option<Ms> {
+        let limit = self.positive_duration(time)?;
         let (run, passed) = (self.plan.limits.run, self.timeline.elapsed);
-        // Steps that take too long by themselves are another problem.
+        // Steps that already exceed the run timeout are reported separately.
         if passed + limit <= run || passed > run {
             return Some(limit);
         }
         let message = format!(
-            "this may be waited for until {} after *ready*, but the run may last {run}",
+            "this timeout expires {} after the network is ready, but `limits.run` is {run}",
             passed + limit
         );
         let mut problem = Problem::new(code::RUN_LIMIT, &time?.at, message)
-            .label("longer than the run")
-            .help("wait for less, or raise `run` under [limits]");
+            .label("exceeds the run timeout")
+            .help("shorten this timeout, or increase `run` under [limits]");
         if let Some(limit) = &self.run_limit {
-            problem = problem.related(limit, "the limit");
+            problem = problem.related(limit, "run timeout set here");
         }
         self.problems.push(problem);
         None
     }
 
-    /// Whether a step before this one that could not be made out may have been one of these actions.
-    pub(super) fn may_have_been(&self, actions: &[&str]) -> bool {
+    /// Returns whether an earlier rejected step may have been one of these actions.
+    pub(super) fn may_have_rejected(&self, actions: &[&str]) -> bool {
         let fits = |word: &&str| word.is_empty() || actions.contains(word);
-        self.unplanned.iter().any(fits)
+        self.rejected_actions.iter().any(fits)
     }
 
-    /// A number within its range, both ends included.
-    fn number(&mut self, number: Option<&At<u64>>, name: &str, least: u64, most: u64) -> Option<u64> {
+    /// Checks that a number is within an inclusive range.
+    fn number_in_range(&mut self, number: Option<&At<u64>>, name: &str, min: u64, max: u64) -> Option<u64> {
         let number = number?;
-        if number.value < least || number.value > most {
+        if number.value < min || number.value > max {
             let problem = Problem::new(
                 code::OUT_OF_RANGE,
                 &number.at,
-                format!("`{name}` is from {least} to {most}, not {}", number.value),
+                format!("`{name}` must be between {min} and {max}, found {}", number.value),
             )
             .label("out of range");
             self.problems.push(problem);
@@ -524,12 +524,12 @@ impl<'a> Check<'a> {
     }
 
     fn line(&self, at: &Range<usize>) -> usize {
-        place(self.source, at.start).0
+        line_column(self.source, at.start).0
     }
 }
 
-/// The nearest name that would do; empty if there is none.
-fn tidy_name(name: &str, longest: usize) -> String {
+/// Returns the closest valid name, or an empty string if there is none.
+fn suggest_name(name: &str, longest: usize) -> String {
     let mut tidy = String::new();
     for letter in name.chars() {
         let letter = letter.to_ascii_lowercase();
@@ -548,10 +548,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_tidied() {
-        assert_eq!(tidy_name("Kill One!", 40), "kill-one");
-        assert_eq!(tidy_name("--", 40), "");
-        assert_eq!(tidy_name("a_b", 2), "a");
-        assert_eq!(tidy_name("3 ä 2", 40), "");
+    fn suggests_valid_names() {
+        assert_eq!(suggest_name("Kill One!", 40), "kill-one");
+        assert_eq!(suggest_name("--", 40), "");
+        assert_eq!(suggest_name("a_b", 2), "a");
+        assert_eq!(suggest_name("3 ä 2", 40), "");
     }
 }

@@ -1,4 +1,4 @@
-//! Real processes that reach each other through the link proxies, or around them.
+//! Runs node processes that connect through the link proxies, or bypass them.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ fn run(route: &str, fault: &str, expected: Verdict) -> String {
 
 #[test]
 #[ignore = "needs python3"]
-fn a_fault_that_the_nodes_bypass_is_infrastructure() {
+fn a_bypassed_link_fault_is_an_infrastructure_error() {
     let delay = r#"delay = { nodes = ["all"], latency = "2s" }"#;
     let bandwidth = r#"bandwidth = { nodes = ["all"], rate = "1mbit" }"#;
     for (route, fault, evidence) in [
@@ -51,7 +51,7 @@ fn a_fault_that_the_nodes_bypass_is_infrastructure() {
 
 #[test]
 #[ignore = "needs python3"]
-fn a_fault_that_the_nodes_feel_is_verified() {
+fn a_fault_on_proxied_links_is_verified() {
     run("proxied", ISOLATE, Verdict::Passed);
     run("proxied-short", ISOLATE, Verdict::Passed);
     // The direct connection is between the two other nodes.

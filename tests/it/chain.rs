@@ -1,7 +1,7 @@
-//! What the chain adapters render, given to the real programs.
+//! Runs the real chain binaries on the files that the chain adapters render.
 //!
-//! The programs are looked for on PATH under the names that the adapter gives them. A missing one fails the test.
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+//! The binaries must be on PATH under the names that the adapters use. A missing binary fails the test.
+#![expect(clippy::unwrap_used, reason = "test helpers")]
 
 mod ethereum;
 
@@ -30,13 +30,13 @@ use trialnet_model::{
 use crate::support::{exe, isolate, require_binary};
 
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
-/// For a machine that is busy with other tests; what is waited for takes a few seconds.
-const LIMIT: Duration = Duration::from_secs(90);
+/// The timeout of each wait. It allows for a busy host; the waits normally take a few seconds.
+const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A network in a temporary folder, each node at an address of its own.
+/// A network in a temporary directory, with one loopback address per node.
 struct Net {
     plan: Plan,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     specs: Vec<NodeSpec>,
     addresses: Vec<SocketAddr>,
     running: Vec<Option<Child>>,
@@ -44,7 +44,7 @@ struct Net {
 }
 
 impl Net {
-    /// What gives a node this power.
+    /// Returns a transaction that sets the voting power of `validator`.
     fn power_tx(&self, validator: &str, power: u64) -> Vec<u8> {
         let change = Tx {
             id: "power".into(),
@@ -58,31 +58,31 @@ impl Net {
         trialnet_chain::tx_bytes(
             adapter(self.plan.network.chain),
             &self.plan,
-            &trialnet_chain::ForeignKeys::new(),
+            &trialnet_chain::ExternalKeys::new(),
             &change,
             version,
         )
         .unwrap()
     }
 
-    /// CometBFT validators.
+    /// Renders a network of CometBFT validators.
     fn render(version: &str, validators: usize, block_time: Ms, slot: u8) -> Self {
-        Self::of(plan(ChainKind::Cometbft, version, validators, 0, block_time), slot)
+        Self::new(plan(ChainKind::Cometbft, version, validators, 0, block_time), slot)
     }
 
-    /// `slot` tells the tests of this process apart, its id the processes.
-    fn of(plan: Plan, slot: u8) -> Self {
-        Self::through(plan, slot, |address| address)
+    /// Renders `plan`. `slot` separates the addresses of the tests in this process; the PID separates processes.
+    fn new(plan: Plan, slot: u8) -> Self {
+        Self::with_routes(plan, slot, |address| address)
     }
 
-    /// The same, with each link leading to the address that is given for its end.
-    fn through(plan: Plan, slot: u8, mut via: impl FnMut(SocketAddr) -> SocketAddr) -> Self {
+    /// Renders `plan` and routes each link to the address that `via` returns for its destination.
+    fn with_routes(plan: Plan, slot: u8, mut via: impl FnMut(SocketAddr) -> SocketAddr) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let process = u8::try_from(std::process::id() % 250).unwrap() + 1;
         let ip = |index: usize| Ipv4Addr::new(127, 98, process, slot + u8::try_from(index).unwrap());
         let mut addresses = Addresses::default();
         for (index, node) in plan.network.nodes.iter().enumerate() {
-            let of = NodeAddresses {
+            let node_addresses = NodeAddresses {
                 ip: IpAddr::V4(ip(index)),
                 ports: BTreeMap::from([
                     (trialnet_chain::P2P.to_owned(), 26656),
@@ -90,7 +90,7 @@ impl Net {
                 ]),
                 volumes: BTreeMap::from([("home".to_owned(), folder.path().join(&node.name))]),
             };
-            addresses.nodes.insert(node.name.clone(), of);
+            addresses.nodes.insert(node.name.clone(), node_addresses);
         }
         for (from, to) in &plan.network.links {
             let link = LinkId {
@@ -120,13 +120,13 @@ impl Net {
             running: specs.iter().map(|_| None).collect(),
             client: Client::new().unwrap(),
             plan,
-            folder,
+            dir: folder,
             specs,
         }
     }
 
     fn home(&self, index: usize) -> PathBuf {
-        self.folder.path().join(&self.specs[index].name)
+        self.dir.path().join(&self.specs[index].name)
     }
 
     fn start(&mut self, index: usize) {
@@ -136,7 +136,7 @@ impl Net {
             .append(true)
             .open(self.home(index).join("log"))
             .unwrap();
-        let child = isolate(&mut Command::new(binary(&component.program)), self.folder.path())
+        let child = isolate(&mut Command::new(binary(&component.program)), self.dir.path())
             .args(&component.args)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -158,21 +158,21 @@ impl Net {
         self.client.node(self.addresses[index], dialect, Ms::secs(5))
     }
 
-    /// Waits until a node's status fits.
-    async fn until(&self, index: usize, what: &str, fits: impl Fn(&Status) -> bool) -> Status {
+    /// Waits until a node's status satisfies the predicate. Panics after [`TIMEOUT`].
+    async fn wait_for_status(&self, index: usize, description: &str, predicate: impl Fn(&Status) -> bool) -> Status {
         let rpc = self.rpc(index);
-        let limit = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let answer = rpc.status().await;
-            if let Ok(status) = &answer
-                && fits(status)
+            let response = rpc.status().await;
+            if let Ok(status) = &response
+                && predicate(status)
             {
                 return status.clone();
             }
-            if Instant::now() > limit {
+            if Instant::now() > deadline {
                 let log = std::fs::read_to_string(self.home(index).join("log")).unwrap_or_default();
                 let tail: Vec<&str> = log.lines().rev().take(30).collect();
-                panic!("never saw {what}: {answer:?}, log (latest first): {tail:#?}");
+                panic!("timed out waiting for {description}: {response:?}, log (latest first): {tail:#?}");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -199,7 +199,7 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
         start: Start::Auto,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet_model::SyncBy::Blocks,
+        sync: trialnet_model::SyncMode::Blocks,
     };
     let validators = (0..validators).map(|index| ("validator", Role::Validator, index, 10));
     let full = (0..full).map(|index| ("full", Role::Full, index, 0));
@@ -247,16 +247,16 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
     }
 }
 
-/// The binary of a program. Panics if it is a chain binary that is not on PATH.
+/// Returns the path of the binary. Panics if it is a chain binary that is not on PATH.
 fn binary(program: &Program) -> PathBuf {
     match program {
         Program::Chain { binary, .. } => require_binary(binary.as_deref().unwrap()),
-        Program::Found => unreachable!(),
+        Program::Attached => unreachable!(),
         Program::Trialnet => exe(),
     }
 }
 
-fn printed(program: &Path, command: &str, home: &Path) -> String {
+fn command_stdout(program: &Path, command: &str, home: &Path) -> String {
     let output = Command::new(program)
         .args([command, "--home"])
         .arg(home)
@@ -268,21 +268,21 @@ fn printed(program: &Path, command: &str, home: &Path) -> String {
 
 #[test]
 #[ignore = "needs chain binaries"]
-fn the_program_reads_the_keys_that_were_made() {
+fn cometbft_reads_the_generated_keys() {
     for version in VERSIONS {
         let net = Net::render(version, 2, Ms::secs(1), 1);
         let program = binary(&net.specs[0].components[0].program);
-        let id = printed(&program, "show-node-id", &net.home(0));
+        let id = command_stdout(&program, "show-node-id", &net.home(0));
         let config = std::fs::read_to_string(net.home(1).join("config/config.toml")).unwrap();
         assert!(
             config.contains(&format!("persistent_peers = \"{id}@127.98.")),
             "{id}: {config}"
         );
-        let key = printed(&program, "show-validator", &net.home(0));
+        let key = command_stdout(&program, "show-validator", &net.home(0));
         let key: serde_json::Value = serde_json::from_str(&key).unwrap();
         assert_eq!(
             key["value"],
-            validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), "validator-0")
+            validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), "validator-0")
                 .unwrap()
                 .public
                 .as_str()
@@ -292,17 +292,19 @@ fn the_program_reads_the_keys_that_were_made() {
 
 #[tokio::test]
 #[ignore = "needs chain binaries"]
-async fn one_validator_makes_blocks() {
+async fn a_single_validator_produces_blocks() {
     for (slot, version) in (10..).zip(VERSIONS) {
         let mut net = Net::render(version, 1, Ms(200), slot);
         net.start(0);
-        let status = net.until(0, "three blocks", |status| status.height >= 3).await;
+        let status = net
+            .wait_for_status(0, "three blocks", |status| status.height >= 3)
+            .await;
         let known = adapter(ChainKind::Cometbft).version(version).unwrap();
         assert_eq!(Some(status.version), known.reports);
         assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
         let rpc = net.rpc(0);
-        let key = validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), "validator-0").unwrap();
+        let key = validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), "validator-0").unwrap();
         assert_eq!(rpc.leader().await.unwrap().address, key.address);
         let set = rpc.validators(None).await.unwrap();
         assert_eq!(
@@ -317,7 +319,8 @@ async fn one_validator_makes_blocks() {
         assert_eq!(hash, trialnet_chain::tx_hash(&bytes));
         rpc.send_tx(&trialnet_chain::load_tx(7, "load", 0, 200)).await.unwrap();
         let at = net.rpc(0).status().await.unwrap().height;
-        net.until(0, "four more blocks", |status| status.height >= at + 4).await;
+        net.wait_for_status(0, "four more blocks", |status| status.height >= at + 4)
+            .await;
         let committed = rpc.tx(&hash).await.unwrap().expect("the change is in a block");
         assert_eq!(committed.code, 0);
         assert_eq!(rpc.validators(None).await.unwrap().validators[0].power, 25);
@@ -327,7 +330,7 @@ async fn one_validator_makes_blocks() {
     }
 }
 
-/// Relays connections while `open` says so; closes them, and new ones at once, while it does not.
+/// Relays connections while `open` is true. While it is false, closes existing and new connections.
 async fn relay(listener: TcpListener, target: SocketAddr, open: watch::Receiver<bool>) {
     while let Ok((mut near, _)) = listener.accept().await {
         let mut open = open.clone();
@@ -346,50 +349,54 @@ async fn relay(listener: TcpListener, target: SocketAddr, open: watch::Receiver<
 
 #[tokio::test]
 #[ignore = "needs chain binaries"]
-async fn validators_stay_on_their_links() {
+async fn validators_connect_only_through_their_links() {
     let (open, opened) = watch::channel(true);
-    let mut ends = Vec::new();
+    let mut relays = Vec::new();
     let plan = plan(ChainKind::Cometbft, "0.38.17", 2, 0, Ms(500));
-    let mut net = Net::through(plan, 80, |end| {
+    let mut net = Net::with_routes(plan, 80, |end| {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
-        ends.push((listener, end));
+        relays.push((listener, end));
         address
     });
-    for (listener, end) in ends {
+    for (listener, end) in relays {
         tokio::spawn(relay(TcpListener::from_std(listener).unwrap(), end, opened.clone()));
     }
     net.start(0);
     net.start(1);
-    net.until(0, "two blocks", |status| status.height >= 2).await;
+    net.wait_for_status(0, "two blocks", |status| status.height >= 2).await;
     open.send(false).unwrap();
     let nodes = [net.rpc(0), net.rpc(1)];
-    let limit = Instant::now() + LIMIT;
+    let deadline = Instant::now() + TIMEOUT;
     while nodes[0].peers().await.unwrap().count + nodes[1].peers().await.unwrap().count > 0 {
-        assert!(Instant::now() < limit, "the connection outlives its link");
+        assert!(
+            Instant::now() < deadline,
+            "the peers are still connected after their link was closed"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // A lost peer is dialled again every 5 to 8 seconds: whoever knew another way would have found it by then.
+    // CometBFT redials a lost peer every 5 to 8 seconds, so it would find any other route within this time.
     let end = Instant::now() + Duration::from_secs(10);
     while Instant::now() < end {
         assert_eq!(nodes[0].peers().await.unwrap().count, 0);
         assert_eq!(nodes[1].peers().await.unwrap().count, 0);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let at = net.until(0, "an answer", |_| true).await.height;
+    let at = net.wait_for_status(0, "a response", |_| true).await.height;
     open.send(true).unwrap();
-    net.until(0, "growth", |status| status.height >= at + 2).await;
+    net.wait_for_status(0, "progress", |status| status.height >= at + 2)
+        .await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn devnodes_under_observation() {
+async fn the_observer_records_devnode_headers_state_peers_and_power() {
     let mut plan = plan(ChainKind::Devnode, env!("CARGO_PKG_VERSION"), 4, 1, Ms(200));
     plan.network.nodes[1]
         .config
         .insert("misbehave".into(), "wrong-hash@4".into());
-    let mut net = Net::of(plan, 60);
+    let mut net = Net::new(plan, 60);
     let names: Vec<String> = net.specs.iter().map(|spec| spec.name.clone()).collect();
     let target = |(node, address): (&String, &SocketAddr)| Target {
         node: node.clone(),
@@ -398,7 +405,7 @@ async fn devnodes_under_observation() {
     };
     let key = |name: &String| {
         (
-            validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), name)
+            validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), name)
                 .unwrap()
                 .address,
             name.clone(),
@@ -418,21 +425,21 @@ async fn devnodes_under_observation() {
     for index in 0..names.len() {
         net.start(index);
     }
-    net.until(0, "two blocks", |status| status.height >= 2).await;
+    net.wait_for_status(0, "two blocks", |status| status.height >= 2).await;
     assert_eq!(net.rpc(0).status().await.unwrap().version, env!("CARGO_PKG_VERSION"));
     let bytes = net.power_tx("full-0", 3);
     net.rpc(0).send_tx(&bytes).await.unwrap();
     let mut hashes: BTreeMap<(NodeName, u64), String> = BTreeMap::new();
     let mut states: BTreeMap<u64, BTreeSet<NodeName>> = BTreeMap::new();
     let (mut peers, mut power) = (BTreeSet::new(), 0);
-    let whole = |hashes: &BTreeMap<(NodeName, u64), String>| {
+    let has_all_headers = |hashes: &BTreeMap<(NodeName, u64), String>| {
         names
             .iter()
             .all(|name| (1..=8).all(|height| hashes.contains_key(&(name.clone(), height))))
     };
-    let limit = tokio::time::Instant::now() + LIMIT;
-    while !whole(&hashes) || power != 3 || peers.len() < 5 || !states.values().any(|nodes| nodes.len() == 5) {
-        let record = tokio::time::timeout_at(limit, records.recv()).await;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    while !has_all_headers(&hashes) || power != 3 || peers.len() < 5 || !states.values().any(|nodes| nodes.len() == 5) {
+        let record = tokio::time::timeout_at(deadline, records.recv()).await;
         match record
             .expect("headers, a state, peers and the new power in time")
             .unwrap()
@@ -458,13 +465,13 @@ async fn devnodes_under_observation() {
         let liar = if height == 4 { vec!["validator-1"] } else { vec![] };
         assert_eq!(differ, liar, "at height {height}");
     }
-    // It may be gone before it has answered.
+    // The node may exit before it responds.
     net.rpc(2).misbehave("crash@1").await.ok();
     net.rpc(3).misbehave("no such thing").await.unwrap_err();
     net.rpc(1).behave().await.unwrap();
     let leader = net.rpc(0).leader().await.unwrap().address;
     assert!(names.iter().any(|name| {
-        validator_key(&net.plan, &trialnet_chain::ForeignKeys::new(), name)
+        validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), name)
             .unwrap()
             .address
             == leader
@@ -473,11 +480,12 @@ async fn devnodes_under_observation() {
     observer.await.unwrap();
 }
 
-/// By hand, for the constants of the adapter: `cargo test --test it -- --ignored --nocapture intervals`.
+/// Measures block intervals for the adapter's constants. Run manually: `cargo test --test it -- --ignored --nocapture
+/// intervals`.
 #[tokio::test]
 #[ignore = "measurement; needs chain binaries"]
-#[expect(clippy::print_stderr, reason = "that is what it is for")]
-async fn intervals() {
+#[expect(clippy::print_stderr, reason = "prints the measurements")]
+async fn measure_block_intervals() {
     for version in VERSIONS {
         for block_time in [200, 500, 1_000] {
             let mut net = Net::render(version, 4, Ms(block_time), 40);
@@ -485,26 +493,32 @@ async fn intervals() {
             for index in 0..4 {
                 net.start(index);
             }
-            net.until(0, "a block", |status| status.height >= 1).await;
+            net.wait_for_status(0, "a block", |status| status.height >= 1).await;
             let first = begin.elapsed();
-            let from = net.until(0, "blocks", |status| status.height >= 6).await.height;
+            let from = net
+                .wait_for_status(0, "blocks", |status| status.height >= 6)
+                .await
+                .height;
             let begin = Instant::now();
-            net.until(0, "ten blocks", |status| status.height >= from + 10).await;
+            net.wait_for_status(0, "ten blocks", |status| status.height >= from + 10)
+                .await;
             let interval = begin.elapsed() / 10;
             net.kill(1);
-            let from = net.until(0, "an answer", |_| true).await.height;
+            let from = net.wait_for_status(0, "a response", |_| true).await.height;
             let begin = Instant::now();
-            net.until(0, "eight blocks", |status| status.height >= from + 8).await;
+            net.wait_for_status(0, "eight blocks", |status| status.height >= from + 8)
+                .await;
             let with_one_dead = begin.elapsed() / 8;
             net.start(1);
             let begin = Instant::now();
-            net.until(1, "peers", |_| true).await;
+            net.wait_for_status(1, "peers", |_| true).await;
             while net.rpc(1).peers().await.unwrap().count < 3 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             let linked = begin.elapsed();
             eprintln!(
-                "{version} {block_time} ms: first {first:?}, {interval:?} a block, one dead {with_one_dead:?}, restarted with 3 peers after {linked:?}"
+                "{version} {block_time} ms: first block {first:?}, interval {interval:?}, with one node down \
+                 {with_one_dead:?}, restarted with 3 peers after {linked:?}"
             );
         }
     }

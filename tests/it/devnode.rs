@@ -1,9 +1,9 @@
-//! Real devnodes on real sockets, started, killed, cut off and lied to by.
+//! Runs devnode processes on real sockets under kills, partitions and misbehaviors.
 
 #![expect(
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "helpers of tests fail and speak as tests do"
+    reason = "test helpers may panic and print"
 )]
 
 mod effects;
@@ -24,24 +24,26 @@ use trialnet_devnode::{Config, Genesis, GenesisValidator, KeyFile, PeerConfig};
 
 use crate::support::{self, is_full_suite, rng};
 
-/// Long enough for a busy machine; a test that works is done far sooner.
-const LIMIT: Duration = Duration::from_secs(60);
+/// The timeout of each wait. It allows for a busy host; a passing test needs far less.
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a request that is not expected to get a response.
 const NO_RESPONSE: Duration = Duration::from_secs(2);
 
-/// Waits until the condition holds; fails with what it saw last.
-fn until<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + LIMIT;
+/// Polls `condition` until it returns `Ok`. Panics with the last error after [`TIMEOUT`].
+fn wait_until<T>(description: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
+    let end = Instant::now() + TIMEOUT;
     loop {
         match condition() {
             Ok(value) => return value,
-            Err(seen) if Instant::now() > end => panic!("{what}: not within {LIMIT:?}: {seen}"),
+            Err(error) if Instant::now() > end => {
+                panic!("timed out after {TIMEOUT:?} waiting for {description}: {error}")
+            }
             Err(_) => thread::sleep(Duration::from_millis(20)),
         }
     }
 }
 
-/// One node: its folder, and its process while it runs.
+/// A node's home directory, addresses and process (`None` while it is down).
 struct Node {
     name: String,
     home: PathBuf,
@@ -56,7 +58,7 @@ impl Node {
     }
 
     fn start_with(&mut self, misbehave: &[&str]) {
-        assert!(self.child.is_none(), "{} runs already", self.name);
+        assert!(self.child.is_none(), "{} is already running", self.name);
         let log = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
@@ -71,7 +73,7 @@ impl Node {
         self.child = Some(child.unwrap());
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the process to exit.
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().unwrap();
@@ -79,9 +81,9 @@ impl Node {
         }
     }
 
-    /// GET, as `(HTTP status, body)`.
+    /// Sends a GET request and returns the HTTP status and the body.
     fn get(&self, path: &str) -> Result<(u16, Value), String> {
-        http(
+        http_request(
             self.rpc,
             &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"),
         )
@@ -89,7 +91,7 @@ impl Node {
 
     fn is_unresponsive(&self) -> bool {
         let request = "GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-        !matches!(http_within(self.rpc, request, NO_RESPONSE), Ok((200, _)))
+        !matches!(http_request_with_timeout(self.rpc, request, NO_RESPONSE), Ok((200, _)))
     }
 
     fn result(&self, path: &str) -> Result<Value, String> {
@@ -105,8 +107,8 @@ impl Node {
         number(&status["sync_info"]["latest_block_height"])
     }
 
-    fn reach(&self, height: u64) {
-        until(&format!("{} at height {height}", self.name), || {
+    fn wait_for_height(&self, height: u64) {
+        wait_until(&format!("{} at height {height}", self.name), || {
             let now = self.height()?;
             if now >= height { Ok(()) } else { Err(format!("{now}")) }
         });
@@ -140,30 +142,30 @@ impl Drop for Node {
 }
 
 fn number(value: &Value) -> Result<u64, String> {
-    let text = value.as_str().ok_or(format!("{value} is no string"))?;
-    text.parse().map_err(|_| format!("{text} is no number"))
+    let text = value.as_str().ok_or(format!("{value} is not a string"))?;
+    text.parse().map_err(|_| format!("{text} is not a number"))
 }
 
-fn http(to: SocketAddr, request: &str) -> Result<(u16, Value), String> {
-    http_within(to, request, LIMIT)
+fn http_request(to: SocketAddr, request: &str) -> Result<(u16, Value), String> {
+    http_request_with_timeout(to, request, TIMEOUT)
 }
 
-fn http_within(to: SocketAddr, request: &str, timeout: Duration) -> Result<(u16, Value), String> {
+fn http_request_with_timeout(to: SocketAddr, request: &str, timeout: Duration) -> Result<(u16, Value), String> {
     let mut stream = TcpStream::connect_timeout(&to, timeout).map_err(|e| e.to_string())?;
     stream.set_read_timeout(Some(timeout)).unwrap();
     stream.write_all(request.as_bytes()).map_err(|e| e.to_string())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).map_err(|e| e.to_string())?;
-    let answer = String::from_utf8_lossy(&answer);
-    let status = answer.split(' ').nth(1).and_then(|s| s.parse().ok());
-    let (_, body) = answer.split_once("\r\n\r\n").ok_or("no body")?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).map_err(|e| e.to_string())?;
+    let response = String::from_utf8_lossy(&response);
+    let status = response.split(' ').nth(1).and_then(|s| s.parse().ok());
+    let (_, body) = response.split_once("\r\n\r\n").ok_or("no body")?;
     Ok((
         status.ok_or("no status")?,
         serde_json::from_str(body).unwrap_or(Value::Null),
     ))
 }
 
-/// Text for a URI.
+/// Percent-encodes every byte of `text`.
 fn encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
@@ -175,7 +177,7 @@ struct Net {
     dir: tempfile::TempDir,
 }
 
-/// How nodes are linked: `(who dials, whom)`.
+/// Links as `(dialer, listener)` node indices.
 type Links = Vec<(usize, usize)>;
 
 fn mesh(count: usize) -> Links {
@@ -187,19 +189,19 @@ fn line(count: usize) -> Links {
 }
 
 impl Net {
-    /// `powers` says who is a validator; a full node has power 0.
+    /// Creates one node per entry of `powers`. A node with power 0 is a full node.
     fn new(powers: &[u64], links: &Links) -> Self {
-        Self::with(powers, links, |_, _, address| address, |_, _| {})
+        Self::with_options(powers, links, |_, _, address| address, |_, _| {})
     }
 
-    fn with(
+    fn with_options(
         powers: &[u64],
         links: &Links,
-        mut through: impl FnMut(usize, usize, SocketAddr) -> SocketAddr,
-        change: impl Fn(usize, &mut Config),
+        mut route: impl FnMut(usize, usize, SocketAddr) -> SocketAddr,
+        configure: impl Fn(usize, &mut Config),
     ) -> Self {
         static COUNTER: AtomicU16 = AtomicU16::new(0);
-        // An address block and ports of this process's own, so that tests never meet.
+        // Derives the address block and ports from the PID, so that concurrent tests do not collide.
         let pid = std::process::id();
         let block = pid % 250 + 1;
         let group = u16::try_from(pid / 250 % 150).unwrap();
@@ -235,10 +237,10 @@ impl Net {
                 config.peers.push(PeerConfig {
                     name: nodes[*to].name.clone(),
                     public_key: keys[*to].public_key().unwrap(),
-                    address: through(index, *to, nodes[*to].p2p).to_string(),
+                    address: route(index, *to, nodes[*to].p2p).to_string(),
                 });
             }
-            change(index, &mut config);
+            configure(index, &mut config);
             std::fs::create_dir(&node.home).unwrap();
             write_json(&node.home.join("config.json"), &config);
             write_json(&node.home.join("key.json"), &keys[index]);
@@ -253,37 +255,37 @@ impl Net {
         }
     }
 
-    /// Every node that runs reaches the height.
-    fn reach(&self, height: u64) {
+    /// Waits until every running node reaches `height`.
+    fn wait_for_height(&self, height: u64) {
         for node in self.nodes.iter().filter(|n| n.child.is_some()) {
-            node.reach(height);
+            node.wait_for_height(height);
         }
     }
 
-    /// The highest height of the nodes that run.
-    fn top(&self) -> u64 {
+    /// Returns the maximum height of the running nodes.
+    fn max_height(&self) -> u64 {
         let running = self.nodes.iter().filter(|n| n.child.is_some());
         running.filter_map(|n| n.height().ok()).max().unwrap_or(0)
     }
 
-    /// So many blocks more on every node that runs.
-    fn grow(&self, blocks: u64) {
-        self.reach(self.top() + blocks);
+    /// Waits until every running node is `blocks` above the current maximum height.
+    fn wait_for_blocks(&self, blocks: u64) {
+        self.wait_for_height(self.max_height() + blocks);
     }
 
-    /// No block more than one beyond now, watched for so long.
-    fn halts(&self, duration: Duration) {
-        let top = self.top();
+    /// Checks that at most one more block is committed during `duration`.
+    fn assert_halted(&self, duration: Duration) {
+        let top = self.max_height();
         let end = Instant::now() + duration;
         while Instant::now() < end {
-            let now = self.top();
-            assert!(now <= top + 1, "grew from {top} to {now} without a quorum");
+            let now = self.max_height();
+            assert!(now <= top + 1, "height rose from {top} to {now} without a quorum");
             thread::sleep(Duration::from_millis(100));
         }
     }
 
-    /// All nodes that run have one hash at each of the last heights.
-    fn agree(&self) {
+    /// Checks that all running nodes agree on the latest block hashes and on the app hash.
+    fn assert_agreement(&self) {
         let running: Vec<&Node> = self.nodes.iter().filter(|n| n.child.is_some()).collect();
         let common = running.iter().map(|n| n.height().unwrap()).min().unwrap();
         for height in common.saturating_sub(10).max(1)..=common {
@@ -305,13 +307,13 @@ fn write_json(path: &Path, value: &impl serde::Serialize) {
 
 #[test]
 #[ignore = "starts node processes"]
-fn four_validators_grow_and_agree() {
+fn four_validators_make_progress_and_agree() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(6);
-    net.agree();
+    net.wait_for_height(6);
+    net.assert_agreement();
     let node = &net.nodes[2];
-    until("all peers", || {
+    wait_until("all peers", || {
         let info = node.result("/net_info")?;
         let count = number(&info["n_peers"])?;
         if count == 3 {
@@ -366,29 +368,29 @@ fn four_validators_grow_and_agree() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn one_dead_goes_on_two_dead_stall_and_return() {
+fn the_chain_survives_one_kill_halts_at_two_and_recovers() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(3);
+    net.wait_for_height(3);
     net.nodes[3].kill();
-    net.grow(5);
+    net.wait_for_blocks(5);
     net.nodes[2].kill();
-    net.halts(Duration::from_secs(2));
+    net.assert_halted(Duration::from_secs(2));
     net.nodes[2].start();
-    net.grow(5);
+    net.wait_for_blocks(5);
     net.nodes[3].start();
-    net.grow(5);
-    net.agree();
+    net.wait_for_blocks(5);
+    net.assert_agreement();
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn killed_again_and_again_a_validator_never_votes_twice() {
+fn a_repeatedly_killed_validator_never_double_votes() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(2);
+    net.wait_for_height(2);
     for turn in 0..12_u64 {
-        // Kills fall on all phases of a height.
+        // Varies the delay so that kills hit every consensus phase.
         thread::sleep(Duration::from_millis(37 * turn % 230));
         for victim in 0..2 {
             net.nodes[victim].kill();
@@ -396,10 +398,10 @@ fn killed_again_and_again_a_validator_never_votes_twice() {
         for victim in 0..2 {
             net.nodes[victim].start();
         }
-        until("its RPC", || net.nodes[0].height());
+        wait_until("its RPC", || net.nodes[0].height());
     }
-    net.grow(12);
-    net.agree();
+    net.wait_for_blocks(12);
+    net.assert_agreement();
     let mut votes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut own = 0;
     for node in &net.nodes {
@@ -425,13 +427,13 @@ fn killed_again_and_again_a_validator_never_votes_twice() {
     assert!(!net.nodes.iter().any(|n| n.log().contains("voted twice")));
 }
 
-/// As after a pod was deleted by force: its successor starts on the same volume while it still runs.
+/// Simulates a force-deleted pod: its replacement starts on the same volume while the old process still runs.
 #[test]
 #[ignore = "starts node processes"]
-fn a_second_node_on_the_same_data_waits_for_the_end_of_the_first() {
+fn a_second_node_on_the_same_data_waits_for_the_first_to_exit() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(2);
+    net.wait_for_height(2);
     let first = net.nodes[0].home.clone();
     let home = net.dir.path().join("successor");
     std::fs::create_dir(&home).unwrap();
@@ -453,50 +455,50 @@ fn a_second_node_on_the_same_data_waits_for_the_end_of_the_first() {
     write_json(&home.join("config.json"), &config);
 
     successor.start();
-    until("it sees that it is not alone", || {
+    wait_until("the successor to detect the locked data", || {
         let log = successor.log();
-        if log.contains("another node uses these data") {
+        if log.contains("the data directory is locked by another node") {
             Ok(())
         } else {
             Err(log)
         }
     });
-    net.grow(3);
-    assert!(successor.is_unresponsive(), "two nodes with one key");
+    net.wait_for_blocks(3);
+    assert!(successor.is_unresponsive(), "two nodes are running with the same key");
     net.nodes[0].kill();
     net.nodes.push(successor);
-    net.grow(3);
-    net.agree();
+    net.wait_for_blocks(3);
+    net.assert_agreement();
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_late_full_node_catches_up_also_after_a_torn_write() {
+fn a_full_node_catches_up_after_a_late_start_torn_write_or_wipe() {
     let mut links = mesh(4);
     links.push((4, 1));
     let mut net = Net::new(&[10, 10, 10, 10, 0], &links);
     for index in 0..4 {
         net.nodes[index].start();
     }
-    net.reach(12);
+    net.wait_for_height(12);
     net.nodes[4].start();
-    net.grow(2);
-    net.agree();
+    net.wait_for_blocks(2);
+    net.assert_agreement();
     net.nodes[4].kill();
     let blocks = net.nodes[4].home.join("data/blocks.jsonl");
     let text = std::fs::read(&blocks).unwrap();
     std::fs::write(&blocks, &text[..text.len() - 20]).unwrap();
     net.nodes[4].start();
-    net.grow(2);
-    net.agree();
+    net.wait_for_blocks(2);
+    net.assert_agreement();
     let status = net.nodes[4].result("/status").unwrap();
     assert_eq!(status["validator_info"]["voting_power"], "0");
-    // A whole disk lost is only a longer way.
+    // The node also recovers from losing all its data.
     net.nodes[4].kill();
     std::fs::remove_dir_all(net.nodes[4].home.join("data")).unwrap();
     net.nodes[4].start();
-    net.grow(2);
-    net.agree();
+    net.wait_for_blocks(2);
+    net.assert_agreement();
 }
 
 #[test]
@@ -506,19 +508,19 @@ fn transactions_are_committed_and_change_validators() {
     links.push((4, 0));
     let mut net = Net::new(&[10, 10, 10, 10, 0], &links);
     net.start();
-    net.reach(2);
+    net.wait_for_height(2);
     let send = |node: &Node, tx: &str| -> Value {
         node.result(&format!("/broadcast_tx_sync?tx={}", encode(&format!("\"{tx}\""))))
             .unwrap()
     };
-    let find = |node: &Node, answer: &Value| -> Value {
-        let hash = answer["hash"].as_str().unwrap().to_owned();
-        until("the transaction", || node.result(&format!("/tx?hash=0x{hash}")))
+    let find = |node: &Node, response: &Value| -> Value {
+        let hash = response["hash"].as_str().unwrap().to_owned();
+        wait_until("the transaction", || node.result(&format!("/tx?hash=0x{hash}")))
     };
-    // Given to a full node, seen on another.
-    let answer = send(&net.nodes[4], "colour=blue");
-    assert_eq!(answer["code"], 0);
-    let found = find(&net.nodes[2], &answer);
+    // Submits to a full node and queries another node.
+    let response = send(&net.nodes[4], "colour=blue");
+    assert_eq!(response["code"], 0);
+    let found = find(&net.nodes[2], &response);
     assert_eq!(found["tx_result"]["code"], 0);
     let again = encode("\"colour=blue\"");
     let (_, error) = net.nodes[2].get(&format!("/broadcast_tx_sync?tx={again}")).unwrap();
@@ -529,24 +531,24 @@ fn transactions_are_committed_and_change_validators() {
         "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
     );
-    let (status, answer) = http(net.nodes[1].rpc, &post).unwrap();
-    assert_eq!((status, &answer["id"]), (200, &Value::from(7)));
-    find(&net.nodes[3], &answer["result"]);
+    let (status, response) = http_request(net.nodes[1].rpc, &post).unwrap();
+    assert_eq!((status, &response["id"]), (200, &Value::from(7)));
+    find(&net.nodes[3], &response["result"]);
 
     let key = net.keys[4].public_key().unwrap().base64();
     let unknown = send(&net.nodes[0], &format!("val=ed25519!{key}!0"));
     assert_eq!(unknown["code"], 5, "{unknown}");
-    let answer = send(&net.nodes[0], &format!("val=ed25519!{key}!7"));
-    let height = number(&find(&net.nodes[0], &answer)["height"]).unwrap();
-    net.reach(height + 3);
+    let response = send(&net.nodes[0], &format!("val=ed25519!{key}!7"));
+    let height = number(&find(&net.nodes[0], &response)["height"]).unwrap();
+    net.wait_for_height(height + 3);
     for (at, count) in [(height, "4"), (height + 1, "4"), (height + 2, "5")] {
         let set = net.nodes[1].result(&format!("/validators?height={at}")).unwrap();
         assert_eq!(set["total"], count, "at {at}, change in block {height}");
     }
     let status = net.nodes[4].result("/status").unwrap();
     assert_eq!(status["validator_info"]["voting_power"], "7");
-    // It signs, as any other.
-    until("a vote of the new validator", || {
+    // The new validator votes.
+    wait_until("a vote of the new validator", || {
         let wal = std::fs::read_to_string(net.nodes[4].home.join("data/wal.jsonl"));
         let me = status["validator_info"]["address"].as_str().unwrap();
         let voter = format!("\"voter\":\"{me}\"");
@@ -556,35 +558,35 @@ fn transactions_are_committed_and_change_validators() {
             Err("none".into())
         }
     });
-    net.grow(6);
-    net.agree();
+    net.wait_for_blocks(6);
+    net.assert_agreement();
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn full_nodes_in_a_line_pass_everything_on() {
+fn full_nodes_relay_consensus_messages_and_transactions() {
     // v - f - v - f - v - f - v: no two validators are linked.
     let mut net = Net::new(&[10, 0, 10, 0, 10, 0, 10], &line(7));
     net.start();
-    net.reach(5);
-    let answer = net.nodes[0].result("/broadcast_tx_sync?tx=0x613d62").unwrap();
-    let hash = answer["hash"].as_str().unwrap().to_owned();
-    until("the transaction", || net.nodes[6].result(&format!("/tx?hash=0x{hash}")));
-    net.agree();
-    // A relay that dies cuts the line in two without a quorum; back again, all goes on.
+    net.wait_for_height(5);
+    let response = net.nodes[0].result("/broadcast_tx_sync?tx=0x613d62").unwrap();
+    let hash = response["hash"].as_str().unwrap().to_owned();
+    wait_until("the transaction", || net.nodes[6].result(&format!("/tx?hash=0x{hash}")));
+    net.assert_agreement();
+    // Killing a relay splits the line into two halves without a quorum. Restarting it restores progress.
     net.nodes[3].kill();
-    net.halts(Duration::from_secs(2));
+    net.assert_halted(Duration::from_secs(2));
     net.nodes[3].start();
-    net.grow(4);
-    net.agree();
+    net.wait_for_blocks(4);
+    net.assert_agreement();
 }
 
-/// Passes bytes on, or holds them.
-fn proxy(target: SocketAddr, held: &Arc<AtomicBool>) -> SocketAddr {
-    fn pump(mut from: TcpStream, mut to: TcpStream, held: &AtomicBool) {
+/// Starts a TCP proxy to `target` that stops forwarding while the flag is set, and returns its address.
+fn proxy(target: SocketAddr, blocked: &Arc<AtomicBool>) -> SocketAddr {
+    fn pump(mut from: TcpStream, mut to: TcpStream, blocked: &AtomicBool) {
         let mut buffer = [0; 4096];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
-            while held.load(Ordering::Relaxed) {
+            while blocked.load(Ordering::Relaxed) {
                 thread::sleep(Duration::from_millis(10));
             }
             if to.write_all(&buffer[..count]).is_err() {
@@ -596,16 +598,16 @@ fn proxy(target: SocketAddr, held: &Arc<AtomicBool>) -> SocketAddr {
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let held = Arc::clone(held);
+    let blocked = Arc::clone(blocked);
     thread::spawn(move || {
         while let Ok((near, _)) = listener.accept() {
-            let held = Arc::clone(&held);
+            let blocked = Arc::clone(&blocked);
             thread::spawn(move || {
                 let Ok(far) = TcpStream::connect(target) else { return };
                 let (near2, far2) = (near.try_clone().unwrap(), far.try_clone().unwrap());
-                let held2 = Arc::clone(&held);
-                thread::spawn(move || pump(near2, far2, &held2));
-                pump(far, near, &held);
+                let blocked2 = Arc::clone(&blocked);
+                thread::spawn(move || pump(near2, far2, &blocked2));
+                pump(far, near, &blocked);
             });
         }
     });
@@ -614,15 +616,15 @@ fn proxy(target: SocketAddr, held: &Arc<AtomicBool>) -> SocketAddr {
 
 #[test]
 #[ignore = "starts node processes"]
-fn held_links_halt_both_halves_and_recover_soon_after() {
+fn an_even_partition_halts_the_chain_until_it_is_healed() {
     for pause in [2, 8] {
-        let held = Arc::new(AtomicBool::new(false));
-        let mut net = Net::with(
+        let blocked = Arc::new(AtomicBool::new(false));
+        let mut net = Net::with_options(
             &[10; 4],
             &mesh(4),
             |from, to, address| {
                 if from < 2 && to >= 2 {
-                    proxy(address, &held)
+                    proxy(address, &blocked)
                 } else {
                     address
                 }
@@ -630,35 +632,35 @@ fn held_links_halt_both_halves_and_recover_soon_after() {
             |_, _| {},
         );
         net.start();
-        net.reach(3);
-        held.store(true, Ordering::Relaxed);
-        net.halts(Duration::from_secs(pause));
-        held.store(false, Ordering::Relaxed);
+        net.wait_for_height(3);
+        blocked.store(true, Ordering::Relaxed);
+        net.assert_halted(Duration::from_secs(pause));
+        blocked.store(false, Ordering::Relaxed);
         let released = Instant::now();
-        net.grow(3);
+        net.wait_for_blocks(3);
         println!(
-            "held for {pause} s: three blocks more {:?} after the release",
+            "partitioned for {pause} s: three more blocks {:?} after the heal",
             released.elapsed()
         );
-        net.agree();
+        net.assert_agreement();
     }
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn both_dialing_keeps_one_link() {
+fn nodes_that_dial_each_other_keep_one_connection() {
     let mut links = mesh(3);
     links.extend(mesh(3).into_iter().map(|(a, b)| (b, a)));
     let mut net = Net::new(&[10; 3], &links);
     net.start();
-    net.reach(3);
+    net.wait_for_height(3);
     for _ in 0..3 {
         net.nodes[1].kill();
         net.nodes[1].start();
-        net.grow(2);
+        net.wait_for_blocks(2);
     }
     for node in &net.nodes {
-        until("two peers", || {
+        wait_until("two peers", || {
             let info = node.result("/net_info")?;
             if info["n_peers"] == "2" {
                 Ok(())
@@ -671,7 +673,7 @@ fn both_dialing_keeps_one_link() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn another_genesis_is_no_peer() {
+fn a_peer_with_a_different_genesis_is_rejected() {
     let mut links = mesh(4);
     links.push((4, 0));
     let mut net = Net::new(&[10, 10, 10, 10, 0], &links);
@@ -680,11 +682,11 @@ fn another_genesis_is_no_peer() {
     std::fs::write(&path, text.replace("\"power\": 10", "\"power\": 11")).unwrap();
     net.start();
     for node in &net.nodes[..4] {
-        node.reach(3);
+        node.wait_for_height(3);
     }
-    until("the refusal", || {
+    wait_until("the refusal", || {
         let log = net.nodes[0].log();
-        if log.contains("refused a caller") {
+        if log.contains("rejected an inbound connection") {
             Ok(())
         } else {
             Err(log)
@@ -695,10 +697,10 @@ fn another_genesis_is_no_peer() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn garbage_does_no_harm() {
+fn malformed_input_does_not_crash_a_node() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(2);
+    net.wait_for_height(2);
     let garbage: [&[u8]; 4] = [
         b"GET / HTTP/1.1\r\n\r\n",
         &[0xff; 64],
@@ -713,25 +715,25 @@ fn garbage_does_no_harm() {
     }
     let huge = "x".repeat(3_000_000);
     let post = format!("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n{huge}");
-    let _refused = http_within(net.nodes[0].rpc, &post, NO_RESPONSE);
+    let _refused = http_request_with_timeout(net.nodes[0].rpc, &post, NO_RESPONSE);
     for body in ["", "[]", "{\"method\":3}"] {
         let length = body.len();
         let request =
             format!("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
-        assert_eq!(http(net.nodes[0].rpc, &request).unwrap().0, 500);
+        assert_eq!(http_request(net.nodes[0].rpc, &request).unwrap().0, 500);
     }
-    net.grow(3);
+    net.wait_for_blocks(3);
     assert!(!net.nodes[0].log().contains("panicked"));
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn sigterm_ends_a_node_at_once_and_well() {
+fn a_node_exits_promptly_and_cleanly_on_sigterm() {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
     let mut net = Net::new(&[10], &Vec::new());
     net.start();
-    net.reach(2);
+    net.wait_for_height(2);
     let mut child = net.nodes[0].child.take().unwrap();
     let before = Instant::now();
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGTERM).unwrap();
@@ -749,17 +751,17 @@ fn misbehave(node: &Node, spec: &str) {
 
 #[test]
 #[ignore = "starts node processes"]
-fn lies_of_the_rpc_are_seen() {
+fn rpc_misbehaviors_return_false_hashes_and_heights() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     for (index, spec) in ["wrong-hash@4", "go-back=3@8", "app-hash@5"].iter().enumerate() {
         net.nodes[index].start_with(&[spec]);
     }
     net.nodes[3].start();
-    net.nodes[3].reach(10);
+    net.nodes[3].wait_for_height(10);
     let [liar, back, state, honest] = &net.nodes[..] else {
         panic!()
     };
-    liar.reach(6);
+    liar.wait_for_height(6);
     for height in 3..=5 {
         let same = liar.hash(height).unwrap() == honest.hash(height).unwrap();
         assert_eq!(same, height != 4, "height {height}");
@@ -769,10 +771,10 @@ fn lies_of_the_rpc_are_seen() {
     assert_eq!(
         hash,
         &Value::from(liar.hash(4).unwrap()),
-        "the lie is the same everywhere"
+        "`/commit` and `/blockchain` must report the same false hash"
     );
 
-    // Three behind for good: the true height grows on.
+    // The reported height stays three below the true height, which keeps rising.
     let committed = |node: &Node| {
         let log = node.log();
         let (_, last) = log.rsplit_once("committed height=").unwrap();
@@ -780,13 +782,13 @@ fn lies_of_the_rpc_are_seen() {
     };
     let before = committed(back);
     let shown = back.height().unwrap();
-    honest.reach(shown + 3);
-    // It may itself be one block ahead of the other.
+    honest.wait_for_height(shown + 3);
+    // This node may be one block ahead of the honest one.
     let after = honest.height().unwrap() + 1;
     assert!((before..=after).contains(&(shown + 3)), "{before} {shown} {after}");
     assert!(back.hash(shown + 3).is_err() || back.height().unwrap() >= shown + 3);
 
-    state.reach(7);
+    state.wait_for_height(7);
     let app_hash = |node: &Node, height: u64| {
         node.result(&format!("/block_results?height={height}")).unwrap()["app_hash"].to_string()
     };
@@ -796,77 +798,77 @@ fn lies_of_the_rpc_are_seen() {
     assert_ne!(
         info(state),
         info(honest),
-        "no transaction: the true state does not change"
+        "the true state is constant without transactions, so the false app hash must differ"
     );
 
-    // Back to the truth.
+    // Clears the misbehaviors.
     for node in &net.nodes[..3] {
         node.result("/behave").unwrap();
     }
-    net.grow(1);
-    net.agree();
+    net.wait_for_blocks(1);
+    net.assert_agreement();
     let (status, error) = honest.get("/misbehave?spec=%22nonsense%22").unwrap();
     assert_eq!(status, 500);
     assert!(
         error["error"]["data"]
             .as_str()
             .unwrap()
-            .contains("there are stall-as-proposer")
+            .contains("valid misbehaviors: stall-as-proposer")
     );
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_node_can_be_seen_to_hang_lag_freeze_and_behave_again() {
+fn hang_lag_and_freeze_are_observable_and_reversible() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(3);
+    net.wait_for_height(3);
     let node = &net.nodes[1];
     misbehave(node, "hang");
-    assert!(node.is_unresponsive(), "it must not answer");
+    assert!(node.is_unresponsive(), "a hung node must not respond");
     node.result("/behave").unwrap();
-    net.grow(2);
+    net.wait_for_blocks(2);
     for kind in ["lag", "freeze"] {
         misbehave(node, kind);
         let stuck = node.height().unwrap();
-        net.nodes[0].reach(stuck + 8);
+        net.nodes[0].wait_for_height(stuck + 8);
         let status = node.result("/status").unwrap();
         let height = number(&status["sync_info"]["latest_block_height"]).unwrap();
-        assert!(height <= stuck + 1, "{kind}: grew from {stuck} to {height}");
+        assert!(height <= stuck + 1, "{kind}: height rose from {stuck} to {height}");
         if kind == "lag" {
             assert_eq!(status["sync_info"]["catching_up"], false);
         }
         node.result("/behave").unwrap();
-        net.grow(3);
+        net.wait_for_blocks(3);
     }
-    net.agree();
+    net.assert_agreement();
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn silence_and_stalling_cost_rounds_and_no_safety() {
+fn silent_and_stalling_validators_cost_rounds_but_not_safety() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.start();
-    net.reach(2);
+    net.wait_for_height(2);
     misbehave(&net.nodes[0], "stall-as-proposer");
-    net.grow(6);
+    net.wait_for_blocks(6);
     assert!(net.nodes[1].log().contains("new round"), "a round must have failed");
     let stalls = net.nodes[0].result("/validators").unwrap();
     assert_eq!(stalls["total"], "4");
     net.nodes[0].result("/behave").unwrap();
-    // With one silent and one dead there is no quorum, not even in the silent one's own view.
+    // With one validator silent and one down there is no quorum, even from the silent validator's view.
     misbehave(&net.nodes[0], "silent");
-    net.grow(4);
+    net.wait_for_blocks(4);
     net.nodes[3].kill();
-    net.halts(Duration::from_secs(2));
+    net.assert_halted(Duration::from_secs(2));
     net.nodes[0].result("/behave").unwrap();
-    net.grow(4);
-    net.agree();
+    net.wait_for_blocks(4);
+    net.assert_agreement();
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn crash_and_slow_start_do_what_they_say() {
+fn crash_exits_at_its_height_and_slow_start_delays_startup() {
     let mut net = Net::new(&[10; 4], &mesh(4));
     net.nodes[0].start_with(&["crash@4"]);
     net.nodes[1].start_with(&["slow-start=2s"]);
@@ -876,17 +878,17 @@ fn crash_and_slow_start_do_what_they_say() {
     let mut child = net.nodes[0].child.take().unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(13));
     assert!(net.nodes[0].log().contains("committed height=4"));
-    net.nodes[1].reach(1);
+    net.nodes[1].wait_for_height(1);
     assert!(started.elapsed() >= Duration::from_secs(2), "{:?}", started.elapsed());
-    // What it committed is there again, and it goes on from there.
+    // After a restart the node continues from its committed blocks.
     net.nodes[0].start();
-    net.grow(3);
-    net.agree();
+    net.wait_for_blocks(3);
+    net.assert_agreement();
 }
 
 #[test]
-fn a_bad_home_ends_with_a_reason() {
-    let mut net = Net::with(
+fn a_node_with_a_mismatched_chain_id_exits_with_an_error() {
+    let mut net = Net::with_options(
         &[10],
         &Vec::new(),
         |_, _, a| a,
@@ -904,9 +906,9 @@ fn a_bad_home_ends_with_a_reason() {
     );
 }
 
-/// Processor ticks (hundredths of a second) and resident memory in kB of a process.
+/// Returns the CPU time of a process in ticks (hundredths of a second) and its resident memory in kB.
 #[cfg(target_os = "linux")]
-fn usage(pid: u32) -> (u64, u64) {
+fn resource_usage(pid: u32) -> (u64, u64) {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     let ticks = |index: usize| fields[index].parse::<u64>().unwrap();
@@ -916,16 +918,16 @@ fn usage(pid: u32) -> (u64, u64) {
     (ticks(11) + ticks(12), memory)
 }
 
-/// Prints what networks of different sizes cost.
+/// Prints the startup time, block rate, CPU and memory usage of networks of different sizes.
 #[test]
 #[ignore = "measurement"]
 #[cfg(target_os = "linux")]
-fn resources() {
+fn measure_resource_usage() {
     println!("nodes validators  h1 all   h3 all   blocks/s   CPU/node   memory/node");
     for (count, validators) in [(4, 4), (20, 20), (20, 4), (100, 10)] {
         let mut links = mesh(validators);
         for full in validators..count {
-            // Two validators and two full nodes before it.
+            // Links each full node to two validators and two earlier nodes.
             links.push((full, full % validators));
             links.push((full, (full * 7 + 3) % validators));
             links.push((full, full - 1));
@@ -936,21 +938,21 @@ fn resources() {
         let powers: Vec<u64> = (0..count).map(|index| u64::from(index < validators) * 10).collect();
         let block_time = Duration::from_millis(200);
         let change = |_: usize, config: &mut Config| config.block_time = block_time;
-        let mut net = Net::with(&powers, &links, |_, _, address| address, change);
+        let mut net = Net::with_options(&powers, &links, |_, _, address| address, change);
         let started = Instant::now();
         net.start();
-        net.reach(1);
+        net.wait_for_height(1);
         let first = started.elapsed();
-        net.reach(3);
+        net.wait_for_height(3);
         let third = started.elapsed();
-        net.grow(2);
+        net.wait_for_blocks(2);
         let pids: Vec<u32> = net.nodes.iter().map(|n| n.child.as_ref().unwrap().id()).collect();
-        let ticks = || pids.iter().map(|pid| usage(*pid).0).sum::<u64>();
+        let ticks = || pids.iter().map(|pid| resource_usage(*pid).0).sum::<u64>();
         let (before, height, since) = (ticks(), net.nodes[0].height().unwrap(), Instant::now());
         thread::sleep(Duration::from_secs(10));
         let (after, seconds) = (ticks(), since.elapsed().as_secs_f64());
         let blocks = net.nodes[0].height().unwrap() - height;
-        let memory = pids.iter().map(|pid| usage(*pid).1).max().unwrap_or(0);
+        let memory = pids.iter().map(|pid| resource_usage(*pid).1).max().unwrap_or(0);
         #[expect(clippy::cast_precision_loss, reason = "small numbers")]
         let (rate, cpu) = (
             blocks as f64 / seconds,
@@ -958,6 +960,6 @@ fn resources() {
         );
         let (first, third) = (first.as_secs_f64(), third.as_secs_f64());
         println!("{count:5} {validators:10} {first:6.2} s {third:6.2} s {rate:10.2} {cpu:8.2} % {memory:9} kB");
-        net.agree();
+        net.assert_agreement();
     }
 }

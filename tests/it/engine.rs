@@ -1,14 +1,15 @@
-//! Engine, judge and teardown on the in-memory double: each ending of a run, and each way in which an injector can lie.
+//! Tests of the engine, judge and teardown on the in-memory backend: every run outcome, and every way in which a fault
+//! injector can malfunction.
 //!
 //! Every test runs in tokio's virtual time (`start_paused`), so its result does not depend on the load of the host.
 
-mod beside;
-mod by_hand;
 mod corrupt;
-mod dropped;
-mod locked;
-mod looks;
+mod manual_heal;
 mod membership;
+mod observer;
+mod on_restart;
+mod read_only;
+mod recheck;
 mod repeat;
 mod reverts;
 mod routes;
@@ -22,11 +23,11 @@ use std::time::Duration;
 
 use trialnet_engine::backend::Deployer as _;
 use trialnet_engine::{Cancel, Finished, Keep, Setup};
-use trialnet_model::quorum::Engine;
-use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Stamped};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{StepEnd, Verdict};
 use trialnet_model::*;
-use trialnet_testkit::{Flaw, Memory, Tamper, Wrong};
+use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
 
 fn node(index: usize, start: Start) -> Node {
     Node {
@@ -39,7 +40,7 @@ fn node(index: usize, start: Start) -> Node {
         start,
         resources: trialnet_model::Resources::default(),
         signs_as: None,
-        sync: trialnet_model::SyncBy::Blocks,
+        sync: trialnet_model::SyncMode::Blocks,
     }
 }
 
@@ -63,7 +64,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: Engine::Bft,
+            engine: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "0.1.0".to_owned(),
@@ -99,7 +100,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
     }
 }
 
-fn expect(what: What, window: Window) -> Action {
+fn expect(what: Condition, window: Window) -> Action {
     Action::Expect(Expect {
         what,
         nodes: None,
@@ -108,10 +109,10 @@ fn expect(what: What, window: Window) -> Action {
 }
 
 fn progress(blocks: u64) -> Action {
-    expect(What::Progress { blocks }, Window::Within(Ms::secs(10)))
+    expect(Condition::Progress { blocks }, Window::Within(Ms::secs(10)))
 }
 
-fn fault(id: &str, kind: FaultKind, nodes: &[&str], lasts: Lasts) -> Action {
+fn fault(id: &str, kind: FaultKind, nodes: &[&str], lasts: FaultDuration) -> Action {
     let targets = Targets::Nodes(nodes.iter().map(|&node| node.to_owned()).collect());
     Action::Fault(Fault {
         id: id.to_owned(),
@@ -134,27 +135,27 @@ fn two_against_two(id: &str) -> Action {
         id,
         kind,
         &["validator-0", "validator-1", "validator-2", "validator-3"],
-        Lasts::UntilHealed,
+        FaultDuration::UntilHealed,
     )
 }
 
-struct Ended {
+struct EndedRun {
     finished: Finished,
     memory: Memory,
-    records: Vec<Stamped>,
+    records: Vec<TimedRecord>,
 }
 
-impl Ended {
+impl EndedRun {
     fn states(&self, fault: &str) -> Vec<FaultState> {
-        let state = |stamped: &Stamped| match &stamped.record {
+        let state = |stamped: &TimedRecord| match &stamped.record {
             Record::Fault { id, state, .. } if id == fault => Some(*state),
             _ => None,
         };
         self.records.iter().filter_map(state).collect()
     }
 
-    /// What was seen of each fault when its effect was verified.
-    fn verified(&self) -> Vec<&str> {
+    /// Returns the evidence recorded for each verified fault.
+    fn verified_details(&self) -> Vec<&str> {
         (self.records.iter())
             .filter_map(|stamped| match &stamped.record {
                 Record::Fault { state, detail, .. } if *state == FaultState::Verified => Some(detail.as_str()),
@@ -172,16 +173,16 @@ impl Ended {
     }
 
     #[track_caller]
-    fn verdict(&self, verdict: Verdict) {
+    fn assert_verdict(&self, verdict: Verdict) {
         assert_eq!(self.finished.report.verdict, verdict, "{:#?}", self.finished.report);
-        assert!(self.memory.is_empty(), "something is left");
+        assert!(self.memory.is_empty(), "resources remain after teardown");
         assert_eq!(self.records.last().map(|stamped| &stamped.record), Some(&Record::End));
-        self.judged_again();
+        self.assert_replay_matches();
     }
 
-    /// The same records, written and read again, give the same report.
+    /// Asserts that replaying the serialized records yields the same report.
     #[track_caller]
-    fn judged_again(&self) {
+    fn assert_replay_matches(&self) {
         let plan = self.plan();
         let mut judge = trialnet_judge::Judge::new(&plan);
         for stamped in &self.records {
@@ -196,27 +197,27 @@ impl Ended {
     }
 }
 
-/// Runs a plan; `during` sees every event and may act.
-async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> Ended {
-    run_of(trialnet_chain::adapter(plan.network.chain), plan, tamper, during).await
+/// Runs a plan and calls `during` on every event.
+async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> EndedRun {
+    run_with_adapter(trialnet_chain::adapter(plan.network.chain), plan, tamper, during).await
 }
 
-async fn run_of(
+async fn run_with_adapter(
     adapter: &'static dyn trialnet_chain::ChainAdapter,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
-) -> Ended {
-    carried(trialnet_engine::run, adapter, plan, tamper, during).await
+) -> EndedRun {
+    run_with_driver(trialnet_engine::run, adapter, plan, tamper, during).await
 }
 
-async fn carried(
-    by: impl AsyncFnOnce(Setup<'_>) -> Finished,
+async fn run_with_driver(
+    driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
     adapter: &'static dyn trialnet_chain::ChainAdapter,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
-) -> Ended {
+) -> EndedRun {
     let plan = Arc::new(plan);
     let (memory, reports, events) = Memory::new(Arc::clone(&plan), tamper);
     let cancel = Cancel::default();
@@ -227,7 +228,7 @@ async fn carried(
             records.lock().unwrap().push(stamped);
         }
     };
-    let finished = by(Setup {
+    let finished = driver(Setup {
         plan,
         run: "test".to_owned(),
         deployer: Arc::new(memory.clone()),
@@ -235,23 +236,23 @@ async fn carried(
         events,
         adapter,
         cancel: cancel.clone(),
-        asked: trialnet_engine::by_hand().1,
+        heal_requests: trialnet_engine::heal_channel().1,
         sink: &mut sink,
         keep: Keep::Never,
     })
     .await;
-    Ended {
+    EndedRun {
         finished,
         memory: memory.clone(),
         records: records.into_inner().unwrap(),
     }
 }
 
-async fn run(plan: Plan, tamper: Tamper) -> Ended {
+async fn run(plan: Plan, tamper: Tamper) -> EndedRun {
     run_with(plan, tamper, |_, _, _| {}).await
 }
 
-const WHOLE_LIFE: [FaultState; 5] = [
+const FULL_LIFECYCLE: [FaultState; 5] = [
     FaultState::Planned,
     FaultState::Injected,
     FaultState::Verified,
@@ -263,56 +264,56 @@ const WHOLE_LIFE: [FaultState; 5] = [
 async fn a_healthy_chain_passes() {
     run(plan(vec![("", progress(3))]), Tamper::None)
         .await
-        .verdict(Verdict::Passed);
+        .assert_verdict(Verdict::Passed);
 }
 
-/// Blocks take 50 ms, `max_lag` is 20 and `limits.settle` five seconds.
+/// Blocks take 50 ms, `max_lag` is 20 and `limits.settle` is five seconds.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_begins_behind_is_waited_for_but_not_for_ever() {
+async fn a_node_that_starts_behind_must_catch_up_within_the_settle_timeout() {
     let late = |until| {
         let first = std::sync::Once::new();
         run_with(plan(vec![("", progress(100))]), Tamper::None, move |memory, _, _| {
-            first.call_once(|| memory.go_wrong("validator-1", Wrong::Late(until)));
+            first.call_once(|| memory.add_defect("validator-1", NodeDefect::Late(until)));
         })
     };
-    late(90).await.verdict(Verdict::Passed);
+    late(90).await.assert_verdict(Verdict::Passed);
     let ended = late(190).await;
-    ended.verdict(Verdict::LivenessFailed);
+    ended.assert_verdict(Verdict::LivenessFailed);
     assert_eq!(ended.codes(), [("liveness/lag", Some("validator-1"))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_network_does_not_stay_of_which_a_node_has_ended_while_another_was_waited_for() {
-    for ends in [false, true] {
+async fn up_tears_down_if_a_node_exits_while_another_catches_up() {
+    for exits in [false, true] {
         let (first, later) = (std::sync::Once::new(), std::sync::Once::new());
         let during = |memory: &Memory, _: &Cancel, event: &Event| {
-            first.call_once(|| memory.go_wrong("validator-1", Wrong::Late(90)));
+            first.call_once(|| memory.add_defect("validator-1", NodeDefect::Late(90)));
             if let Event::Record(stamped) = event
-                && matches!(&stamped.record, Record::Sample(sample) if ends && sample.height >= 50)
+                && matches!(&stamped.record, Record::Sample(sample) if exits && sample.height >= 50)
             {
                 later.call_once(|| memory.die("validator-2", 3));
             }
         };
         let devnode = trialnet_chain::adapter(ChainKind::Devnode);
         let up = async |setup: Setup<'_>| trialnet_engine::up(setup).await.0;
-        let ended = carried(up, devnode, plan(Vec::new()), Tamper::None, during).await;
-        assert_eq!(ended.memory.is_empty(), ends);
-        assert_eq!(ended.codes().contains(&("liveness/exit", Some("validator-2"))), ends);
+        let ended = run_with_driver(up, devnode, plan(Vec::new()), Tamper::None, during).await;
+        assert_eq!(ended.memory.is_empty(), exits);
+        assert_eq!(ended.codes().contains(&("liveness/exit", Some("validator-2"))), exits);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kill_has_five_states_and_heals_by_itself() {
+async fn a_timed_kill_passes_through_all_states_and_is_reverted() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], Lasts::For(Ms(300))),
+            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(300))),
         ),
         ("", progress(3)),
         (
             "",
             expect(
-                What::Recovery {
+                Condition::Recovery {
                     of: "victim".to_owned(),
                 },
                 Window::Within(Ms::secs(10)),
@@ -320,24 +321,24 @@ async fn a_kill_has_five_states_and_heals_by_itself() {
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("victim"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
     assert!(ended.finished.report.faults[0].recovery_ms.is_some());
 }
 
-/// The backend says that a process was started, the engine that it answers: a run that takes neither in for a while still hears the one before the
-/// other.
+/// The backend reports the process start and the engine reports the verified revert. The records keep that order even
+/// if the dispatcher is suspended while both are sent.
 #[tokio::test(start_paused = true)]
-async fn a_start_is_heard_before_what_follows_from_it() {
+async fn a_node_start_is_recorded_before_the_verified_revert() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], Lasts::For(Ms(100))),
+            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(100))),
         ),
         (
             "",
             expect(
-                What::Recovery {
+                Condition::Recovery {
                     of: "victim".to_owned(),
                 },
                 Window::Within(Ms::secs(10)),
@@ -352,7 +353,8 @@ async fn a_start_is_heard_before_what_follows_from_it() {
             fault_verified.notify_one();
         }
     };
-    // The dispatcher is not polled for longer than the fault and its revert take. The tasks that it spawned keep running.
+    // The dispatcher is not polled for longer than the fault and its revert take. The tasks that it spawned keep
+    // running.
     let with_suspended_dispatcher = async |setup: Setup<'_>| {
         let mut dispatcher = Box::pin(trialnet_engine::run(setup));
         tokio::select! {
@@ -363,36 +365,42 @@ async fn a_start_is_heard_before_what_follows_from_it() {
         dispatcher.await
     };
     let devnode = trialnet_chain::adapter(ChainKind::Devnode);
-    let ended = carried(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
-    ended.verdict(Verdict::Passed);
+    let ended = run_with_driver(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
+    ended.assert_verdict(Verdict::Passed);
     let position = |wanted: &dyn Fn(&Record) -> bool| ended.records.iter().position(|stamped| wanted(&stamped.record));
     let started = position(
         &|record| matches!(record, Record::Node { node, event: NodeEvent::Started { generation: 2, .. } } if node == "validator-1"),
     );
-    let answered =
+    let revert_verified =
         position(&|record| matches!(record, Record::Fault { state, .. } if *state == FaultState::RevertVerified));
-    assert!(started.is_some() && started < answered, "{started:?} {answered:?}");
+    assert!(
+        started.is_some() && started < revert_verified,
+        "{started:?} {revert_verified:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fault_without_an_end_is_reverted_after_the_last_step_and_recovery_is_judged() {
+async fn an_unhealed_fault_is_reverted_after_the_last_step() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Stop, &["validator-1"], Lasts::UntilHealed),
+            fault("victim", FaultKind::Stop, &["validator-1"], FaultDuration::UntilHealed),
         ),
         ("", progress(2)),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("victim"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_against_two_halts_and_recovers() {
+async fn an_even_partition_halts_the_chain_until_healed() {
     let steps = vec![
         ("split", two_against_two("split")),
-        ("", expect(What::Halt { of: "split".to_owned() }, Window::For(Ms(500)))),
+        (
+            "",
+            expect(Condition::Halt { of: "split".to_owned() }, Window::For(Ms(500))),
+        ),
         (
             "",
             Action::Heal {
@@ -401,12 +409,15 @@ async fn two_against_two_halts_and_recovers() {
         ),
         (
             "",
-            expect(What::Recovery { of: "split".to_owned() }, Window::Within(Ms::secs(10))),
+            expect(
+                Condition::Recovery { of: "split".to_owned() },
+                Window::Within(Ms::secs(10)),
+            ),
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("split"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("split"), FULL_LIFECYCLE);
 }
 
 fn one_way(id: &str) -> Action {
@@ -423,11 +434,16 @@ fn loss(id: &str, percent: f64) -> Action {
     let names = ["validator-0", "validator-1", "validator-2", "validator-3"];
     let pair = |(a, b): (usize, usize)| (names[a].to_owned(), names[b].to_owned());
     let links = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)].map(pair).to_vec();
-    fault(id, FaultKind::Loss { links, percent }, &names, Lasts::UntilHealed)
+    fault(
+        id,
+        FaultKind::Loss { links, percent },
+        &names,
+        FaultDuration::UntilHealed,
+    )
 }
 
 #[tokio::test(start_paused = true)]
-async fn packets_are_lost_one_way_and_each_way() {
+async fn packet_loss_and_one_way_partitions_combine() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
     };
@@ -437,44 +453,56 @@ async fn packets_are_lost_one_way_and_each_way() {
         ("more", loss("more", 50.0)),
         ("", heal("rain")),
         ("deaf", one_way("deaf")),
-        ("", expect(What::Halt { of: "deaf".to_owned() }, Window::For(Ms(500)))),
+        (
+            "",
+            expect(Condition::Halt { of: "deaf".to_owned() }, Window::For(Ms(500))),
+        ),
         ("", heal("deaf")),
         ("", heal("more")),
         (
             "",
-            expect(What::Recovery { of: "deaf".to_owned() }, Window::Within(Ms::secs(10))),
+            expect(
+                Condition::Recovery { of: "deaf".to_owned() },
+                Window::Within(Ms::secs(10)),
+            ),
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     for id in ["rain", "more", "deaf"] {
-        assert_eq!(ended.states(id), WHOLE_LIFE, "{id}");
+        assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
-    let said = ended.verified();
-    assert!(said[0].contains("30.0 % lost in 12 directions"), "{said:?}");
-    assert!(said[1].contains("65.0 % lost in 12 directions"), "{said:?}");
-    // One way: all; back, and inside the sides, what the other fault loses.
-    assert!(said[2].contains("100.0 % lost in 4 directions"), "{said:?}");
-    assert!(said[2].contains("50.0 % lost in 8 directions"), "{said:?}");
+    let details = ended.verified_details();
+    assert!(details[0].contains("30.0 % lost in 12 directions"), "{details:?}");
+    assert!(details[1].contains("65.0 % lost in 12 directions"), "{details:?}");
+    // The partitioned directions lose everything. The reverse directions and the links within each side have only the
+    // other fault's loss.
+    assert!(details[2].contains("100.0 % lost in 4 directions"), "{details:?}");
+    assert!(details[2].contains("50.0 % lost in 8 directions"), "{details:?}");
 }
 
-fn narrow(id: &str, rate: u64, links: &[(usize, usize)]) -> Action {
+fn bandwidth(id: &str, rate: u64, links: &[(usize, usize)]) -> Action {
     let names = ["validator-0", "validator-1", "validator-2", "validator-3"];
     let links = links
         .iter()
         .map(|&(a, b)| (names[a].to_owned(), names[b].to_owned()))
         .collect();
-    fault(id, FaultKind::Bandwidth { links, rate }, &names, Lasts::UntilHealed)
+    fault(
+        id,
+        FaultKind::Bandwidth { links, rate },
+        &names,
+        FaultDuration::UntilHealed,
+    )
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_rates_the_lower_counts_and_other_links_keep_theirs() {
+async fn the_lowest_rate_limit_applies_per_link() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
     };
     let steps = vec![
-        ("wide", narrow("wide", 10_000_000, &[(0, 1), (0, 2)])),
-        ("slim", narrow("slim", 400_000, &[(0, 1)])),
+        ("wide", bandwidth("wide", 10_000_000, &[(0, 1), (0, 2)])),
+        ("slim", bandwidth("slim", 400_000, &[(0, 1)])),
         ("", progress(3)),
         ("", heal("slim")),
         ("rain", loss("rain", 30.0)),
@@ -482,27 +510,30 @@ async fn of_two_rates_the_lower_counts_and_other_links_keep_theirs() {
         ("", heal("wide")),
         (
             "",
-            expect(What::Recovery { of: "wide".to_owned() }, Window::Within(Ms::secs(10))),
+            expect(
+                Condition::Recovery { of: "wide".to_owned() },
+                Window::Within(Ms::secs(10)),
+            ),
         ),
     ];
     let ended = run(plan(steps.clone()), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     for id in ["wide", "slim", "rain"] {
-        assert_eq!(ended.states(id), WHOLE_LIFE, "{id}");
+        assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
-    let said = ended.verified();
-    assert!(said[0].contains("of 4 directions; 10mbit asked"), "{said:?}");
-    assert!(said[0].contains("0.0 % lost in 8 directions"), "{said:?}");
-    assert!(said[1].contains("of 2 directions; 400kbit asked"), "{said:?}");
-    // Where a rate is bound a loss is not looked for.
-    assert!(said[2].contains("30.0 % lost in 8 directions"), "{said:?}");
+    let details = ended.verified_details();
+    assert!(details[0].contains("of 4 directions; 10mbit requested"), "{details:?}");
+    assert!(details[0].contains("0.0 % lost in 8 directions"), "{details:?}");
+    assert!(details[1].contains("of 2 directions; 400kbit requested"), "{details:?}");
+    // Packet loss is not probed on rate-limited links.
+    assert!(details[2].contains("30.0 % lost in 8 directions"), "{details:?}");
     let ended = run(plan(steps), Tamper::CutNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_ends_while_the_same_links_are_cut_one_way() {
+async fn a_partition_heals_under_a_one_way_partition_of_the_same_links() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
     };
@@ -510,25 +541,31 @@ async fn a_cut_ends_while_the_same_links_are_cut_one_way() {
         ("split", two_against_two("split")),
         ("deaf", one_way("deaf")),
         ("", heal("split")),
-        ("", expect(What::Halt { of: "deaf".to_owned() }, Window::For(Ms(500)))),
+        (
+            "",
+            expect(Condition::Halt { of: "deaf".to_owned() }, Window::For(Ms(500))),
+        ),
         ("", heal("deaf")),
         (
             "",
-            expect(What::Recovery { of: "deaf".to_owned() }, Window::Within(Ms::secs(10))),
+            expect(
+                Condition::Recovery { of: "deaf".to_owned() },
+                Window::Within(Ms::secs(10)),
+            ),
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     for id in ["split", "deaf"] {
-        assert_eq!(ended.states(id), WHOLE_LIFE, "{id}");
+        assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn packets_that_are_not_lost_are_infrastructure() {
+async fn ineffective_packet_loss_is_an_infra_error() {
     for step in [loss("fault", 30.0), one_way("fault")] {
         let ended = run(plan(vec![("fault", step)]), Tamper::CutNothing).await;
-        ended.verdict(Verdict::Infrastructure);
+        ended.assert_verdict(Verdict::Infrastructure);
         let codes = ended.codes();
         assert!(
             codes.iter().any(|(code, _)| *code == "infra/fault-no-effect"),
@@ -538,16 +575,21 @@ async fn packets_that_are_not_lost_are_infrastructure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn healing_what_has_ended_is_a_recorded_no_op() {
+async fn healing_an_expired_fault_is_a_recorded_no_op() {
     let steps = vec![
         (
             "frozen",
-            fault("frozen", FaultKind::Pause, &["validator-1"], Lasts::For(Ms(200))),
+            fault(
+                "frozen",
+                FaultKind::Pause,
+                &["validator-1"],
+                FaultDuration::For(Ms(200)),
+            ),
         ),
         (
             "",
             expect(
-                What::Recovery {
+                Condition::Recovery {
                     of: "frozen".to_owned(),
                 },
                 Window::Within(Ms::secs(10)),
@@ -561,7 +603,7 @@ async fn healing_what_has_ended_is_a_recorded_no_op() {
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     assert_eq!(ended.states("frozen").last(), Some(&FaultState::AlreadyEnded));
 }
 
@@ -570,11 +612,11 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
     let steps = vec![
         (
             "first",
-            fault("first", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed),
+            fault("first", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "second",
-            fault("second", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed),
+            fault("second", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "",
@@ -592,7 +634,7 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
         (
             "",
             expect(
-                What::Recovery {
+                Condition::Recovery {
                     of: "second".to_owned(),
                 },
                 Window::Within(Ms::secs(10)),
@@ -600,21 +642,21 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    let started = |stamped: &&Stamped| matches!(&stamped.record, Record::Node { node, event: trialnet_model::record::NodeEvent::Started { .. } } if node == "validator-1");
+    ended.assert_verdict(Verdict::Passed);
+    let started = |stamped: &&TimedRecord| matches!(&stamped.record, Record::Node { node, event: trialnet_model::record::NodeEvent::Started { .. } } if node == "validator-1");
     assert_eq!(
         ended.records.iter().filter(started).count(),
         2,
-        "started once at first, and once after the second heal"
+        "expected the initial start and one after the second heal"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_step_ends_a_kill() {
+async fn a_start_step_reverts_a_kill() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed),
+            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "",
@@ -625,7 +667,7 @@ async fn a_start_step_ends_a_kill() {
         (
             "",
             expect(
-                What::Recovery {
+                Condition::Recovery {
                     of: "victim".to_owned(),
                 },
                 Window::Within(Ms::secs(10)),
@@ -633,22 +675,22 @@ async fn a_start_step_ends_a_kill() {
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("victim"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_is_a_fault_that_ends_by_itself() {
+async fn a_restart_completes_without_a_heal() {
     let steps = vec![
         (
             "again",
-            fault("again", FaultKind::Restart, &["validator-2"], Lasts::Itself),
+            fault("again", FaultKind::Restart, &["validator-2"], FaultDuration::Itself),
         ),
         ("", progress(2)),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("again"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("again"), FULL_LIFECYCLE);
 }
 
 #[tokio::test(start_paused = true)]
@@ -666,12 +708,12 @@ async fn a_background_step_is_joined() {
     ]);
     plan.steps[0].background = true;
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     assert!(ended.finished.report.steps.iter().all(|step| step.state == StepEnd::Ok));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_join_that_takes_too_long_fails() {
+async fn a_join_fails_on_timeout() {
     let mut plan = plan(vec![
         ("long", Action::Wait(Ms::secs(20))),
         (
@@ -684,12 +726,13 @@ async fn a_join_that_takes_too_long_fails() {
     ]);
     plan.steps[0].background = true;
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes()[0].0, "run/join");
 }
 
-/// Three regions: 20 ms between the first two, 60 ms to the third, and 0 and 1 are in the first.
-fn regions(id: &str, lasts: Lasts) -> Action {
+/// Builds a delay across three regions: 20 ms between the first two and 60 ms to the third. Validators 0 and 1 are in
+/// the first region.
+fn regions(id: &str, lasts: FaultDuration) -> Action {
     let pair = |a: usize, b: usize| (format!("validator-{a}"), format!("validator-{b}"));
     let kind = FaultKind::Delay {
         links: vec![pair(0, 2), pair(0, 3), pair(1, 2), pair(1, 3), pair(2, 3)],
@@ -702,9 +745,9 @@ fn regions(id: &str, lasts: Lasts) -> Action {
 }
 
 #[tokio::test(start_paused = true)]
-async fn regions_are_slow_by_pairs_and_are_taken_back() {
+async fn regional_latency_is_applied_per_pair_and_reverted() {
     let steps = vec![
-        ("world", regions("world", Lasts::UntilHealed)),
+        ("world", regions("world", FaultDuration::UntilHealed)),
         ("", progress(2)),
         (
             "",
@@ -715,34 +758,34 @@ async fn regions_are_slow_by_pairs_and_are_taken_back() {
         ("", progress(2)),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("world"), WHOLE_LIFE);
-    let said = ended.records.iter().find_map(|stamped| match &stamped.record {
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("world"), FULL_LIFECYCLE);
+    let details = ended.records.iter().find_map(|stamped| match &stamped.record {
         Record::Fault { state, detail, .. } if *state == FaultState::Verified => Some(detail.as_str()),
         _ => None,
     });
     assert!(
-        said.is_some_and(|said| said.contains("20ms to 120ms asked")),
-        "{said:?}"
+        details.is_some_and(|details| details.contains("20ms to 120ms requested")),
+        "{details:?}"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn regions_that_are_not_slow_are_infrastructure() {
+async fn ineffective_regional_latency_is_an_infra_error() {
     let ended = run(
-        plan(vec![("world", regions("world", Lasts::UntilHealed))]),
+        plan(vec![("world", regions("world", FaultDuration::UntilHealed))]),
         Tamper::CutNothing,
     )
     .await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_that_does_nothing_is_infrastructure() {
+async fn an_ineffective_partition_is_an_infra_error() {
     let steps = vec![("split", two_against_two("split"))];
     let ended = run(plan(steps), Tamper::CutNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(
         ended.codes().iter().any(|(code, _)| *code == "infra/fault-no-effect"),
         "{:?}",
@@ -751,13 +794,13 @@ async fn a_cut_that_does_nothing_is_infrastructure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kill_that_does_nothing_is_infrastructure() {
+async fn an_ineffective_kill_is_an_infra_error() {
     let steps = vec![(
         "victim",
-        fault("victim", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed),
+        fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
     )];
     let ended = run(plan(steps), Tamper::KillNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(
         ended.codes().iter().any(|(code, _)| *code == "infra/fault-no-effect"),
         "{:?}",
@@ -766,16 +809,16 @@ async fn a_kill_that_does_nothing_is_infrastructure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kill_that_strikes_another_node_too_is_found_on_that_node() {
+async fn a_kill_that_also_hits_a_non_target_is_reported_on_that_node() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], Lasts::For(Ms(500))),
+            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(500))),
         ),
         ("", progress(2)),
     ];
     let ended = run(plan(steps), Tamper::KillMore).await;
-    ended.verdict(Verdict::LivenessFailed);
+    ended.assert_verdict(Verdict::LivenessFailed);
     assert!(
         ended.codes().contains(&("liveness/exit", Some("validator-2"))),
         "{:?}",
@@ -784,11 +827,11 @@ async fn a_kill_that_strikes_another_node_too_is_found_on_that_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_cannot_be_brought_back_is_infrastructure() {
+async fn a_failed_kill_revert_is_an_infra_error() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed),
+            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
         ),
         (
             "",
@@ -798,40 +841,40 @@ async fn a_node_that_cannot_be_brought_back_is_infrastructure() {
         ),
     ];
     let ended = run(plan(steps), Tamper::StartNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(ended.states("victim").contains(&FaultState::RevertFailed));
 }
 
-/// Trialnet has started it and it ends by itself: nothing that trialnet can repair.
+/// Trialnet started the process, which then exited, so this is not an infrastructure error.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_cannot_start_after_a_kill_is_the_chains_doing() {
+async fn a_node_that_crashes_on_restart_is_a_liveness_failure() {
     let steps = vec![
         (
             "victim",
-            fault("victim", FaultKind::Kill, &["validator-1"], Lasts::For(Ms(300))),
+            fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::For(Ms(300))),
         ),
         ("", recovery("victim")),
     ];
     let ended = run_with(plan(steps), Tamper::None, |memory, _, event| {
         if matches!(
             event,
-            Event::Record(Stamped {
+            Event::Record(TimedRecord {
                 record: Record::Ready,
                 ..
             })
         ) {
             let version = memory.version("validator-1").unwrap();
-            memory.flaw(Some("validator-1"), &version, Flaw::Dies);
+            memory.add_flaw(Some("validator-1"), &version, Flaw::Dies);
         }
     })
     .await;
-    ended.verdict(Verdict::LivenessFailed);
+    ended.assert_verdict(Verdict::LivenessFailed);
     assert_eq!(ended.codes(), [("liveness/exit", Some("validator-1"))]);
 }
 
-/// The request gives up before anybody can say that the node is silent, and the run would end with that.
+/// The request times out before the judge can detect the hang. That timeout must not end the run first.
 #[tokio::test(start_paused = true)]
-async fn a_transaction_to_a_node_that_hangs_by_itself_shows_the_hang() {
+async fn a_transaction_to_a_hung_node_reports_the_hang() {
     let tx = Tx {
         id: "tx".to_owned(),
         node: "validator-1".to_owned(),
@@ -840,16 +883,16 @@ async fn a_transaction_to_a_node_that_hangs_by_itself_shows_the_hang() {
     let steps = vec![("", Action::Wait(Ms(100))), ("tx", Action::Tx(tx))];
     let ended = run_with(plan(steps), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
-            memory.go_wrong("validator-1", Wrong::Mute);
+            memory.add_defect("validator-1", NodeDefect::Hangs);
         }
     })
     .await;
-    ended.verdict(Verdict::LivenessFailed);
+    ended.assert_verdict(Verdict::LivenessFailed);
     assert_eq!(ended.codes(), [("liveness/hang", Some("validator-1"))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_double_starts_no_node_that_runs() {
+async fn the_memory_backend_refuses_to_start_a_running_node() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
             let start = futures::FutureExt::now_or_never(memory.ops().start("validator-1"));
@@ -857,15 +900,15 @@ async fn the_double_starts_no_node_that_runs() {
         }
     })
     .await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fault_that_changes_nothing_from_its_begin_to_its_end_is_infrastructure() {
+async fn a_fault_masked_for_its_whole_duration_is_an_infra_error() {
     let first = || {
         (
             "first",
-            fault("first", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed),
+            fault("first", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed),
         )
     };
     let heal = |id: &str| {
@@ -886,19 +929,24 @@ async fn a_fault_that_changes_nothing_from_its_begin_to_its_end_is_infrastructur
         (FaultKind::Kill, vec!["validator-1"]),
         (delay, vec!["validator-0", "validator-1"]),
     ] {
-        let second = || ("second", fault("second", kind.clone(), &targets, Lasts::UntilHealed));
+        let second = || {
+            (
+                "second",
+                fault("second", kind.clone(), &targets, FaultDuration::UntilHealed),
+            )
+        };
         let ended = run(
             plan(vec![first(), second(), ("", progress(1)), heal("second")]),
             Tamper::None,
         )
         .await;
-        ended.verdict(Verdict::Infrastructure);
+        ended.assert_verdict(Verdict::Infrastructure);
         assert!(
             ended.codes().iter().any(|(code, _)| *code == "infra/fault-no-effect"),
             "{:?}",
             ended.codes()
         );
-        // Once the node is back it has something to do.
+        // Once the first fault is healed, the second has an effect.
         let ended = run(
             plan(vec![
                 first(),
@@ -910,17 +958,17 @@ async fn a_fault_that_changes_nothing_from_its_begin_to_its_end_is_infrastructur
             Tamper::None,
         )
         .await;
-        ended.verdict(Verdict::Passed);
+        ended.assert_verdict(Verdict::Passed);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_dies_by_itself_is_found() {
+async fn an_unexpected_node_exit_is_detected() {
     let died = std::sync::atomic::AtomicBool::new(false);
     let ended = run_with(plan(vec![("", progress(10))]), Tamper::None, |memory, _, event| {
         let step = matches!(
             event,
-            Event::Record(Stamped {
+            Event::Record(TimedRecord {
                 record: Record::Step { .. },
                 ..
             })
@@ -930,7 +978,7 @@ async fn a_node_that_dies_by_itself_is_found() {
         }
     })
     .await;
-    ended.verdict(Verdict::LivenessFailed);
+    ended.assert_verdict(Verdict::LivenessFailed);
     assert!(
         ended.codes().contains(&("liveness/exit", Some("validator-3"))),
         "{:?}",
@@ -939,17 +987,17 @@ async fn a_node_that_dies_by_itself_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_dies_before_ready_ends_the_run_at_once_with_the_reason() {
+async fn a_node_exit_during_startup_fails_the_run_immediately() {
     let mut plan = plan(vec![("", progress(1))]);
     plan.limits.start = Ms::secs(60);
-    // Without a quorum the network never gets ready, so that the death comes before.
+    // Without a quorum the network never becomes ready, so the exit happens during startup.
     plan.network.nodes[0].start = Start::Manual;
     plan.network.nodes[1].start = Start::Manual;
     let died = std::sync::atomic::AtomicBool::new(false);
     let ended = run_with(plan, Tamper::None, |memory, _, event| {
         let answered = matches!(
             event,
-            Event::Record(Stamped {
+            Event::Record(TimedRecord {
                 record: Record::Sample(_),
                 ..
             })
@@ -959,7 +1007,7 @@ async fn a_node_that_dies_before_ready_ends_the_run_at_once_with_the_reason() {
         }
     })
     .await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(
         ended.codes().contains(&("infra/exit-at-start", Some("validator-3"))),
         "{:?}",
@@ -968,18 +1016,18 @@ async fn a_node_that_dies_before_ready_ends_the_run_at_once_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_network_that_does_not_get_ready_is_infrastructure() {
+async fn a_start_timeout_is_an_infra_error() {
     let mut plan = plan(vec![("", progress(1))]);
     plan.limits.start = Ms(600);
     plan.network.nodes[0].start = Start::Manual;
     plan.network.nodes[1].start = Start::Manual;
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/start-timeout");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_run_is_interrupted_and_leaves_nothing() {
+async fn a_cancelled_run_is_interrupted_and_cleaned_up() {
     let ended = run_with(
         plan(vec![
             ("split", two_against_two("split")),
@@ -989,7 +1037,7 @@ async fn a_cancelled_run_is_interrupted_and_leaves_nothing() {
         |_, cancel, event| {
             let verified = matches!(
                 event,
-                Event::Record(Stamped {
+                Event::Record(TimedRecord {
                     record: Record::Fault {
                         state: FaultState::Verified,
                         ..
@@ -1003,15 +1051,15 @@ async fn a_cancelled_run_is_interrupted_and_leaves_nothing() {
         },
     )
     .await;
-    ended.verdict(Verdict::Interrupted);
+    ended.assert_verdict(Verdict::Interrupted);
     assert!(ended.states("split").contains(&FaultState::Reverted));
 }
 
 #[tokio::test(start_paused = true)]
-async fn being_asked_to_end_again_kills_what_does_not() {
+async fn a_second_signal_kills_nodes_that_ignore_termination() {
     let plan = plan(vec![("", Action::Wait(Ms::secs(20)))]);
-    let ended = run_with(plan, Tamper::EndUnwillingly, |_, cancel, event| {
-        let Event::Record(Stamped { record, .. }) = event else {
+    let ended = run_with(plan, Tamper::IgnoreSigterm, |_, cancel, event| {
+        let Event::Record(TimedRecord { record, .. }) = event else {
             return;
         };
         match record {
@@ -1020,44 +1068,44 @@ async fn being_asked_to_end_again_kills_what_does_not() {
             _ => {}
         }
     });
-    // Those who are only asked never end.
+    // These nodes ignore graceful termination, so teardown hangs unless they are killed.
     let ended = tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap();
-    ended.verdict(Verdict::Interrupted);
+    ended.assert_verdict(Verdict::Interrupted);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_could_not_be_removed_is_said_and_changes_no_verdict() {
+async fn teardown_leftovers_are_reported_without_changing_the_verdict() {
     for _ in 0..5 {
         let ended = run(plan(vec![("", progress(1))]), Tamper::LeaveSomething).await;
-        ended.verdict(Verdict::Passed);
+        ended.assert_verdict(Verdict::Passed);
         assert_eq!(ended.finished.leftovers, ["something"]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn steps_after_a_failed_one_are_not_reached_unless_it_says_continue() {
-    let hopeless = || {
+async fn a_failed_step_skips_later_steps_unless_continue_is_set() {
+    let unsatisfiable = || {
         expect(
-            What::Height(Bounds {
+            Condition::Height(Bounds {
                 at_least: Some(1_000_000),
                 at_most: None,
             }),
             Window::Within(Ms(1_000)),
         )
     };
-    let ended = run(plan(vec![("", hopeless()), ("", progress(1))]), Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    let ended = run(plan(vec![("", unsatisfiable()), ("", progress(1))]), Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[1].state, StepEnd::NotReached);
 
-    let mut plan = plan(vec![("", hopeless()), ("", progress(1))]);
+    let mut plan = plan(vec![("", unsatisfiable()), ("", progress(1))]);
     plan.steps[0].go_on = true;
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[1].state, StepEnd::Ok);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_of_which_nothing_is_accepted_ends_the_steps_unless_it_says_continue() {
+async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
     let steps = |to: &str| {
         let load = Action::Load(Load {
             id: "load".to_owned(),
@@ -1067,26 +1115,26 @@ async fn a_load_of_which_nothing_is_accepted_ends_the_steps_unless_it_says_conti
             call: None,
             nodes: vec![to.to_owned()],
         });
-        let kill = fault("victim", FaultKind::Kill, &["validator-1"], Lasts::UntilHealed);
+        let kill = fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::UntilHealed);
         vec![("victim", kill), ("load", load), ("", progress(1))]
     };
     let ended = run(plan(steps("validator-0")), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    let seen = &ended.finished.report.steps[1].seen;
-    assert!(seen.contains("committed after "), "{seen}");
+    ended.assert_verdict(Verdict::Passed);
+    let observed = &ended.finished.report.steps[1].seen;
+    assert!(observed.contains("committed after "), "{observed}");
 
     let ended = run(plan(steps("validator-1")), Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("expect/load", None)]);
     assert_eq!(ended.finished.report.steps[2].state, StepEnd::NotReached);
 
-    let mut go_on = plan(steps("validator-1"));
-    go_on.steps[1].go_on = true;
-    let ended = run(go_on, Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    let mut continuing = plan(steps("validator-1"));
+    continuing.steps[1].go_on = true;
+    let ended = run(continuing, Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[2].state, StepEnd::Ok);
 
-    // In the background it ends the steps where it is joined.
+    // A background load fails the run at its `join` step.
     let join = Action::Join {
         id: "load".to_owned(),
         within: Ms::secs(5),
@@ -1096,56 +1144,60 @@ async fn a_load_of_which_nothing_is_accepted_ends_the_steps_unless_it_says_conti
     let mut joined = plan(steps);
     joined.steps[1].background = true;
     let ended = run(joined, Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[3].state, StepEnd::NotReached);
 }
 
-/// It begins before the first step, goes on until the last is over, and ends with the steps where one of them fails.
+/// The load starts before the first step and stops after the last step, or when a step fails.
 #[tokio::test(start_paused = true)]
-async fn the_load_of_the_whole_run_lasts_as_long_as_the_steps() {
+async fn the_run_wide_load_lasts_as_long_as_the_steps() {
     let steps = |first| {
         let load = Action::Load(Load {
-            id: Load::WHOLE.to_owned(),
+            id: Load::WHOLE_RUN_ID.to_owned(),
             rate: 50.0,
             lasts: None,
             size: 16,
             call: None,
             nodes: vec!["validator-0".to_owned(), "validator-1".to_owned()],
         });
-        let mut plan = plan(vec![("", first), ("", Action::Wait(Ms(500))), (Load::WHOLE, load)]);
+        let mut plan = plan(vec![
+            ("", first),
+            ("", Action::Wait(Ms(500))),
+            (Load::WHOLE_RUN_ID, load),
+        ]);
         plan.steps[2].background = true;
         plan
     };
     let ended = run(steps(progress(2)), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     let [first, last, load] = ended.finished.report.steps.as_slice() else {
         panic!("{:?}", ended.finished.report.steps)
     };
     assert_eq!(load.state, StepEnd::Ok);
-    assert!(load.began_ms <= first.ended_ms, "{load:?} beside {first:?}");
-    assert!(load.ended_ms >= last.ended_ms, "{load:?} beside {last:?}");
+    assert!(load.began_ms <= first.ended_ms, "{load:?} vs. {first:?}");
+    assert!(load.ended_ms >= last.ended_ms, "{load:?} vs. {last:?}");
     assert!(load.seen.contains("accepted"), "{}", load.seen);
 
-    let height = What::Height(Bounds {
+    let height = Condition::Height(Bounds {
         at_least: Some(1_000_000),
         at_most: None,
     });
     let ended = run(steps(expect(height, Window::Within(Ms(500)))), Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[2].state, StepEnd::NotReached);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_run_limit_ends_the_steps() {
+async fn the_run_timeout_aborts_the_steps() {
     let mut plan = plan(vec![("", Action::Wait(Ms::secs(20)))]);
     plan.limits.run = Ms(300);
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes()[0].0, "run/limit");
 }
 
-/// A plan for pods: what dies is brought back by the platform.
-fn pods(actions: Vec<(&str, Action)>) -> Plan {
+/// Builds a plan for the Kubernetes backend, where the kubelet restarts nodes that exit.
+fn kubernetes_plan(actions: Vec<(&str, Action)>) -> Plan {
     Plan {
         backend: BackendKind::Kubernetes,
         ..plan(actions)
@@ -1153,30 +1205,33 @@ fn pods(actions: Vec<(&str, Action)>) -> Plan {
 }
 
 fn recovery(of: &str) -> Action {
-    expect(What::Recovery { of: of.to_owned() }, Window::Within(Ms::secs(10)))
+    expect(Condition::Recovery { of: of.to_owned() }, Window::Within(Ms::secs(10)))
 }
 
-const DELETED: FaultKind = FaultKind::Remove(Removal::Delete { grace: Some(Ms(1000)) });
+const DELETE_POD: FaultKind = FaultKind::Remove(Removal::Delete { grace: Some(Ms(1000)) });
 
 #[tokio::test(start_paused = true)]
-async fn what_the_platform_brings_back_ends_by_itself() {
+async fn a_fault_ends_when_kubernetes_restarts_the_node() {
     for (kind, evidence) in [
-        (FaultKind::Kill, "container 1 started again (restart 1)"),
-        (DELETED, "pod validator-1-2 instead of validator-1-1"),
+        (FaultKind::Kill, "container 1 restarted (restart 1)"),
+        (DELETE_POD, "pod validator-1-2 instead of validator-1-1"),
         (
             FaultKind::Remove(Removal::Force),
             "pod validator-1-2 instead of validator-1-1",
         ),
     ] {
         let steps = vec![
-            ("victim", fault("victim", kind, &["validator-1"], Lasts::Platform)),
+            (
+                "victim",
+                fault("victim", kind, &["validator-1"], FaultDuration::Platform),
+            ),
             ("", recovery("victim")),
             ("", progress(2)),
         ];
-        let ended = run(pods(steps), Tamper::None).await;
-        ended.verdict(Verdict::Passed);
-        assert_eq!(ended.states("victim"), WHOLE_LIFE);
-        let seen = ended.records.iter().find_map(|stamped| match &stamped.record {
+        let ended = run(kubernetes_plan(steps), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
+        let observed = ended.records.iter().find_map(|stamped| match &stamped.record {
             Record::Fault {
                 state: FaultState::Verified,
                 detail,
@@ -1184,59 +1239,68 @@ async fn what_the_platform_brings_back_ends_by_itself() {
             } => Some(detail.as_str()),
             _ => None,
         });
-        assert!(seen.is_some_and(|seen| seen.contains(evidence)), "{seen:?}");
+        assert!(
+            observed.is_some_and(|observed| observed.contains(evidence)),
+            "{observed:?}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn healing_what_the_platform_ends_waits_for_it() {
+async fn healing_a_pod_deletion_waits_for_the_replacement() {
     let heal = Action::Heal {
         faults: vec!["victim".to_owned()],
     };
     let steps = vec![
-        ("victim", fault("victim", DELETED, &["validator-1"], Lasts::Platform)),
+        (
+            "victim",
+            fault("victim", DELETE_POD, &["validator-1"], FaultDuration::Platform),
+        ),
         ("", heal),
         ("", recovery("victim")),
     ];
-    let ended = run(pods(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("victim"), WHOLE_LIFE);
+    let ended = run(kubernetes_plan(steps), Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_platform_does_not_bring_back_is_infrastructure() {
+async fn a_pod_that_is_not_replaced_is_an_infra_error() {
     let steps = vec![
-        ("victim", fault("victim", DELETED, &["validator-1"], Lasts::Platform)),
+        (
+            "victim",
+            fault("victim", DELETE_POD, &["validator-1"], FaultDuration::Platform),
+        ),
         ("", recovery("victim")),
     ];
-    let mut plan = pods(steps);
+    let mut plan = kubernetes_plan(steps);
     plan.limits.start = Ms::secs(2);
     let ended = run(plan, Tamper::StartNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(ended.codes().contains(&("infra/revert-failed", Some("validator-1"))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deletion_that_does_nothing_is_infrastructure() {
+async fn an_ineffective_pod_kill_is_an_infra_error() {
     let steps = vec![(
         "victim",
-        fault("victim", FaultKind::Kill, &["validator-1"], Lasts::Platform),
+        fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::Platform),
     )];
-    let ended = run(pods(steps), Tamper::RemoveNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(steps), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_eviction_is_refused_as_expected_or_not() {
+async fn eviction_refusal_must_match_the_expectation() {
     let evict = || {
         let nodes = vec!["validator-1".to_owned()];
         vec![("", Action::Evict { nodes, drain: false }), ("", progress(2))]
     };
-    let ended = run(pods(evict()), Tamper::RefuseEvictions).await;
-    ended.verdict(Verdict::Passed);
-    let ended = run(pods(evict()), Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    let ended = run(kubernetes_plan(evict()), Tamper::RefuseEvictions).await;
+    ended.assert_verdict(Verdict::Passed);
+    let ended = run(kubernetes_plan(evict()), Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("expect/not-refused", None)]);
     let steps = vec![(
         "victim",
@@ -1244,106 +1308,111 @@ async fn an_eviction_is_refused_as_expected_or_not() {
             "victim",
             FaultKind::Remove(Removal::Evict),
             &["validator-1"],
-            Lasts::Platform,
+            FaultDuration::Platform,
         ),
     )];
-    let ended = run(pods(steps), Tamper::RefuseEvictions).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(steps), Tamper::RefuseEvictions).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(ended.codes().contains(&("infra/eviction-refused", Some("validator-1"))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_is_drained_and_given_back() {
+async fn a_cluster_node_is_drained_and_uncordoned() {
     let heal = || Action::Heal {
         faults: vec!["away".to_owned()],
     };
     let drain = |lasts| fault("away", FaultKind::Drain, &["validator-1"], lasts);
     let healed = vec![
-        ("away", drain(Lasts::UntilHealed)),
+        ("away", drain(FaultDuration::UntilHealed)),
         ("", progress(2)),
         ("", heal()),
         ("", recovery("away")),
     ];
-    let timed = vec![("away", drain(Lasts::For(Ms::secs(1)))), ("", recovery("away"))];
-    // Nothing heals it but the end of the run.
-    let open = vec![("away", drain(Lasts::UntilHealed)), ("", progress(2))];
+    let timed = vec![("away", drain(FaultDuration::For(Ms::secs(1)))), ("", recovery("away"))];
+    // This drain is reverted only at the end of the run.
+    let open = vec![("away", drain(FaultDuration::UntilHealed)), ("", progress(2))];
     for steps in [healed, timed, open] {
-        let ended = run(pods(steps), Tamper::None).await;
-        ended.verdict(Verdict::Passed);
-        assert_eq!(ended.states("away"), WHOLE_LIFE);
+        let ended = run(kubernetes_plan(steps), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("away"), FULL_LIFECYCLE);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_that_does_nothing_or_is_refused_is_infrastructure() {
+async fn an_ineffective_or_refused_drain_is_an_infra_error() {
     let steps = || {
-        let drain = fault("away", FaultKind::Drain, &["validator-1"], Lasts::UntilHealed);
+        let drain = fault("away", FaultKind::Drain, &["validator-1"], FaultDuration::UntilHealed);
         vec![("away", drain), ("", progress(2))]
     };
-    let ended = run(pods(steps()), Tamper::RemoveNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(steps()), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
-    let ended = run(pods(steps()), Tamper::RefuseEvictions).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(steps()), Tamper::RefuseEvictions).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(ended.codes().contains(&("infra/eviction-refused", Some("validator-1"))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_is_cordoned_and_its_node_stays() {
+async fn cordoning_a_cluster_node_leaves_its_pod_running() {
     let steps = || {
-        let closed = fault("closed", FaultKind::Cordon, &["validator-1"], Lasts::UntilHealed);
+        let closed = fault(
+            "closed",
+            FaultKind::Cordon,
+            &["validator-1"],
+            FaultDuration::UntilHealed,
+        );
         let faults = vec!["closed".to_owned()];
         vec![("closed", closed), ("", progress(2)), ("", Action::Heal { faults })]
     };
-    let ended = run(pods(steps()), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("closed"), WHOLE_LIFE);
-    let ended = run(pods(steps()), Tamper::RemoveNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(steps()), Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("closed"), FULL_LIFECYCLE);
+    let ended = run(kubernetes_plan(steps()), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_fails_and_comes_back() {
+async fn a_cluster_node_fails_and_recovers() {
     let steps = |how| {
-        let lasts = Lasts::For(Ms::secs(1));
+        let lasts = FaultDuration::For(Ms::secs(1));
         let off = fault("off", FaultKind::Machine(how), &["validator-1"], lasts);
         vec![("off", off), ("", progress(2)), ("", recovery("off"))]
     };
     for how in [Outage::Stop, Outage::Pause] {
-        let ended = run(pods(steps(how)), Tamper::None).await;
-        ended.verdict(Verdict::Passed);
-        assert_eq!(ended.states("off"), WHOLE_LIFE);
+        let ended = run(kubernetes_plan(steps(how)), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("off"), FULL_LIFECYCLE);
     }
-    let ended = run(pods(steps(Outage::Stop)), Tamper::RemoveNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(steps(Outage::Stop)), Tamper::RemoveNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_is_refused_as_expected_or_not() {
+async fn drain_refusal_must_match_the_expectation() {
     let steps = || {
         let nodes = vec!["validator-1".to_owned()];
         vec![("", Action::Evict { nodes, drain: true }), ("", progress(2))]
     };
-    run(pods(steps()), Tamper::RefuseEvictions)
+    run(kubernetes_plan(steps()), Tamper::RefuseEvictions)
         .await
-        .verdict(Verdict::Passed);
-    let ended = run(pods(steps()), Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+        .assert_verdict(Verdict::Passed);
+    let ended = run(kubernetes_plan(steps()), Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("expect/not-refused", None)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_declared_loss_lets_heights_begin_anew() {
+async fn a_declared_wipe_allows_the_height_to_reset() {
     let lost = |kind, lasts| {
         let Action::Fault(fault) = fault("victim", kind, &["validator-1"], lasts) else {
             unreachable!()
         };
         Action::Fault(Fault { wipe: true, ..fault })
     };
-    let wiped = |ended: &Ended| {
-        let wiped = |stamped: &&Stamped| {
+    let wiped = |ended: &EndedRun| {
+        let wiped = |stamped: &&TimedRecord| {
             let Record::Node { node, event } = &stamped.record else {
                 return false;
             };
@@ -1352,40 +1421,49 @@ async fn a_declared_loss_lets_heights_begin_anew() {
         ended.records.iter().filter(wiped).count()
     };
     for (kind, lasts) in [
-        (FaultKind::Kill, Lasts::For(Ms(700))),
-        (FaultKind::Stop, Lasts::For(Ms(700))),
-        (FaultKind::Restart, Lasts::Itself),
+        (FaultKind::Kill, FaultDuration::For(Ms(700))),
+        (FaultKind::Stop, FaultDuration::For(Ms(700))),
+        (FaultKind::Restart, FaultDuration::Itself),
     ] {
         let steps = vec![("victim", lost(kind, lasts)), ("", recovery("victim"))];
         let ended = run(plan(steps), Tamper::None).await;
-        ended.verdict(Verdict::Passed);
+        ended.assert_verdict(Verdict::Passed);
         assert_eq!(wiped(&ended), 1);
     }
-    let steps = vec![("victim", lost(DELETED, Lasts::Platform)), ("", recovery("victim"))];
-    let mut plan = pods(steps);
+    let steps = vec![
+        ("victim", lost(DELETE_POD, FaultDuration::Platform)),
+        ("", recovery("victim")),
+    ];
+    let mut plan = kubernetes_plan(steps);
     plan.network.persistence = Persistence::Ephemeral;
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     assert_eq!(wiped(&ended), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rehearsal_goes_on_beside_the_steps_and_leaves_out_what_has_no_room() {
-    let timed = |at: u64, id: &str, kind: FaultKind, node: &str, lasts: Lasts| {
+async fn chaos_runs_alongside_the_steps_and_skips_faults_over_budget() {
+    let timed = |at: u64, id: &str, kind: FaultKind, node: &str, lasts: FaultDuration| {
         let Action::Fault(fault) = fault(id, kind, &[node], lasts) else {
             unreachable!("it is a fault")
         };
-        Timed { at: Ms(at), fault }
+        ScheduledFault { at: Ms(at), fault }
     };
     let mut plan = plan(vec![("", progress(2))]);
-    // Far enough apart that each is over in time on a busy machine too.
-    let on = Lasts::For(Ms(1_500));
+    // The faults are far enough apart that each ends in time, even on a busy host.
+    let on = FaultDuration::For(Ms(1_500));
     plan.chaos = Some(Chaos {
         schedule: vec![
             timed(100, "chaos-1", FaultKind::Kill, "validator-1", on),
             timed(300, "chaos-2", FaultKind::Pause, "validator-2", on),
             timed(6_000, "chaos-3", FaultKind::Pause, "validator-2", on),
-            timed(11_000, "chaos-4", FaultKind::Restart, "validator-3", Lasts::Itself),
+            timed(
+                11_000,
+                "chaos-4",
+                FaultKind::Restart,
+                "validator-3",
+                FaultDuration::Itself,
+            ),
         ],
         recovery: Ms::secs(5),
         halts: false,
@@ -1393,15 +1471,15 @@ async fn a_rehearsal_goes_on_beside_the_steps_and_leaves_out_what_has_no_room() 
         margin: Ms(0),
     });
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     for id in ["chaos-1", "chaos-3", "chaos-4"] {
-        assert_eq!(ended.states(id), WHOLE_LIFE, "{id}");
+        assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
     assert_eq!(ended.states("chaos-2"), [FaultState::Skipped]);
-    let left_out = &ended.finished.report.faults[1];
-    let why = left_out.skipped.as_deref().unwrap();
-    assert!(why.contains("20 of 40 is not more than two thirds"), "{why}");
-    // The step was over long before; the last fault was waited for.
+    let skipped_fault = &ended.finished.report.faults[1];
+    let why = skipped_fault.skipped.as_deref().unwrap();
+    assert!(why.contains("20 of 40 voting power online (27 needed)"), "{why}");
+    // The step finished much earlier, so the run waited for the last fault.
     assert!(
         ended.finished.report.timings["run"] >= 11_000,
         "{:?}",

@@ -1,4 +1,5 @@
-//! The façade as other people's crates use it: their own test program is what guards, shims and devnodes are started from.
+//! Tests the library facade as downstream crates use it: their test binary also runs the local supervisor, shims and
+//! devnodes.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,11 +7,12 @@ use std::process::Command;
 use crate::support::isolate;
 
 fn cargo_test(test: &str, scenarios: Option<&Path>, arguments: &[&str]) -> (bool, String) {
-    // With the features of the whole workspace, as they were built for this very test, and without what cargo says to a test:
-    // the build script of ring looks at it, and whatever needs ring would be built anew, here and by the next call outside.
-    let said = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    // Uses the workspace's features, with which this test was built, and removes the variables that cargo sets for a
+    // test. ring's build script reads them, so everything that depends on ring would be rebuilt, here and in the next
+    // build.
+    let is_cargo_var = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let mut command = Command::new(env!("CARGO"));
-    for (name, _) in std::env::vars().filter(|(name, _)| said(name)) {
+    for (name, _) in std::env::vars().filter(|(name, _)| is_cargo_var(name)) {
         command.env_remove(name);
     }
     let state = tempfile::tempdir().unwrap();
@@ -18,8 +20,8 @@ fn cargo_test(test: &str, scenarios: Option<&Path>, arguments: &[&str]) -> (bool
         .args(["test", "--quiet", "--workspace", "--test", test, "--"])
         .args(arguments)
         .current_dir(env!("CARGO_MANIFEST_DIR"));
-    if let Some(folder) = scenarios {
-        command.env("TRIALNET_SCENARIOS", folder);
+    if let Some(dir) = scenarios {
+        command.env("TRIALNET_SCENARIOS", dir);
     }
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -28,9 +30,9 @@ fn cargo_test(test: &str, scenarios: Option<&Path>, arguments: &[&str]) -> (bool
 
 #[test]
 #[ignore = "starts node processes; slow"]
-fn scenarios_of_other_crates_are_tests_that_can_be_listed_chosen_and_run() {
+fn downstream_scenarios_can_be_listed_filtered_and_run_as_tests() {
     let facade = |arguments: &[&str]| cargo_test("facade", None, arguments);
-    // As nextest asks, and as it runs each test of the answer.
+    // Lists the tests and runs one with the arguments that nextest uses.
     let (ok, text) = facade(&["--list", "--format", "terse"]);
     let names: Vec<&str> = text.lines().filter_map(|line| line.strip_suffix(": test")).collect();
     assert!(ok && names == ["scenarios/fails", "scenarios/grows"], "{text}");
@@ -45,14 +47,14 @@ fn scenarios_of_other_crates_are_tests_that_can_be_listed_chosen_and_run() {
 
 #[test]
 #[ignore = "starts node processes; slow"]
-fn what_ends_otherwise_than_its_file_says_is_a_failed_test() {
-    let place = tempfile::tempdir().unwrap();
+fn an_unexpected_outcome_fails_the_test() {
+    let dir = tempfile::tempdir().unwrap();
     let scenario = |name: &str, outcome: &str, least: u64, within: &str| {
         let text = format!(
-            "format = 1\nname = \"{name}\"\n{outcome}[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \"validator\"\ncount = 1\n\
-             [[steps]]\nexpect.height = {{ at_least = {least}, within = \"{within}\" }}\n"
+            "format = 1\nname = \"{name}\"\n{outcome}[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
+             = \"validator\"\ncount = 1\n[[steps]]\nexpect.height = {{ at_least = {least}, within = \"{within}\" }}\n"
         );
-        std::fs::write(place.path().join(format!("{name}.toml")), text).unwrap();
+        std::fs::write(dir.path().join(format!("{name}.toml")), text).unwrap();
     };
     scenario("better", "outcome = { verdict = \"liveness-failed\" }\n", 2, "60s");
     scenario("worse", "", 1_000_000, "2s");
@@ -62,13 +64,13 @@ fn what_ends_otherwise_than_its_file_says_is_a_failed_test() {
         1_000_000,
         "2s",
     );
-    let (ok, text) = cargo_test("scenarios", Some(place.path()), &[]);
+    let (ok, text) = cargo_test("scenarios", Some(dir.path()), &[]);
     assert!(!ok && text.contains("0 passed; 3 failed"), "{text}");
-    for words in [
+    for fragment in [
         "unexpected verdict: passed (expected liveness failed)",
         "expect/height",
         "outcome: no finding with expect/peers on any node",
     ] {
-        assert!(text.contains(words), "{words}:\n{text}");
+        assert!(text.contains(fragment), "{fragment}:\n{text}");
     }
 }

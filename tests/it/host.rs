@@ -1,4 +1,4 @@
-//! Whole runs in which a node floods its log or the host runs out of a resource.
+//! End-to-end runs in which a node floods its log or the host runs out of a resource.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict};
 
-/// A scenario of devnodes whose launcher first runs the shell commands `before`.
+/// Writes a devnode scenario whose launcher first runs the shell commands `before`.
 fn write_scenario(dir: &Path, before: &str, steps: &str) {
     use std::os::unix::fs::PermissionsExt as _;
     let launcher = dir.join("scenario/launcher");
@@ -35,7 +35,7 @@ fn run(mut command: Command, dir: &Path) -> (serde_json::Value, String) {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_line_behind_a_flood_is_found() {
+fn a_log_line_after_a_log_flood_is_matched() {
     let flood = "head -c 50000000 /dev/zero | tr '\\0' x; printf 'state is broken'";
     for (window, verdict) in [
         ("never = true", Verdict::ExpectationFailed),
@@ -51,7 +51,7 @@ fn a_line_behind_a_flood_is_found() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_node_at_its_limit_of_open_files_is_infrastructure() {
+fn running_out_of_file_descriptors_is_an_infrastructure_error() {
     let dir = tempfile::tempdir().unwrap();
     write_scenario(dir.path(), "ulimit -n 12", "[[steps]]\nwait = \"1m\"\n");
     let (report, summary) = run(support::trialnet(dir.path()), dir.path());

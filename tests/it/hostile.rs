@@ -1,11 +1,13 @@
-//! Input that somebody has broken: scenario files, run folders, and what nodes answer. Whatever stands in it, there is an answer in bounded time and memory, and never a panic.
+//! Fuzzes the parsers of scenario files, run directories and RPC responses. Every input must be handled in bounded time
+//! and memory, without a panic.
 //!
-//! Each reader is a fuzz target of bolero with a corpus of its own in `__fuzz__`: `cargo test` tries that and some noise, `cargo bolero test hostile::scenarios` (so for
-//! all) goes on from there for as long as one likes, and keeps what it finds beside it. Besides, a seed breaks good input in a few places, which noise never is: the
-//! corpus, `fixtures/valid`, `fixtures/invalid`, `scenarios`, and the records of a run on the in-memory double.
+//! Each parser is a bolero fuzz target with its own corpus in `__fuzz__`. `cargo test` replays the corpus and some
+//! random bytes. `cargo bolero test hostile::scenarios` (or any other target) fuzzes until stopped, and stores its
+//! findings next to the corpus. Random bytes are rarely close to valid input, so the tests also apply seeded mutations
+//! to the corpus, `fixtures/valid`, `fixtures/invalid`, `scenarios`, and the records of a run on the in-memory backend.
 //!
 //! bolero cannot seed its random inputs, so it generates them only in the full suite. Everywhere else it replays the
-//! corpus, and the noise comes from [`rng`].
+//! corpus, and the random bytes come from [`rng`].
 
 mod rendering;
 
@@ -21,47 +23,49 @@ use rand::RngExt as _;
 use serde_json::json;
 use trialnet_chain::Dialect;
 use trialnet_chain::rpc::{Client, Rpc};
-use trialnet_model::custom::{Ask, Block, Numbers, Question, Questions};
+use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, RpcRequest};
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
-use trialnet_report::folder::Folder;
-use trialnet_report::{folder, page};
-use trialnet_scenario::Look;
+use trialnet_report::run_dir::RunDir;
+use trialnet_report::{page, run_dir};
+use trialnet_scenario::RenderStyle;
 
 use crate::support::{is_full_suite, repetitions, rng};
-use crate::trials::{self, Dice};
+use crate::trials::{self, SeededRng};
 
 /// The time limit for one input. It is enforced only in the full suite.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
-/// What a test may allocate at one time, touched or not, in bytes.
-const MEMORY: u64 = 100 << 20;
+/// The limit on a test's allocated memory, resident or not, in bytes.
+const MEMORY_LIMIT: u64 = 100 << 20;
 
-/// Has a test pass in a process of its own, to which the kernel gives no more than [`MEMORY`]. `false` where it has to be done here: in that process, and
-/// under a fuzzer, which has its own limit.
-fn passed_apart(test: &str) -> bool {
-    const APART: &str = "TRIALNET_HOSTILE_APART";
+/// Runs `test` in a subprocess limited to [`MEMORY_LIMIT`], asserts that it passes, and returns `true`.
+///
+/// Returns `false` if the caller must run the test body itself: in that subprocess, and under a fuzzer, which has its
+/// own limit.
+fn run_in_subprocess(test: &str) -> bool {
+    const SUBPROCESS_VAR: &str = "TRIALNET_HOSTILE_APART";
     if std::env::vars_os().any(|(name, _)| name.to_string_lossy().contains("BOLERO_")) {
         return false;
     }
-    if std::env::var_os(APART).is_some() {
-        setrlimit(Resource::RLIMIT_DATA, MEMORY, MEMORY).unwrap();
+    if std::env::var_os(SUBPROCESS_VAR).is_some() {
+        setrlimit(Resource::RLIMIT_DATA, MEMORY_LIMIT, MEMORY_LIMIT).unwrap();
         let mut more = Vec::<u8>::new();
-        let taken = std::hint::black_box(&mut more).try_reserve(usize::try_from(MEMORY).unwrap());
-        assert!(taken.is_err(), "this kernel does not keep to the limit");
+        let taken = std::hint::black_box(&mut more).try_reserve(usize::try_from(MEMORY_LIMIT).unwrap());
+        assert!(taken.is_err(), "this kernel does not enforce RLIMIT_DATA");
         return false;
     }
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", &format!("hostile::{test}"), "--nocapture"])
-        .env(APART, "1")
-        // Its symbols would not fit.
+        .env(SUBPROCESS_VAR, "1")
+        // The debug symbols would exceed the memory limit.
         .env("RUST_BACKTRACE", "0")
         .output()
         .unwrap();
-    let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(
-        output.status.success() && said.contains(" 1 passed"),
-        "{}\n{said}\n{errors}",
+        output.status.success() && stdout.contains(" 1 passed"),
+        "{}\n{stdout}\n{stderr}",
         output.status
     );
     true
@@ -73,7 +77,7 @@ fn fuzz_iterations() -> usize {
 }
 
 /// Calls a fuzz target with seeded random bytes.
-fn noise(mut target: impl FnMut(&[u8])) {
+fn feed_random_bytes(mut target: impl FnMut(&[u8])) {
     let mut rng = rng();
     for _ in 0..10 {
         let input: Vec<u8> = (0..rng.random_range(0..4096)).map(|_| rng.random()).collect();
@@ -87,8 +91,8 @@ fn seeds(quick: u64, full: u64) -> impl Iterator<Item = u64> {
     (0..repetitions(quick, full)).map(move |_| rng.random())
 }
 
-/// Texts that stand in the way of whoever reads numbers, names and tables.
-const ODD: [&str; 22] = [
+/// Edge-case tokens for parsers of numbers, names and tables.
+const EDGE_CASES: [&str; 22] = [
     "0",
     "1",
     "-1",
@@ -113,35 +117,35 @@ const ODD: [&str; 22] = [
     "nodes = [\"all\"]",
 ];
 
-/// The text with one to four places broken.
-fn broken(text: &[u8], dice: &mut Dice) -> Vec<u8> {
+/// Returns `text` with one to four random mutations.
+fn mutate_bytes(text: &[u8], dice: &mut SeededRng) -> Vec<u8> {
     let mut text = text.to_vec();
-    for _ in 0..dice.from(1, 4) {
+    for _ in 0..dice.range(1, 4) {
         let length = text.len() as u64;
         if length == 0 {
             break;
         }
-        let at = usize::try_from(dice.from(0, length - 1)).unwrap();
-        let end = (at + usize::try_from(dice.from(1, 40)).unwrap()).min(text.len());
-        match dice.from(0, 5) {
+        let at = usize::try_from(dice.range(0, length - 1)).unwrap();
+        let end = (at + usize::try_from(dice.range(1, 40)).unwrap()).min(text.len());
+        match dice.range(0, 5) {
             0 => drop(text.drain(at..end)),
             1 => {
                 let twice = text[at..end].to_vec();
                 drop(text.splice(at..at, twice));
             }
-            2 => text[at] = u8::try_from(dice.from(0, 255)).unwrap(),
+            2 => text[at] = u8::try_from(dice.range(0, 255)).unwrap(),
             3 => {
-                let odd = dice.one_of(&ODD).unwrap();
+                let odd = dice.one_of(&EDGE_CASES).unwrap();
                 drop(text.splice(at..at, odd.bytes()));
             }
-            // A number is replaced as a whole, so that what comes out can often be read.
+            // Replaces a whole number, so that the result often still parses.
             _ => {
                 let Some(first) = text[at..].iter().position(u8::is_ascii_digit).map(|offset| at + offset) else {
                     continue;
                 };
                 let last = text[first..].iter().position(|byte| !byte.is_ascii_digit());
                 let last = last.map_or(text.len(), |offset| first + offset);
-                let odd = dice.one_of(&ODD[..8]).unwrap();
+                let odd = dice.one_of(&EDGE_CASES[..8]).unwrap();
                 drop(text.splice(first..last, odd.bytes()));
             }
         }
@@ -149,24 +153,29 @@ fn broken(text: &[u8], dice: &mut Dice) -> Vec<u8> {
     text
 }
 
-/// Runs something that must neither panic nor take long; says with what, if it does.
-fn bear(what: &str, input: &[u8], act: impl FnOnce()) {
-    // A process that runs out of memory says nothing more.
-    println!("{what}");
-    let begun = Instant::now();
-    let kept = || {
-        let file = std::env::temp_dir().join(format!("trialnet-{}.broken", what.replace(['/', ' '], "-")));
+/// Runs `act` and checks that it neither panics nor exceeds the time limit. On failure, saves `input` to a file.
+fn assert_handles(label: &str, input: &[u8], act: impl FnOnce()) {
+    // Prints the label first, because a process that runs out of memory aborts without naming the input.
+    println!("{label}");
+    let started = Instant::now();
+    let save_input = || {
+        let file = std::env::temp_dir().join(format!("trialnet-{}.broken", label.replace(['/', ' '], "-")));
         std::fs::write(&file, input).unwrap();
-        format!("{what}: see {}", file.display())
+        format!("{label}: see {}", file.display())
     };
-    assert!(catch_unwind(AssertUnwindSafe(act)).is_ok(), "{}", kept());
+    assert!(catch_unwind(AssertUnwindSafe(act)).is_ok(), "{}", save_input());
     if is_full_suite() {
-        assert!(begun.elapsed() < LIMIT, "took {:?}: {}", begun.elapsed(), kept());
+        assert!(
+            started.elapsed() < TIME_LIMIT,
+            "took {:?}: {}",
+            started.elapsed(),
+            save_input()
+        );
     }
 }
 
 fn files(under: &str, extension: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(under)];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
@@ -174,20 +183,20 @@ fn files(under: &str, extension: &str) -> Vec<PathBuf> {
             if path.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|known| known == extension) {
-                found.push(path);
+                paths.push(path);
             }
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
-/// The files that a target begins with.
+/// Returns the corpus files of a fuzz target.
 #[track_caller]
 fn corpus(target: &str, extension: &str) -> Vec<PathBuf> {
-    let found = files(&format!("tests/it/__fuzz__/hostile__{target}/corpus"), extension);
-    assert!(!found.is_empty(), "{target} has no corpus");
-    found
+    let paths = files(&format!("tests/it/__fuzz__/hostile__{target}/corpus"), extension);
+    assert!(!paths.is_empty(), "{target} has no corpus");
+    paths
 }
 
 fn read_scenario(text: &[u8]) {
@@ -206,8 +215,8 @@ fn read_scenario(text: &[u8]) {
             // The runs of a matrix differ little, and there may be hundreds.
             Ok(plans) => plans.iter().take(2).for_each(rendering::render),
             Err(problems) => {
-                assert!(!problems.problems().is_empty(), "refused without a reason");
-                assert!(!problems.render(Look::PLAIN).is_empty());
+                assert!(!problems.problems().is_empty(), "rejected without a diagnostic");
+                assert!(!problems.render(RenderStyle::PLAIN).is_empty());
             }
         }
     }
@@ -215,11 +224,11 @@ fn read_scenario(text: &[u8]) {
 
 #[test]
 fn scenarios() {
-    if passed_apart("scenarios") {
+    if run_in_subprocess("scenarios") {
         return;
     }
     corpus("scenarios", "toml");
-    noise(read_scenario);
+    feed_random_bytes(read_scenario);
     bolero::check!()
         .with_iterations(fuzz_iterations())
         .for_each(read_scenario);
@@ -227,53 +236,53 @@ fn scenarios() {
 
 #[test]
 fn run_folders() {
-    if passed_apart("run_folders") {
+    if run_in_subprocess("run_folders") {
         return;
     }
     corpus("run_folders", "jsonl");
-    let place = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (plan, text, _) = trials::example();
-    drop(Folder::create(place.path(), &plan, &text).unwrap());
+    drop(RunDir::create(dir.path(), &plan, &text).unwrap());
     let read = AssertUnwindSafe(|records: &[u8]| {
-        std::fs::write(place.path().join(folder::RECORDS), records).unwrap();
-        let _unreadable = folder::judge_again(place.path()).is_ok();
-        let _unreadable = page::page(place.path()).is_ok();
+        std::fs::write(dir.path().join(run_dir::RECORDS), records).unwrap();
+        let _unreadable = run_dir::judge_again(dir.path()).is_ok();
+        let _unreadable = page::page(dir.path()).is_ok();
     });
-    noise(|records| read(records));
+    feed_random_bytes(|records| read(records));
     bolero::check!()
         .with_iterations(fuzz_iterations())
         .for_each(|records: &[u8]| read(records));
 }
 
-/// A node that gives one answer to every question.
-struct Node {
+/// A fake node that returns the same response to every request.
+struct FakeNode {
     runtime: tokio::runtime::Runtime,
-    says: Arc<Mutex<Vec<u8>>>,
+    body: Arc<Mutex<Vec<u8>>>,
     rpc: Rpc,
 }
 
-impl Node {
+impl FakeNode {
     fn new(dialect: Dialect) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap();
-        let says = Arc::new(Mutex::new(Vec::new()));
-        let answer = says.clone();
+        let body = Arc::new(Mutex::new(Vec::new()));
+        let response = body.clone();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
-        let server = axum::Router::new().fallback(move || std::future::ready(answer.lock().unwrap().clone()));
+        let server = axum::Router::new().fallback(move || std::future::ready(response.lock().unwrap().clone()));
         runtime.spawn(async move { axum::serve(listener, server).await });
         let rpc = Client::new().unwrap().node(address, dialect, Ms::secs(120));
-        Self { runtime, says, rpc }
+        Self { runtime, body, rpc }
     }
 
-    /// Asks everything that a node can be asked; returns what was answered.
-    fn ask(&self, answer: &[u8]) -> BTreeSet<&'static str> {
-        answer.clone_into(&mut self.says.lock().unwrap());
+    /// Sends every kind of request, with the given response body, and returns the names of those that succeeded.
+    fn request_all(&self, response: &[u8]) -> BTreeSet<&'static str> {
+        response.clone_into(&mut self.body.lock().unwrap());
         let rpc = &self.rpc;
         let account = "ab".repeat(20);
-        let answered = self.runtime.block_on(async {
+        let succeeded = self.runtime.block_on(async {
             [
                 ("status", rpc.status().await.is_ok()),
                 (
@@ -290,40 +299,49 @@ impl Node {
                 ("send_tx", rpc.send_tx(b"a=b").await.is_ok()),
                 ("tx", rpc.tx("AB").await.is_ok_and(|tx| tx.is_some())),
                 ("nonce", rpc.nonce(&account).await.is_ok()),
-                ("held", rpc.held(std::slice::from_ref(&account), 1).await.is_ok()),
-                ("burnt", rpc.burnt(1).await.is_ok()),
+                (
+                    "held",
+                    rpc.total_balance(std::slice::from_ref(&account), 1).await.is_ok(),
+                ),
+                ("burnt", rpc.burned_fees(1).await.is_ok()),
             ]
         });
-        answered
+        succeeded
             .into_iter()
             .filter_map(|(question, ok)| ok.then_some(question))
             .collect()
     }
 
-    /// Asks with the answers of a corpus and with broken ones. Were none of them good, nothing would be tried: so each of these questions has to be answered.
-    fn bears(&self, target: &str, questions: &[&str]) {
-        let answers: Vec<Vec<u8>> = corpus(target, "json")
+    /// Tests the client with the corpus responses and with mutations of them. Exactly the listed requests must succeed
+    /// on the corpus; otherwise the mutations would not exercise their parsers.
+    fn fuzz(&self, target: &str, requests: &[&str]) {
+        let responses: Vec<Vec<u8>> = corpus(target, "json")
             .iter()
             .map(|file| std::fs::read(file).unwrap())
             .collect();
-        let answered: BTreeSet<&str> = answers.iter().flat_map(|answer| self.ask(answer)).collect();
-        assert_eq!(answered, questions.iter().copied().collect());
-        noise(|answer| drop(self.ask(answer)));
+        let succeeded: BTreeSet<&str> = responses
+            .iter()
+            .flat_map(|response| self.request_all(response))
+            .collect();
+        assert_eq!(succeeded, requests.iter().copied().collect());
+        feed_random_bytes(|response| drop(self.request_all(response)));
         for seed in seeds(30, 600) {
-            let mut dice = Dice::new(seed);
-            let answer = broken(&dice.one_of(&answers).unwrap(), &mut dice);
-            bear(&format!("{target} {seed}"), &answer, || drop(self.ask(&answer)));
+            let mut dice = SeededRng::new(seed);
+            let response = mutate_bytes(&dice.one_of(&responses).unwrap(), &mut dice);
+            assert_handles(&format!("{target} {seed}"), &response, || {
+                drop(self.request_all(&response))
+            });
         }
     }
 }
 
 #[test]
 fn comet_answers() {
-    if passed_apart("comet_answers") {
+    if run_in_subprocess("comet_answers") {
         return;
     }
-    let node = AssertUnwindSafe(Node::new(Dialect::Cosmos));
-    node.bears(
+    let node = AssertUnwindSafe(FakeNode::new(Dialect::Cosmos));
+    node.fuzz(
         "comet_answers",
         &[
             "status",
@@ -341,16 +359,16 @@ fn comet_answers() {
     );
     bolero::check!()
         .with_iterations(fuzz_iterations())
-        .for_each(|answer: &[u8]| drop(node.ask(answer)));
+        .for_each(|response: &[u8]| drop(node.request_all(response)));
 }
 
 #[test]
 fn eth_answers() {
-    if passed_apart("eth_answers") {
+    if run_in_subprocess("eth_answers") {
         return;
     }
-    let node = AssertUnwindSafe(Node::new(Dialect::Eth));
-    node.bears(
+    let node = AssertUnwindSafe(FakeNode::new(Dialect::Eth));
+    node.fuzz(
         "eth_answers",
         &[
             "status",
@@ -369,26 +387,26 @@ fn eth_answers() {
     );
     bolero::check!()
         .with_iterations(fuzz_iterations())
-        .for_each(|answer: &[u8]| drop(node.ask(answer)));
+        .for_each(|response: &[u8]| drop(node.request_all(response)));
 }
 
-/// As a file may describe them: by methods, whose result is looked at, or by paths.
+/// Covers both request styles of a custom chain: JSON-RPC methods, whose `result` is read, and HTTP paths.
 #[test]
 fn custom_answers() {
-    if passed_apart("custom_answers") {
+    if run_in_subprocess("custom_answers") {
         return;
     }
     let dialect = |ask: &str, under: &str| {
-        let question = |at: &str| Question {
-            ask: Ask::of(ask, json!([])),
+        let question = |at: &str| RpcQuery {
+            ask: RpcRequest::of(ask, json!([])),
             at: format!("{under}{at}"),
         };
-        Dialect::Own(Questions {
+        Dialect::Own(RpcQueries {
             headers: std::collections::BTreeMap::new(),
-            numbers: Numbers::Hex,
+            numbers: HeightFormat::Hex,
             height: question("/height"),
-            block: Some(Block {
-                ask: Ask::of(ask, json!(["{height}"])),
+            block: Some(BlockQuery {
+                ask: RpcRequest::of(ask, json!(["{height}"])),
                 hash: format!("{under}/block/hash"),
                 parent: Some(format!("{under}/block/parent")),
                 state: Some(format!("{under}/block/state")),
@@ -398,22 +416,23 @@ fn custom_answers() {
             version: Some(question("/version")),
         })
     };
-    let nodes = [("ask", ""), ("/ask", "/result")].map(|(ask, under)| AssertUnwindSafe(Node::new(dialect(ask, under))));
+    let nodes =
+        [("ask", ""), ("/ask", "/result")].map(|(ask, under)| AssertUnwindSafe(FakeNode::new(dialect(ask, under))));
     for node in &nodes {
-        node.bears("custom_answers", &["status", "headers", "app_state", "peers"]);
+        node.fuzz("custom_answers", &["status", "headers", "app_state", "peers"]);
     }
     bolero::check!()
         .with_iterations(fuzz_iterations())
-        .for_each(|answer: &[u8]| {
+        .for_each(|response: &[u8]| {
             for node in &nodes {
-                drop(node.ask(answer));
+                drop(node.request_all(response));
             }
         });
 }
 
 #[test]
-fn broken_scenarios_are_answered() {
-    if passed_apart("broken_scenarios_are_answered") {
+fn mutated_scenarios_never_panic() {
+    if run_in_subprocess("mutated_scenarios_never_panic") {
         return;
     }
     let mut corpus = files("fixtures/valid", "toml");
@@ -421,68 +440,68 @@ fn broken_scenarios_are_answered() {
     corpus.extend(files("scenarios", "toml"));
     assert!(corpus.len() > 100, "{}", corpus.len());
     for seed in seeds(200, 4000) {
-        let mut dice = Dice::new(seed);
+        let mut dice = SeededRng::new(seed);
         let file = dice.one_of(&corpus).unwrap();
-        let text = broken(&std::fs::read(file).unwrap(), &mut dice);
-        bear(&format!("scenario {seed}"), &text, || read_scenario(&text));
+        let text = mutate_bytes(&std::fs::read(file).unwrap(), &mut dice);
+        assert_handles(&format!("scenario {seed}"), &text, || read_scenario(&text));
     }
 }
 
 #[test]
-fn broken_run_folders_are_answered() {
-    if passed_apart("broken_run_folders_are_answered") {
+fn mutated_run_directories_never_panic() {
+    if run_in_subprocess("mutated_run_directories_never_panic") {
         return;
     }
-    let place = tempfile::tempdir().unwrap();
-    let whole = place.path().join("whole");
+    let dir = tempfile::tempdir().unwrap();
+    let intact = dir.path().join("whole");
     let (plan, text, records) = trials::example();
-    let mut folder = Folder::create(&whole, &plan, &text).unwrap();
+    let mut folder = RunDir::create(&intact, &plan, &text).unwrap();
     for record in records {
         folder.event(&Event::Record(record)).unwrap();
     }
     drop(folder);
-    let read = |file: &str| std::fs::read(whole.join(file)).unwrap();
-    let (plan, records) = (read(folder::PLAN), read(folder::RECORDS));
+    let read = |file: &str| std::fs::read(intact.join(file)).unwrap();
+    let (plan, records) = (read(run_dir::PLAN), read(run_dir::RECORDS));
     let mut judged = 0;
     for seed in seeds(60, 1200) {
-        let mut dice = Dice::new(seed);
-        let path = place.path().join(seed.to_string());
+        let mut dice = SeededRng::new(seed);
+        let path = dir.path().join(seed.to_string());
         std::fs::create_dir(&path).unwrap();
-        // The plan is short, and what is wrong with it is wrong for all records.
-        let in_plan = dice.from(0, 3) == 0;
+        // Mutates the plan less often: it is short, and an error in it affects all records.
+        let in_plan = dice.range(0, 3) == 0;
         let texts = if in_plan {
-            [broken(&plan, &mut dice), records.clone()]
+            [mutate_bytes(&plan, &mut dice), records.clone()]
         } else {
-            [plan.clone(), broken(&records, &mut dice)]
+            [plan.clone(), mutate_bytes(&records, &mut dice)]
         };
-        for (name, text) in [folder::PLAN, folder::RECORDS].iter().zip(&texts) {
+        for (name, text) in [run_dir::PLAN, run_dir::RECORDS].iter().zip(&texts) {
             std::fs::write(path.join(name), text).unwrap();
         }
-        bear(&format!("run folder {seed}"), &texts[usize::from(!in_plan)], || {
-            judged += u64::from(folder::judge_again(&path).is_ok());
+        assert_handles(&format!("run directory {seed}"), &texts[usize::from(!in_plan)], || {
+            judged += u64::from(run_dir::judge_again(&path).is_ok());
             let _unreadable = page::page(&path).is_ok();
         });
         std::fs::remove_dir_all(&path).unwrap();
     }
-    assert!(judged > 5, "only {judged} could be read at all");
+    assert!(judged > 5, "only {judged} mutated run directories were readable");
 }
 
-/// A line that never ends is no reason to read all of it.
+/// The reader must reject an oversized line without reading all of it.
 #[test]
-fn an_endless_record_is_refused() {
-    if passed_apart("an_endless_record_is_refused") {
+fn an_oversized_record_is_rejected() {
+    if run_in_subprocess("an_oversized_record_is_rejected") {
         return;
     }
-    let place = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (plan, text, _) = trials::example();
-    drop(Folder::create(&place.path().join("run"), &plan, &text).unwrap());
-    let file = std::fs::File::create(place.path().join("run").join(folder::RECORDS)).unwrap();
-    // Nothing but holes: it takes no room on the disk.
+    drop(RunDir::create(&dir.path().join("run"), &plan, &text).unwrap());
+    let file = std::fs::File::create(dir.path().join("run").join(run_dir::RECORDS)).unwrap();
+    // A sparse file, which uses no disk space.
     file.set_len(64 << 30).unwrap();
-    let begun = Instant::now();
-    let error = folder::judge_again(&place.path().join("run")).unwrap_err();
+    let started = Instant::now();
+    let error = run_dir::judge_again(&dir.path().join("run")).unwrap_err();
     assert!(error.to_string().contains("line 1"), "{error}");
     if is_full_suite() {
-        assert!(begun.elapsed() < LIMIT, "{:?}", begun.elapsed());
+        assert!(started.elapsed() < TIME_LIMIT, "{:?}", started.elapsed());
     }
 }

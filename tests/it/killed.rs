@@ -1,4 +1,4 @@
-//! Whatever happens to trialnet, nothing is left: SIGKILL at random moments, of trialnet and of its guard, and the polite signals.
+//! Cleanup after signals: SIGKILL of trialnet or its local supervisor at random times, SIGINT, SIGTERM and SIGHUP.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,12 +14,12 @@ use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict, repetitions, rng};
 
-/// How long the world may take to be as before.
-const LIMIT: Duration = Duration::from_secs(60);
-/// Longer than any trial takes to reach the moment that it was given.
-const LATEST_MOMENT: u64 = 4000;
+/// Timeout for cleanup and other waits.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Upper bound of the random delay before a kill, in milliseconds.
+const MAX_KILL_DELAY_MS: u64 = 4000;
 
-/// A run with faults of every kind on when it is struck.
+/// A scenario that keeps a kill, a pause and a delay active until the run is killed.
 const SCENARIO: &str = r#"
 format = 1
 name = "struck"
@@ -42,8 +42,8 @@ delay = { nodes = ["all", "!validator-5", "!validator-6"], latency = "200ms" }
 wait = "5m"
 "#;
 
-/// A run that soon puts back what it did, and ends.
-const ENDING: &str = r#"
+/// A scenario that soon reverts its faults and finishes.
+const SHORT_SCENARIO: &str = r#"
 format = 1
 name = "ending"
 [network]
@@ -61,13 +61,13 @@ heal = ["cut"]
 [[steps]]
 pause = { nodes = ["validator-3"] }
 "#;
-/// What stands in the records when faults are being healed, when the network settles, and when it is removed.
-const PUTTING_BACK: [&str; 3] = ["\"reverted\"", "\"settling\"", "\"tearing-down\""];
-/// How long after that a run is struck at the latest.
-const SOON_AFTER: u64 = 150;
+/// Strings in `records.jsonl` that mark a fault revert, the settle phase and teardown.
+const CLEANUP_MARKERS: [&str; 3] = ["\"reverted\"", "\"settling\"", "\"tearing-down\""];
+/// Upper bound of the delay between a cleanup marker and the kill, in milliseconds.
+const MAX_MARKER_DELAY_MS: u64 = 150;
 
-/// A run that moves nodes to other versions all the time.
-const MOVING: &str = r#"
+/// A scenario of consecutive upgrades.
+const UPGRADE_SCENARIO: &str = r#"
 format = 1
 name = "moving"
 [network]
@@ -87,53 +87,53 @@ upgrade = { to = "0.2.0", strategy = "all-at-once", gate = { grow = 1, within = 
 wait = "1m"
 "#;
 
-struct Trial {
-    place: tempfile::TempDir,
+struct TestRun {
+    dir: tempfile::TempDir,
     child: Child,
 }
 
-impl Drop for Trial {
+impl Drop for TestRun {
     fn drop(&mut self) {
-        // Only a failed test leaves trialnet running. Its guard removes the rest.
+        // Only a failed test leaves trialnet running. Its local supervisor removes the rest.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-impl Trial {
+impl TestRun {
     fn start() -> Self {
-        Self::telling(Stdio::null())
+        Self::start_with_stderr(Stdio::null())
     }
 
-    /// What it says besides the verdict goes there.
-    fn telling(stderr: Stdio) -> Self {
-        Self::of(SCENARIO, stderr)
+    /// Starts [`SCENARIO`] with stderr redirected.
+    fn start_with_stderr(stderr: Stdio) -> Self {
+        Self::start_scenario(SCENARIO, stderr)
     }
 
-    fn of(scenario: &str, stderr: Stdio) -> Self {
-        let place = tempfile::tempdir().unwrap();
-        let file = place.path().join("struck.toml");
+    fn start_scenario(scenario: &str, stderr: Stdio) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("struck.toml");
         fs::write(&file, scenario).unwrap();
-        let child = support::trialnet(place.path())
+        let child = support::trialnet(dir.path())
             .arg("run")
             .arg(&file)
             .arg("--run-dir")
-            .arg(place.path().join("run"))
+            .arg(dir.path().join("run"))
             .stdout(Stdio::null())
             .stderr(stderr)
             .process_group(0)
             .spawn()
             .unwrap();
-        Self { place, child }
+        Self { dir, child }
     }
 
-    fn folder(&self) -> PathBuf {
-        self.place.path().join("run")
+    fn run_dir(&self) -> PathBuf {
+        self.dir.path().join("run")
     }
 
-    /// The run's entry in the registry, once there is one.
+    /// Returns the run's registry entry, or `None` if it is not registered.
     fn entry(&self) -> Option<serde_json::Value> {
-        let runs = fs::read_dir(self.place.path().join("state/runs")).ok()?;
+        let runs = fs::read_dir(self.dir.path().join("state/runs")).ok()?;
         let path = runs
             .flatten()
             .map(|file| file.path())
@@ -141,8 +141,8 @@ impl Trial {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
-    /// The sockets at which the run listens now.
-    fn listened(&self) -> Sockets {
+    /// Returns the run's listening sockets.
+    fn listening_sockets(&self) -> Sockets {
         let slot = self.entry().and_then(|entry| entry["slot"].as_u64());
         listeners()
             .into_iter()
@@ -151,41 +151,41 @@ impl Trial {
     }
 
     fn records(&self) -> String {
-        fs::read_to_string(self.folder().join("records.jsonl")).unwrap_or_default()
+        fs::read_to_string(self.run_dir().join("records.jsonl")).unwrap_or_default()
     }
 
-    /// What is left of the run, in words.
-    fn left(&self, listened: &Sockets) -> Vec<String> {
-        let mut left = processes(self.place.path());
-        let homes = self.folder().join("homes");
+    /// Describes the processes, files and sockets that remain of the run.
+    fn leftovers(&self, sockets: &Sockets) -> Vec<String> {
+        let mut left = find_processes(self.dir.path());
+        let homes = self.run_dir().join("homes");
         if homes.exists() {
             left.push(format!("{} exists", homes.display()));
         }
         if let Some(entry) = self.entry() {
-            left.push(format!("the registry still has {entry}"));
+            left.push(format!("registry entry remains: {entry}"));
         }
         let now = listeners().into_iter();
         left.extend(
-            now.filter(|(inode, _)| listened.contains_key(inode))
+            now.filter(|(inode, _)| sockets.contains_key(inode))
                 .map(|(_, (_, what))| what),
         );
         left
     }
 
     #[track_caller]
-    fn leaves_nothing(&self, listened: &Sockets) {
-        until("something is left", || {
-            let left = self.left(listened);
+    fn assert_no_leftovers(&self, sockets: &Sockets) {
+        wait_until("leftovers remain", || {
+            let left = self.leftovers(sockets);
             if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
         });
     }
 
-    /// Waits until this stands in the records.
+    /// Waits until `records.jsonl` contains `mark`.
     #[track_caller]
-    fn reaches(&self, mark: &str) {
-        let begun = Instant::now();
+    fn wait_for_record(&self, mark: &str) {
+        let start = Instant::now();
         while !self.records().contains(mark) {
-            assert!(begun.elapsed() < Duration::from_secs(60), "{}", self.records());
+            assert!(start.elapsed() < Duration::from_secs(60), "{}", self.records());
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -193,44 +193,46 @@ impl Trial {
     /// Waits until all three faults of [`SCENARIO`] are verified.
     #[track_caller]
     fn wait_for_faults(&mut self) {
-        let begun = Instant::now();
+        let start = Instant::now();
         while self.records().matches("\"verified\"").count() < 3 {
             if let Some(status) = self.child.try_wait().unwrap() {
-                self.was_interrupted();
+                self.assert_interrupted();
                 panic!("the run ended before its faults were verified: {status}");
             }
-            assert!(begun.elapsed() < 2 * LIMIT, "{}", self.records());
+            assert!(start.elapsed() < 2 * TIMEOUT, "{}", self.records());
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     #[track_caller]
-    fn was_interrupted(&self) {
-        let report = fs::read_to_string(self.folder().join("verdict.json")).unwrap();
+    fn assert_interrupted(&self) {
+        let report = fs::read_to_string(self.run_dir().join("verdict.json")).unwrap();
         assert_verdict(&serde_json::from_str(&report).unwrap(), Verdict::Interrupted, &report);
     }
 
-    /// Kills trialnet and its guard, and waits until both have exited.
-    fn kill_with_guard(&mut self, guard: u64) {
-        end_both(u64::from(self.child.id()), guard);
+    /// Kills trialnet and its local supervisor, and waits until both have exited.
+    fn kill_with_supervisor(&mut self, supervisor_pid: u64) {
+        kill_both(u64::from(self.child.id()), supervisor_pid);
         self.child.wait().unwrap();
-        until("the guard is alive", || match self.guard_is_alive() {
-            true => Err(format!("process {guard}")),
-            false => Ok(()),
+        wait_until("the local supervisor is still alive", || {
+            match self.is_supervisor_alive() {
+                true => Err(format!("process {supervisor_pid}")),
+                false => Ok(()),
+            }
         });
     }
 
-    fn guard_is_alive(&self) -> bool {
-        let runs = registry::list_runs_in(&self.place.path().join("state"));
-        runs.iter().any(|entry| entry.guard.alive())
+    fn is_supervisor_alive(&self) -> bool {
+        let runs = registry::list_runs_in(&self.dir.path().join("state"));
+        runs.iter().any(|entry| entry.guard.is_alive())
     }
 
     /// Runs `trialnet gc` on the state directory of this run and returns its output.
     #[track_caller]
     fn gc(&self, flags: &[&str]) -> String {
-        let output = support::trialnet(self.place.path())
+        let output = support::trialnet(self.dir.path())
             // With `kind` and `docker` on PATH, `gc` would also remove expired kind clusters of the user.
-            .env("PATH", self.place.path().join("no-binaries"))
+            .env("PATH", self.dir.path().join("no-binaries"))
             .arg("gc")
             .args(flags)
             .output()
@@ -239,39 +241,39 @@ impl Trial {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// The folder can be judged, and the verdict is not green, unless the run had come to its end.
+    /// Asserts that `trialnet judge` accepts the run directory, and passes it only if the run had finished.
     #[track_caller]
-    fn can_be_judged(&self) {
+    fn assert_judgeable(&self) {
         let records = self.records();
-        if !self.folder().join("plan.json").is_file() || !self.folder().join("records.jsonl").is_file() {
+        if !self.run_dir().join("plan.json").is_file() || !self.run_dir().join("records.jsonl").is_file() {
             return;
         }
         let ended = records.ends_with("\"record\":\"end\"}\n");
-        let judged = support::trialnet(self.place.path())
+        let judged = support::trialnet(self.dir.path())
             .arg("judge")
-            .arg(self.folder())
+            .arg(self.run_dir())
             .output()
             .unwrap();
         let code = judged.status.code();
         let text = String::from_utf8_lossy(&judged.stdout).into_owned() + &String::from_utf8_lossy(&judged.stderr);
-        let fits = matches!(code, Some(3 | 96)) || ended && code == Some(0);
-        assert!(fits, "exit code {code:?}:\n{text}");
+        let acceptable = matches!(code, Some(3 | 96)) || ended && code == Some(0);
+        assert!(acceptable, "exit code {code:?}:\n{text}");
     }
 }
 
-/// Looks again and again until there is nothing to complain about.
+/// Polls until the check returns `Ok`. Panics with the last error on timeout.
 #[track_caller]
-fn until(what: &str, mut look: impl FnMut() -> Result<(), String>) {
-    let begun = Instant::now();
-    while let Err(seen) = look() {
-        assert!(begun.elapsed() < LIMIT, "{what} after {LIMIT:?}:\n{seen}");
+fn wait_until(what: &str, mut check: impl FnMut() -> Result<(), String>) {
+    let start = Instant::now();
+    while let Err(error) = check() {
+        assert!(start.elapsed() < TIMEOUT, "{what} after {TIMEOUT:?}:\n{error}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Living processes whose command line or environment mentions a path.
-pub(crate) fn processes(place: &Path) -> Vec<String> {
-    let needle = place.to_str().unwrap();
+/// Returns the live processes whose command line or environment contains a path.
+pub(crate) fn find_processes(dir: &Path) -> Vec<String> {
+    let needle = dir.to_str().unwrap();
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
@@ -294,7 +296,7 @@ pub(crate) fn processes(place: &Path) -> Vec<String> {
     found
 }
 
-/// Sockets that listen at a loopback address, with its slot, by inode: a slot may be another run's a moment later.
+/// Listening loopback sockets and their address slots. Keyed by inode, because another run may reuse a slot at once.
 type Sockets = BTreeMap<String, (u64, String)>;
 
 fn listeners() -> Sockets {
@@ -308,62 +310,64 @@ fn listeners() -> Sockets {
             .collect();
         let (slot, listens) = (octets[2], fields[3] == "0A" && octets[3] == 127);
         if listens {
-            let address = format!("127.{slot}.{}.{} is listened at", octets[1], octets[0]);
+            let address = format!("a socket is listening on 127.{slot}.{}.{}", octets[1], octets[0]);
             found.insert(fields[9].to_owned(), (slot, address));
         }
     }
     found
 }
 
-fn trials() -> u64 {
+fn trial_count() -> u64 {
     repetitions(6, 100)
 }
 
-pub(crate) fn signal(pid: u64, signal: nix::sys::signal::Signal) {
+pub(crate) fn send_signal(pid: u64, signal: nix::sys::signal::Signal) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
 }
 
-/// Ends trialnet and its guard as if at one moment: halted, trialnet cannot clean up after its guard.
-pub(crate) fn end_both(trialnet: u64, guard: u64) {
+/// Kills trialnet and its local supervisor. Trialnet is paused first, so that it cannot clean up in between.
+pub(crate) fn kill_both(trialnet: u64, supervisor_pid: u64) {
     use nix::sys::signal::Signal;
-    signal(trialnet, Signal::SIGSTOP);
+    send_signal(trialnet, Signal::SIGSTOP);
     let pid = u32::try_from(trialnet).unwrap();
-    let begun = Instant::now();
-    while !trialnet_agent::table::look(pid).is_some_and(|seen| seen.run == trialnet_model::process::RunState::Paused) {
-        assert!(begun.elapsed() < LIMIT, "{pid} is not halted");
+    let start = Instant::now();
+    while !trialnet_agent::process_table::process_status(pid)
+        .is_some_and(|process| process.run == trialnet_model::process::RunState::Paused)
+    {
+        assert!(start.elapsed() < TIMEOUT, "process {pid} did not pause");
         std::thread::sleep(Duration::from_millis(1));
     }
-    signal(guard, Signal::SIGKILL);
-    signal(trialnet, Signal::SIGKILL);
+    send_signal(supervisor_pid, Signal::SIGKILL);
+    send_signal(trialnet, Signal::SIGKILL);
 }
 
-/// Waits for a random moment of a run.
-fn random_moment(rng: &mut ChaCha8Rng) {
-    let moment = rng.random_range(0..LATEST_MOMENT);
-    println!("struck after {moment} ms");
+/// Sleeps for a random time.
+fn sleep_randomly(rng: &mut ChaCha8Rng) {
+    let moment = rng.random_range(0..MAX_KILL_DELAY_MS);
+    println!("killing after {moment} ms");
     std::thread::sleep(Duration::from_millis(moment));
 }
 
 #[test]
 #[ignore = "starts node processes"]
 fn sigkill_of_trialnet_with_active_faults_leaves_nothing() {
-    let mut trial = Trial::start();
+    let mut trial = TestRun::start();
     trial.wait_for_faults();
-    let listened = trial.listened();
-    assert!(!listened.is_empty());
+    let sockets = trial.listening_sockets();
+    assert!(!sockets.is_empty());
     trial.child.kill().unwrap();
     assert_eq!(trial.child.wait().unwrap().signal(), Some(9));
-    trial.leaves_nothing(&listened);
-    trial.can_be_judged();
+    trial.assert_no_leftovers(&sockets);
+    trial.assert_judgeable();
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn gc_cleans_up_after_sigkill_of_trialnet_and_the_guard() {
-    let mut trial = Trial::start();
+fn gc_cleans_up_after_sigkill_of_trialnet_and_its_supervisor() {
+    let mut trial = TestRun::start();
     trial.wait_for_faults();
-    let (entry, listened) = (trial.entry().unwrap(), trial.listened());
-    // Stands in for a process of the run that has left its process group and so survives the guard.
+    let (entry, sockets) = (trial.entry().unwrap(), trial.listening_sockets());
+    // Simulates a process of the run that has left its process group and so survives the local supervisor.
     let mut escaped = Command::new("sleep")
         .arg("300")
         .env(trialnet_model::env::RUN, entry["run"].as_str().unwrap())
@@ -371,33 +375,33 @@ fn gc_cleans_up_after_sigkill_of_trialnet_and_the_guard() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    trial.kill_with_guard(entry["guard"]["pid"].as_u64().unwrap());
+    trial.kill_with_supervisor(entry["guard"]["pid"].as_u64().unwrap());
 
     let planned = trial.gc(&["--dry-run"]);
-    assert!(trial.folder().join("homes").exists(), "{planned}");
+    assert!(trial.run_dir().join("homes").exists(), "{planned}");
     assert_eq!(escaped.try_wait().unwrap(), None, "{planned}");
 
     let done = trial.gc(&[]);
     assert_eq!(escaped.wait().unwrap().signal(), Some(9), "{done}");
-    trial.leaves_nothing(&listened);
-    assert_eq!(trial.gc(&[]).trim(), "nothing is left over");
+    trial.assert_no_leftovers(&sockets);
+    assert_eq!(trial.gc(&[]).trim(), "nothing to remove");
 }
 
 #[test]
 #[ignore = "starts node processes; slow"]
 fn gc_cleans_up_after_sigkill_of_both_at_random_moments() {
     let mut rng = rng();
-    for _ in 0..trials() {
-        let mut trial = Trial::start();
-        until("the run is not registered", || {
+    for _ in 0..trial_count() {
+        let mut trial = TestRun::start();
+        wait_until("the run is not registered", || {
             trial.entry().map(drop).ok_or_else(String::new)
         });
-        random_moment(&mut rng);
-        let (entry, listened) = (trial.entry().unwrap(), trial.listened());
-        trial.kill_with_guard(entry["guard"]["pid"].as_u64().unwrap());
+        sleep_randomly(&mut rng);
+        let (entry, sockets) = (trial.entry().unwrap(), trial.listening_sockets());
+        trial.kill_with_supervisor(entry["guard"]["pid"].as_u64().unwrap());
         trial.gc(&[]);
-        trial.leaves_nothing(&listened);
-        trial.can_be_judged();
+        trial.assert_no_leftovers(&sockets);
+        trial.assert_judgeable();
     }
 }
 
@@ -405,31 +409,35 @@ fn gc_cleans_up_after_sigkill_of_both_at_random_moments() {
 #[ignore = "starts node processes; slow"]
 fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
     let mut rng = rng();
-    let marks = PUTTING_BACK.into_iter().map(Some).flat_map(|mark| [None, mark]).cycle();
-    for (_, mark) in (0..trials()).zip(marks) {
+    let marks = CLEANUP_MARKERS
+        .into_iter()
+        .map(Some)
+        .flat_map(|mark| [None, mark])
+        .cycle();
+    for (_, mark) in (0..trial_count()).zip(marks) {
         let mut trial = if let Some(mark) = mark {
-            let trial = Trial::of(ENDING, Stdio::null());
-            trial.reaches(mark);
-            let moment = rng.random_range(0..SOON_AFTER);
-            println!("struck {moment} ms after {mark}");
+            let trial = TestRun::start_scenario(SHORT_SCENARIO, Stdio::null());
+            trial.wait_for_record(mark);
+            let moment = rng.random_range(0..MAX_MARKER_DELAY_MS);
+            println!("killing {moment} ms after {mark}");
             std::thread::sleep(Duration::from_millis(moment));
             trial
         } else {
-            let trial = Trial::start();
-            random_moment(&mut rng);
+            let trial = TestRun::start();
+            sleep_randomly(&mut rng);
             trial
         };
-        let listened = trial.listened();
-        signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGKILL);
+        let sockets = trial.listening_sockets();
+        send_signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGKILL);
         let status = trial.child.wait().unwrap();
-        // The teardown may have been quicker.
+        // Teardown may have finished before the signal.
         let over = mark.is_some() && status.success();
         assert!(
             over || status.signal() == Some(9),
-            "it was not running any more: {status}"
+            "the run had already exited: {status}"
         );
-        trial.leaves_nothing(&listened);
-        trial.can_be_judged();
+        trial.assert_no_leftovers(&sockets);
+        trial.assert_judgeable();
     }
 }
 
@@ -437,65 +445,65 @@ fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
 #[ignore = "starts node processes; slow"]
 fn sigkill_of_trialnet_in_the_middle_of_an_upgrade_leaves_nothing() {
     let mut rng = rng();
-    for _ in 0..trials() {
-        let mut trial = Trial::of(MOVING, Stdio::null());
-        trial.reaches("\"upgrade\"");
-        // All of it takes longer.
+    for _ in 0..trial_count() {
+        let mut trial = TestRun::start_scenario(UPGRADE_SCENARIO, Stdio::null());
+        trial.wait_for_record("\"upgrade\"");
+        // The upgrades take longer than this.
         let moment = rng.random_range(0..1500);
-        println!("struck {moment} ms after its beginning");
+        println!("killing {moment} ms after the upgrade started");
         std::thread::sleep(Duration::from_millis(moment));
-        let listened = trial.listened();
-        signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGKILL);
+        let sockets = trial.listening_sockets();
+        send_signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGKILL);
         let status = trial.child.wait().unwrap();
-        assert_eq!(status.signal(), Some(9), "it was not running any more: {status}");
-        trial.leaves_nothing(&listened);
-        trial.can_be_judged();
+        assert_eq!(status.signal(), Some(9), "the run had already exited: {status}");
+        trial.assert_no_leftovers(&sockets);
+        trial.assert_judgeable();
     }
 }
 
 #[test]
 #[ignore = "starts node processes; slow"]
-fn sigkill_of_the_guard_at_random_moments_leaves_nothing() {
+fn sigkill_of_the_supervisor_at_random_moments_leaves_nothing() {
     let mut rng = rng();
-    let mut struck = 0;
-    for _ in 0..trials() {
-        let mut trial = Trial::start();
-        random_moment(&mut rng);
+    let mut kills = 0;
+    for _ in 0..trial_count() {
+        let mut trial = TestRun::start();
+        sleep_randomly(&mut rng);
         let entry = trial.entry();
-        let listened = trial.listened();
-        let guard = entry.and_then(|entry| entry["guard"]["pid"].as_u64());
-        let Some(guard) = guard else {
-            // It was struck before there was a guard; nothing to try.
-            signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGTERM);
+        let sockets = trial.listening_sockets();
+        let supervisor_pid = entry.and_then(|entry| entry["guard"]["pid"].as_u64());
+        let Some(supervisor_pid) = supervisor_pid else {
+            // The local supervisor has not started yet, so there is nothing to kill.
+            send_signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGTERM);
             trial.child.wait().unwrap();
             continue;
         };
-        struck += 1;
-        signal(guard, nix::sys::signal::Signal::SIGKILL);
+        kills += 1;
+        send_signal(supervisor_pid, nix::sys::signal::Signal::SIGKILL);
         let status = trial.child.wait().unwrap();
         assert_eq!(
             status.code(),
             Some(96),
             "{}",
-            fs::read_to_string(trial.folder().join("verdict.json")).unwrap_or_default()
+            fs::read_to_string(trial.run_dir().join("verdict.json")).unwrap_or_default()
         );
-        trial.leaves_nothing(&listened);
-        trial.can_be_judged();
+        trial.assert_no_leftovers(&sockets);
+        trial.assert_judgeable();
     }
-    assert!(struck > 0, "there was never a guard yet");
+    assert!(kills > 0, "the local supervisor had not started in any trial");
 }
 
 /// Sends a signal to a run with active faults, which must tear down and write a complete run directory.
 fn interrupt_with(sent: nix::sys::signal::Signal) {
-    let mut trial = Trial::start();
+    let mut trial = TestRun::start();
     trial.wait_for_faults();
-    let listened = trial.listened();
-    assert!(!listened.is_empty());
-    signal(u64::from(trial.child.id()), sent);
+    let sockets = trial.listening_sockets();
+    assert!(!sockets.is_empty());
+    send_signal(u64::from(trial.child.id()), sent);
     let status = trial.child.wait().unwrap();
-    trial.was_interrupted();
+    trial.assert_interrupted();
     assert_eq!(status.code(), Some(3));
-    trial.leaves_nothing(&listened);
+    trial.assert_no_leftovers(&sockets);
     for file in [
         "scenario.toml",
         "plan.json",
@@ -503,7 +511,7 @@ fn interrupt_with(sent: nix::sys::signal::Signal) {
         "report.html",
         "logs/validator-0.devnode.log",
     ] {
-        assert!(trial.folder().join(file).is_file(), "{file} is missing");
+        assert!(trial.run_dir().join(file).is_file(), "{file} is missing");
     }
 }
 
@@ -520,81 +528,90 @@ fn sigterm_and_sighup_interrupt_with_a_complete_run_directory() {
     interrupt_with(nix::sys::signal::Signal::SIGHUP);
 }
 
-/// Whether this process ignores a signal, as far as the system tells.
-fn ignores(signal: nix::sys::signal::Signal) -> bool {
+/// Returns whether this process ignores a signal, according to `/proc`.
+fn is_ignored(signal: nix::sys::signal::Signal) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     ignored.is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
 }
 
-/// A terminal signals everybody in the group of processes, also those who have only just begun.
+/// A terminal signals the whole process group, including processes that have only just started.
 #[test]
 #[ignore = "starts node processes"]
 fn ctrl_c_at_any_early_moment_leaves_nothing() {
     use nix::sys::signal::{Signal, killpg};
-    // Whoever starts tests in the background of a shell has them ignore SIGINT, and what they start as well.
-    let sent = match ignores(Signal::SIGINT) {
+    // A shell's background jobs ignore SIGINT, and their children inherit that.
+    let sent = match is_ignored(Signal::SIGINT) {
         true => Signal::SIGTERM,
         false => Signal::SIGINT,
     };
     for after in [0, 2, 5, 10, 20, 40, 80, 160, 320] {
-        let mut trial = Trial::start();
+        let mut trial = TestRun::start();
         std::thread::sleep(Duration::from_millis(after));
         let group = nix::unistd::Pid::from_raw(i32::try_from(trial.child.id()).unwrap());
         killpg(group, sent).unwrap();
         let status = trial.child.wait().unwrap();
-        // At first nobody listens to signals, and nothing has begun.
-        let at_once = status.signal() == Some(sent as i32) && trial.entry().is_none();
-        let verdict = fs::read_to_string(trial.folder().join("verdict.json")).unwrap_or_default();
+        // An early signal arrives before the handlers are installed and before anything has started.
+        let killed_by_signal = status.signal() == Some(sent as i32) && trial.entry().is_none();
+        let verdict = fs::read_to_string(trial.run_dir().join("verdict.json")).unwrap_or_default();
         assert!(
-            at_once || status.code() == Some(3),
+            killed_by_signal || status.code() == Some(3),
             "{status} after {after} ms: {verdict}"
         );
-        trial.leaves_nothing(&Sockets::new());
+        trial.assert_no_leftovers(&Sockets::new());
         if status.code() == Some(3) {
-            trial.can_be_judged();
+            trial.assert_judgeable();
         }
     }
 }
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_third_signal_leaves_at_once_and_the_guard_goes_on() {
+fn a_third_signal_exits_and_leaves_cleanup_to_the_supervisor() {
     use nix::sys::signal::Signal;
-    let place = tempfile::tempdir().unwrap();
-    let told = place.path().join("stderr");
-    let mut trial = Trial::telling(fs::File::create(&told).unwrap().into());
-    trial.reaches("\"ready\"");
-    let listened = trial.listened();
+    let dir = tempfile::tempdir().unwrap();
+    let stderr_log = dir.path().join("stderr");
+    let mut trial = TestRun::start_with_stderr(fs::File::create(&stderr_log).unwrap().into());
+    trial.wait_for_record("\"ready\"");
+    let sockets = trial.listening_sockets();
     let entry = trial.entry().unwrap();
-    let guard = entry["guard"]["pid"].as_u64().unwrap();
-    // Halted, it ends nothing, however it is asked. The kernel lets it go on as soon as trialnet is gone (_exit(2), an orphaned process group).
-    signal(guard, Signal::SIGSTOP);
-    for words in ["SIGTERM: ", "SIGTERM again: killing everything", "leaving at once"] {
-        assert!(trial.child.try_wait().unwrap().is_none(), "gone before: {words}");
-        signal(u64::from(trial.child.id()), Signal::SIGTERM);
-        until("the signal was not heard", || {
-            let told = fs::read_to_string(&told).unwrap();
-            if told.contains(words) { Ok(()) } else { Err(told) }
+    let supervisor_pid = entry["guard"]["pid"].as_u64().unwrap();
+    // While paused, the local supervisor cannot tear down. The kernel resumes it when trialnet exits (see _exit(2) on
+    // orphaned process groups).
+    send_signal(supervisor_pid, Signal::SIGSTOP);
+    for message in ["SIGTERM: ", "SIGTERM again: killing everything", "exiting immediately"] {
+        assert!(
+            trial.child.try_wait().unwrap().is_none(),
+            "trialnet exited before printing: {message}"
+        );
+        send_signal(u64::from(trial.child.id()), Signal::SIGTERM);
+        wait_until("the signal was not handled", || {
+            let stderr_log = fs::read_to_string(&stderr_log).unwrap();
+            if stderr_log.contains(message) {
+                Ok(())
+            } else {
+                Err(stderr_log)
+            }
         });
     }
     assert_eq!(trial.child.wait().unwrap().code(), Some(3));
-    let words = fs::read_to_string(&told).unwrap();
+    let message = fs::read_to_string(&stderr_log).unwrap();
     for named in [
         entry["run"].as_str().unwrap(),
-        &guard.to_string(),
+        &supervisor_pid.to_string(),
         entry["homes"].as_str().unwrap(),
     ] {
-        assert!(words.contains(named), "{named} is not in: {words}");
+        assert!(message.contains(named), "{named} is not in: {message}");
     }
-    // Its group is no orphan where a process of this session has adopted it; elsewhere it may be gone by now.
-    if trial.guard_is_alive() {
+    // The process group is not orphaned if a process of this session adopted it. Otherwise the supervisor may have
+    // exited by now.
+    if trial.is_supervisor_alive() {
         let _gone = nix::sys::signal::kill(
-            nix::unistd::Pid::from_raw(i32::try_from(guard).unwrap()),
+            nix::unistd::Pid::from_raw(i32::try_from(supervisor_pid).unwrap()),
             Signal::SIGCONT,
         );
     }
-    trial.leaves_nothing(&listened);
-    trial.can_be_judged();
+    trial.assert_no_leftovers(&sockets);
+    trial.assert_judgeable();
 }

@@ -2,32 +2,32 @@
 //!
 //! Tests that need a cluster are `#[ignore]`d and fail unless `TRIALNET_TEST_CONTEXT` names the current context of the
 //! kubeconfig (see [`opt_in`]). They must run serially: they cordon cluster nodes, kill the agents that all runs share
-//! and run `trialnet gc`. Those in [`machines`] run on a cluster with three workers, those in [`minikube`] on a
+//! and run `trialnet gc`. Those in [`kube_nodes`] run on a cluster with three workers, those in [`minikube`] on a
 //! minikube with several nodes, all others on any kind cluster.
 
-mod agent;
+mod agent_failure;
 mod attached;
-mod caught;
 mod cluster;
 mod components;
+mod concurrent;
 mod containers;
-mod created;
-mod desk;
-mod existing;
+mod created_cluster;
+mod existing_cluster;
 mod fail_fast;
+mod harness;
 mod image;
 mod killed;
+mod kube_nodes;
 mod leases;
-mod locked;
-mod lost_agent;
-mod machines;
 mod minikube;
+mod node_agent;
+mod node_failures;
 mod observer;
 mod opt_in;
+mod port_forward;
+mod read_only;
 mod render;
-mod runs;
-mod side_by_side;
+mod session;
 mod smoke;
 mod stress;
-mod tunnel;
 mod upstream_images;

@@ -1,7 +1,7 @@
-//! The live page of a run: it follows, it heals after it has asked, and to whoever has no token it says nothing.
+//! The live report: it follows a run, heals a fault after confirmation, and rejects requests without the token.
 
 mod browser;
-mod written;
+mod static_report;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,13 +11,13 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use browser::{Browser, until};
+use browser::{Browser, wait_until};
 use serde_json::Value;
 use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict};
 
-/// It comes to its end only when somebody ends the fault by hand.
+/// A scenario that waits until its fault is healed manually.
 const SCENARIO: &str = r#"
 format = 1
 name = "watched"
@@ -42,13 +42,13 @@ expect.recovery = { of = "asleep", within = "6m" }
 "#;
 
 struct Run {
-    place: tempfile::TempDir,
+    dir: tempfile::TempDir,
     child: Child,
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // Its guard ends the rest; after a run that came to its end there is nothing to do.
+        // The local supervisor cleans up the rest, unless the run has already finished.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -56,36 +56,36 @@ impl Drop for Run {
 
 impl Run {
     fn start(arguments: &[&str]) -> Self {
-        let place = tempfile::tempdir().unwrap();
-        fs::write(place.path().join("watched.toml"), SCENARIO).unwrap();
-        let child = trialnet(place.path())
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("watched.toml"), SCENARIO).unwrap();
+        let child = trialnet(dir.path())
             .args(["run", "watched.toml", "--run-dir", "run"])
             .args(arguments)
             .spawn()
             .unwrap();
-        Self { place, child }
+        Self { dir, child }
     }
 
-    fn folder(&self) -> PathBuf {
-        self.place.path().join("run")
+    fn run_dir(&self) -> PathBuf {
+        self.dir.path().join("run")
     }
 
-    /// That it passed, and that its report says who ended the fault.
+    /// Asserts that the run passed and that its report records the manual heal.
     #[track_caller]
-    fn passed(&mut self) {
-        let mut said = String::new();
-        self.child.stdout.take().unwrap().read_to_string(&mut said).unwrap();
+    fn assert_passed(&mut self) {
+        let mut output = String::new();
+        self.child.stdout.take().unwrap().read_to_string(&mut output).unwrap();
         let status = self.child.wait().unwrap();
-        let verdict = fs::read_to_string(self.folder().join("verdict.json")).unwrap();
+        let verdict = fs::read_to_string(self.run_dir().join("verdict.json")).unwrap();
         let verdict: Value = serde_json::from_str(&verdict).unwrap();
-        assert_verdict(&verdict, Verdict::Passed, &said);
-        assert!(status.success(), "{said}");
+        assert_verdict(&verdict, Verdict::Passed, &output);
+        assert!(status.success(), "{output}");
         assert!(verdict["faults"][0]["by_hand_ms"].is_number(), "{verdict}");
     }
 }
 
-fn trialnet(place: &Path) -> Command {
-    let mut command = support::trialnet(place);
+fn trialnet(dir: &Path) -> Command {
+    let mut command = support::trialnet(dir);
     command
         .env("NO_COLOR", "1")
         .stdin(Stdio::null())
@@ -94,9 +94,9 @@ fn trialnet(place: &Path) -> Command {
     command
 }
 
-/// The first address in what is printed.
+/// Reads output up to the first URL. Returns the URL and the remaining output.
 #[track_caller]
-fn address(printed: impl Read) -> (String, impl BufRead) {
+fn read_url(printed: impl Read) -> (String, impl BufRead) {
     let mut lines = BufReader::new(printed);
     loop {
         let mut line = String::new();
@@ -107,20 +107,20 @@ fn address(printed: impl Read) -> (String, impl BufRead) {
     }
 }
 
-/// What is answered to a request, up to its end or to this text.
-fn ask(method: &str, url: &str, end: &str) -> String {
+/// Sends a request and reads the response until EOF or, if `end` is not empty, until it contains `end`.
+fn http_request(method: &str, url: &str, end: &str) -> String {
     let (host, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let mut stream = TcpStream::connect(host).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(90))).unwrap();
-    // In HTTP 1.0 the body comes in one piece.
+    // HTTP/1.0 avoids chunked encoding.
     let request = format!("{method} /{path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: 0\r\n\r\n");
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = Vec::new();
-    let mut piece = [0; 4096];
+    let mut response = Vec::new();
+    let mut chunk = [0; 4096];
     loop {
-        let count = stream.read(&mut piece).unwrap();
-        answer.extend_from_slice(&piece[..count]);
-        let text = String::from_utf8_lossy(&answer);
+        let count = stream.read(&mut chunk).unwrap();
+        response.extend_from_slice(&chunk[..count]);
+        let text = String::from_utf8_lossy(&response);
         if count == 0 || (!end.is_empty() && text.contains(end)) {
             return text.into_owned();
         }
@@ -129,21 +129,21 @@ fn ask(method: &str, url: &str, end: &str) -> String {
 
 #[test]
 #[ignore = "starts node processes"]
-fn another_process_watches_a_run_and_ends_its_fault() {
+fn watch_follows_a_run_and_heals_its_fault() {
     let mut run = Run::start(&[]);
-    let records = run.folder().join("records.jsonl");
-    until("the fault is on", || {
+    let records = run.run_dir().join("records.jsonl");
+    wait_until("the fault is active", || {
         if run.child.try_wait().unwrap().is_some() {
-            run.passed();
+            run.assert_passed();
             panic!("the run ended before its fault was verified");
         }
         let text = fs::read_to_string(&records).ok()?;
         text.contains("\"state\":\"verified\"").then_some(())
     });
-    let mut watching = trialnet(run.place.path()).args(["watch", "run"]).spawn().unwrap();
-    let (url, _rest) = address(watching.stdout.take().unwrap());
+    let mut watching = trialnet(run.dir.path()).args(["watch", "run"]).spawn().unwrap();
+    let (url, _rest) = read_url(watching.stdout.take().unwrap());
     let origin = url[..url.trim_end_matches('/').rfind('/').unwrap()].to_owned();
-    // That none of them has healed is seen below: the fault is still there to be healed.
+    // The successful heal below proves that none of these requests healed the fault.
     for (method, path) in [
         ("GET", ""),
         ("GET", "events"),
@@ -152,110 +152,123 @@ fn another_process_watches_a_run_and_ends_its_fault() {
         ("POST", "/heal/asleep"),
         ("POST", "0123456789abcdef0123456789abcdef/heal/asleep"),
     ] {
-        let answer = ask(method, &format!("{origin}/{path}"), "");
+        let response = http_request(method, &format!("{origin}/{path}"), "");
         assert!(
-            answer.starts_with("HTTP/1.0 404") && answer.ends_with("\r\n\r\n"),
-            "{method} /{path}: {answer}"
+            response.starts_with("HTTP/1.0 404") && response.ends_with("\r\n\r\n"),
+            "{method} /{path}: {response}"
         );
     }
-    let page = ask("GET", &url, "");
+    let page = http_request("GET", &url, "");
     assert!(
         page.starts_with("HTTP/1.0 200") && page.contains(r#""life":"live""#),
         "{page}"
     );
-    let told = ask("GET", &format!("{url}events"), "event: change");
+    let events = http_request("GET", &format!("{url}events"), "event: change");
     assert!(
-        told.contains("event: whole") && told.contains(r#""id":"asleep""#),
-        "{told}"
+        events.contains("event: whole") && events.contains(r#""id":"asleep""#),
+        "{events}"
     );
-    let heal = |fault: &str| ask("POST", &format!("{url}heal/{fault}"), "");
+    let heal = |fault: &str| http_request("POST", &format!("{url}heal/{fault}"), "");
     let refused = heal("nobody");
-    assert!(refused.ends_with(r#"{"Err":"\"nobody\" is not on"}"#), "{refused}");
+    assert!(
+        refused.ends_with(r#"{"Err":"fault \"nobody\" is not active"}"#),
+        "{refused}"
+    );
     let healed = heal("asleep");
     assert!(healed.ends_with(r#"{"Ok":null}"#), "{healed}");
-    run.passed();
+    run.assert_passed();
     let Output { status, stderr, .. } = watching.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&stderr);
+    let output = String::from_utf8_lossy(&stderr);
     assert!(
-        status.success() && said.contains("the run is over: passed"),
-        "{status}: {said}"
+        status.success() && output.contains("the run has finished: passed"),
+        "{status}: {output}"
     );
 }
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_browser_follows_a_run_and_heals_when_it_is_sure() {
+fn a_browser_follows_a_run_and_heals_after_confirmation() {
     let mut browser = Browser::start();
     let mut run = Run::start(&["--serve"]);
-    let (url, rest) = address(run.child.stderr.take().unwrap());
-    // Nothing may wait for somebody to read what it prints.
+    let (url, rest) = read_url(run.child.stderr.take().unwrap());
+    // Drain stderr, so that the run cannot block on a full pipe.
     let reading = std::thread::spawn(move || rest.lines().map_while(Result::ok).collect::<Vec<_>>());
     browser.open(&url);
     let height = "Number(document.getElementById('height')?.textContent)";
-    browser.await_true(&format!("{height} > 0"), "document.body.innerText");
-    let first = browser.value(height);
-    browser.await_true(&format!("{height} > {first}"), "document.body.innerText");
+    browser.wait_for(&format!("{height} > 0"), "document.body.innerText");
+    let first = browser.evaluate(height);
+    browser.wait_for(&format!("{height} > {first}"), "document.body.innerText");
     let lane = "document.querySelector('[data-lane=asleep]')?.dataset.state";
-    browser.await_true(&format!("{lane} === 'on'"), lane);
-    browser.press("[data-fault=asleep]");
-    let asks = "document.querySelector('dialog[open]') !== null";
-    browser.await_true(asks, "document.body.innerText");
-    browser.press("dialog button:not(.sure)");
-    browser.await_true(&format!("!({asks})"), "document.body.innerText");
-    assert_eq!(browser.value(lane), "on", "who is not sure changes nothing");
-    browser.press("[data-fault=asleep]");
-    browser.press("dialog .sure");
-    browser.await_true(&format!("{lane} === 'over'"), lane);
+    browser.wait_for(&format!("{lane} === 'on'"), lane);
+    browser.click("[data-fault=asleep]");
+    let dialog_open = "document.querySelector('dialog[open]') !== null";
+    browser.wait_for(dialog_open, "document.body.innerText");
+    browser.click("dialog button:not(.sure)");
+    browser.wait_for(&format!("!({dialog_open})"), "document.body.innerText");
+    assert_eq!(
+        browser.evaluate(lane),
+        "on",
+        "canceling the dialog must not heal the fault"
+    );
+    browser.click("[data-fault=asleep]");
+    browser.click("dialog .sure");
+    browser.wait_for(&format!("{lane} === 'over'"), lane);
     let verdict = "document.getElementById('verdict').textContent";
-    browser.await_true(&format!("{verdict} === 'passed'"), verdict);
-    let key = "document.querySelector('.chart').dispatchEvent(new KeyboardEvent('keydown', { key: 'ArrowLeft', shiftKey: true }))";
-    let told = browser.value(&format!(
+    browser.wait_for(&format!("{verdict} === 'passed'"), verdict);
+    let key = "document.querySelector('.chart').dispatchEvent(new KeyboardEvent('keydown', { key: 'ArrowLeft', \
+               shiftKey: true }))";
+    let tooltip = browser.evaluate(&format!(
         "{key}, document.querySelector('[role=status].tip')?.textContent"
     ));
     assert!(
-        told.to_string().contains("validator-0: "),
-        "heights are read by keyboard: {told}"
+        tooltip.to_string().contains("validator-0: "),
+        "heights must be readable with the keyboard: {tooltip}"
     );
-    run.passed();
+    run.assert_passed();
     let printed = reading.join().unwrap().join("\n");
-    assert!(printed.contains("ended by hand"), "{printed}");
+    assert!(printed.contains("healed manually"), "{printed}");
     let origin = &url[..url.trim_end_matches('/').rfind('/').unwrap()];
-    assert_eq!(browser.complaints(origin), Vec::<String>::new());
+    assert_eq!(browser.problems(origin), Vec::<String>::new());
 }
 
-/// A way to a server that can be broken: each line that comes in is one of its own to there.
-struct Tunnel {
+/// A TCP proxy whose connections can be dropped.
+struct TcpProxy {
     port: u16,
-    lines: Arc<Mutex<Vec<TcpStream>>>,
+    connections: Arc<Mutex<Vec<TcpStream>>>,
 }
 
-impl Tunnel {
-    fn to(server: String) -> Self {
+impl TcpProxy {
+    fn start(server: String) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let lines = Arc::new(Mutex::new(Vec::new()));
         let kept = lines.clone();
         std::thread::spawn(move || {
-            for near in listener.incoming().flatten() {
-                let Ok(far) = TcpStream::connect(&server) else { continue };
-                for (mut from, mut to) in [(&near, &far), (&far, &near)]
+            for client in listener.incoming().flatten() {
+                let Ok(upstream) = TcpStream::connect(&server) else {
+                    continue;
+                };
+                for (mut from, mut to) in [(&client, &upstream), (&upstream, &client)]
                     .map(|(from, to)| (from.try_clone().unwrap(), to.try_clone().unwrap()))
                 {
                     std::thread::spawn(move || {
-                        // Either end may go first.
+                        // Either side may close first.
                         drop(std::io::copy(&mut from, &mut to));
                         drop(to.shutdown(Shutdown::Write));
                     });
                 }
-                kept.lock().unwrap().extend([near, far]);
+                kept.lock().unwrap().extend([client, upstream]);
             }
         });
-        Self { port, lines }
+        Self {
+            port,
+            connections: lines,
+        }
     }
 
-    /// Ends what is open; new lines are taken.
-    fn breaks(&self) {
-        for line in self.lines.lock().unwrap().drain(..) {
+    /// Closes all open connections. New ones are still accepted.
+    fn drop_connections(&self) {
+        for line in self.connections.lock().unwrap().drain(..) {
             drop(line.shutdown(Shutdown::Both));
         }
     }
@@ -263,21 +276,24 @@ impl Tunnel {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_page_whose_way_broke_follows_again() {
+fn the_page_reconnects_after_a_lost_connection() {
     let mut browser = Browser::start();
     let mut run = Run::start(&["--serve"]);
-    let (url, rest) = address(run.child.stderr.take().unwrap());
+    let (url, rest) = read_url(run.child.stderr.take().unwrap());
     let _reading = std::thread::spawn(move || rest.lines().map_while(Result::ok).count());
     let (server, token) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
-    let tunnel = Tunnel::to(server.to_owned());
-    browser.open(&format!("http://127.0.0.1:{}/{token}", tunnel.port));
+    let proxy = TcpProxy::start(server.to_owned());
+    browser.open(&format!("http://127.0.0.1:{}/{token}", proxy.port));
     let height = "Number(document.getElementById('height')?.textContent)";
-    browser.await_true(&format!("{height} > 0"), "document.body.innerText");
-    // It says so, until it is told everything again.
-    browser.value("new MutationObserver(() => { window.said ||= document.getElementById('lost') !== null }).observe(document.body, { childList: true, subtree: true })");
-    tunnel.breaks();
-    browser.await_true("window.said === true", "document.body.innerText");
-    browser.await_true("document.getElementById('lost') === null", "document.body.innerText");
-    let then = browser.value(height);
-    browser.await_true(&format!("{height} > {then}"), "document.body.innerText");
+    browser.wait_for(&format!("{height} > 0"), "document.body.innerText");
+    // The page shows a notice until it has received the full state again.
+    browser.evaluate(
+        "new MutationObserver(() => { window.said ||= document.getElementById('lost') !== null \
+         }).observe(document.body, { childList: true, subtree: true })",
+    );
+    proxy.drop_connections();
+    browser.wait_for("window.said === true", "document.body.innerText");
+    browser.wait_for("document.getElementById('lost') === null", "document.body.innerText");
+    let then = browser.evaluate(height);
+    browser.wait_for(&format!("{height} > {then}"), "document.body.innerText");
 }

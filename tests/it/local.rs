@@ -1,6 +1,10 @@
-//! The local backend with real processes, a guard and real signals; the nodes are `trialnet testnode`.
+//! The local backend with real processes, a local supervisor and real signals. The nodes are `trialnet testnode`.
 
-#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test may panic, and measures")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "tests may panic and print measurements"
+)]
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -11,23 +15,25 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
 use trialnet_agent::registry::RunEntry;
-use trialnet_agent::{registry, table};
+use trialnet_agent::{process_table, registry};
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::Ms;
-use trialnet_model::error::Trouble;
-use trialnet_model::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, Volley};
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, ProbeBurst};
 use trialnet_model::process::RunState;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::{Addresses, Component, File, Job, NodeSpec, Place, Port, Program, Wanted, Write};
+use trialnet_model::spec::{
+    Addresses, Component, File, Job, NodeRequest, NodeSpec, Placement, Port, Program, WritePolicy,
+};
 use trialnet_model::volume::Damage;
 
 use crate::support::{LAUNCHER, exe};
 
-/// Far more than anything here takes; a test that waits this long has failed.
-const LIMIT: Duration = Duration::from_secs(60);
-const PROBE: Ms = Ms(400);
-const AT_ONCE: Teardown = Teardown {
+/// Hang guard, far longer than any operation here takes.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Ms = Ms(400);
+const NO_GRACE: Teardown = Teardown {
     grace: Ms(0),
     keep_homes: false,
 };
@@ -42,13 +48,13 @@ struct Net {
     dir: PathBuf,
 }
 
-/// What a test wants.
+/// The configuration of a test network.
 #[derive(Default)]
-struct Wish {
+struct NetConfig {
     nodes: usize,
-    /// Pairs of indices: who dials whom.
+    /// Links as (dialer, listener) node indices.
     links: Vec<(usize, usize)>,
-    /// Further arguments of each node.
+    /// Extra arguments, by node index.
     args: BTreeMap<usize, Vec<&'static str>>,
     lease: Option<Ms>,
 }
@@ -58,7 +64,7 @@ fn name(index: usize) -> String {
 }
 
 fn run_id(dir: &Path) -> String {
-    // The folder is unique, and so is the id made of it.
+    // The directory is unique, so the ID derived from it is too.
     let id: String = dir
         .to_str()
         .unwrap()
@@ -68,8 +74,8 @@ fn run_id(dir: &Path) -> String {
     id.trim_matches('-').to_owned()
 }
 
-fn wanted(index: usize) -> Wanted {
-    Wanted {
+fn node_request(index: usize) -> NodeRequest {
+    NodeRequest {
         node: name(index),
         ports: vec![Port::new("p2p", 26_656)],
         volumes: vec!["data".to_owned()],
@@ -99,18 +105,18 @@ fn component(args: Vec<String>) -> Component {
 }
 
 impl Net {
-    /// Brings a network up in `dir`, which also holds the registry of this test alone.
-    async fn up(dir: &Path, wish: Wish) -> Self {
-        Self::try_up(dir, wish).await.unwrap()
+    /// Starts a network in `dir`, which also holds this test's own registry.
+    async fn up(dir: &Path, config: NetConfig) -> Self {
+        Self::try_up(dir, config).await.unwrap()
     }
 
-    async fn try_up(dir: &Path, wish: Wish) -> Result<Self, Trouble> {
-        let Wish {
+    async fn try_up(dir: &Path, config: NetConfig) -> Result<Self, InfraError> {
+        let NetConfig {
             nodes,
             links,
             args,
             lease,
-        } = wish;
+        } = config;
         let mut options = LocalOptions::new(exe(), dir.join("run"), run_id(dir));
         options.state_dir = Some(dir.join("state"));
         // Nothing renews the lease in these tests, so by default it outlasts them.
@@ -118,7 +124,7 @@ impl Net {
         let run = options.run_id.clone();
         let (tx, records) = mpsc::unbounded_channel();
         let local = Local::new(options, tx);
-        let wanted: Vec<_> = (0..nodes).map(wanted).collect();
+        let wanted: Vec<_> = (0..nodes).map(node_request).collect();
         let links: Vec<_> = links.into_iter().map(|(from, to)| link(from, to)).collect();
         let addresses = local.reserve(&wanted, &links).await?;
         let specs: Vec<_> = (0..nodes)
@@ -134,7 +140,7 @@ impl Net {
                 all.extend(args.get(&index).into_iter().flatten().map(|arg| (*arg).to_owned()));
                 NodeSpec {
                     name: name(index),
-                    place: Place::default(),
+                    placement: Placement::default(),
                     components: vec![component(all)],
                     volumes: vec!["data".to_owned()],
                     started: true,
@@ -160,42 +166,46 @@ impl Net {
         self.local.state(&name(index)).await.unwrap().components[0].generation
     }
 
-    /// Waits for a record that `wanted` takes.
-    async fn record<T>(&mut self, what: &str, mut wanted: impl FnMut(Record) -> Option<T>) -> T {
-        let mut seen = Vec::new();
-        let found = tokio::time::timeout(LIMIT, async {
+    /// Waits for the first record that the closure maps to `Some`.
+    async fn wait_for_record<T>(&mut self, what: &str, mut select: impl FnMut(Record) -> Option<T>) -> T {
+        let mut observed = Vec::new();
+        let found = tokio::time::timeout(TIMEOUT, async {
             while let Some(record) = self.records.recv().await {
-                seen.push(format!("{record:?}"));
-                if let Some(found) = wanted(record) {
+                observed.push(format!("{record:?}"));
+                if let Some(found) = select(record) {
                     return found;
                 }
             }
-            panic!("{what}: no more records; seen: {seen:#?}")
+            panic!("{what}: the record channel closed; received: {observed:#?}")
         });
         found
             .await
-            .unwrap_or_else(|_| panic!("{what}: no such record within {LIMIT:?}"))
+            .unwrap_or_else(|_| panic!("{what}: no such record within {TIMEOUT:?}"))
     }
 
-    async fn trouble(&mut self, code: &str) -> String {
-        self.record(code, |record| match record {
-            Record::Trouble { code: its, seen, .. } if its == code => Some(seen),
+    async fn wait_for_error(&mut self, code: &str) -> String {
+        self.wait_for_record(code, |record| match record {
+            Record::Trouble {
+                code: actual,
+                seen: observed,
+                ..
+            } if actual == code => Some(observed),
             _ => None,
         })
         .await
     }
 
-    async fn passes(&self, index: usize) -> bool {
-        let seen = self
+    async fn is_link_up(&self, index: usize) -> bool {
+        let observed = self
             .local
-            .probe_links(&self.links[index..=index], PROBE.into())
+            .probe_links(&self.links[index..=index], PROBE_TIMEOUT.into())
             .await
             .unwrap();
-        seen[0].first_byte.is_some()
+        observed[0].first_byte.is_some()
     }
 
-    async fn wait_passes(&self, index: usize) {
-        until("the link passes", async || self.passes(index).await).await;
+    async fn wait_for_link(&self, index: usize) {
+        wait_until("the link is up", async || self.is_link_up(index).await).await;
     }
 
     async fn cut(&self, indices: &[usize]) {
@@ -224,31 +234,34 @@ impl Net {
     }
 
     async fn down(self) {
-        let left = self.local.destroy(AT_ONCE).await;
+        let left = self.local.destroy(NO_GRACE).await;
         assert_eq!(left, [""; 0]);
         assert_gone(&self.run, &self.dir).await;
     }
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + LIMIT;
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition().await {
-        assert!(Instant::now() < deadline, "{what}: not within {LIMIT:?}");
+        assert!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Waits until nothing of a run is left: no process, no home, no entry.
+/// Waits until the run has no processes, node homes or registry entry left.
 async fn assert_gone(run: &str, dir: &Path) {
-    until(&format!("no process of {run}"), async || table::of_run(run).is_empty()).await;
-    until("no node homes", async || !dir.join("run/homes").exists()).await;
-    until("no entry", async || {
+    wait_until(&format!("no process of {run}"), async || {
+        process_table::pids_of_run(run).is_empty()
+    })
+    .await;
+    wait_until("no node homes", async || !dir.join("run/homes").exists()).await;
+    wait_until("no entry", async || {
         registry::list_runs_in(&dir.join("state")).is_empty()
     })
     .await;
 }
 
-fn end(pid: u32, signal: Signal) {
+fn send_signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();
 }
 
@@ -258,9 +271,9 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     let dir = tempfile::tempdir().unwrap();
     let mut net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 2,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
@@ -271,7 +284,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     ops.kill("n-0", None).await.unwrap();
     assert_eq!(net.run_state(0).await, RunState::Gone);
     assert_eq!(net.run_state(1).await, RunState::Running);
-    let exited = net.record("the exit", |record| match record {
+    let exited = net.wait_for_record("the exit", |record| match record {
         Record::Node {
             node,
             event:
@@ -288,26 +301,32 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     ops.kill("n-0", None).await.unwrap();
     assert_eq!(ops.pause("n-0").await.unwrap_err().code, "infra/node-down");
 
-    // The same address at once, and one generation more.
+    // A restart reuses the address immediately and increments the generation.
     ops.start("n-0").await.unwrap();
     assert_eq!(
         (net.run_state(0).await, net.generation(0).await),
         (RunState::Running, 2)
     );
     let address = ops.endpoint("n-0", "node", "p2p").unwrap().address;
-    until("it answers again", async || {
+    wait_until("the node accepts connections again", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
 
     ops.pause("n-0").await.unwrap();
-    until("it is halted", async || net.run_state(0).await == RunState::Paused).await;
+    wait_until("the node is paused", async || {
+        net.run_state(0).await == RunState::Paused
+    })
+    .await;
     ops.resume("n-0").await.unwrap();
-    until("it goes on", async || net.run_state(0).await == RunState::Running).await;
+    wait_until("the node is running", async || {
+        net.run_state(0).await == RunState::Running
+    })
+    .await;
 
-    // A paused node is resumed to be stopped, so that it can end politely.
+    // `stop` resumes a paused node, so that it can exit gracefully.
     ops.pause("n-0").await.unwrap();
-    ops.stop("n-0", Ms(LIMIT.as_millis().try_into().unwrap()))
+    ops.stop("n-0", Ms(TIMEOUT.as_millis().try_into().unwrap()))
         .await
         .unwrap();
     assert_eq!(net.run_state(0).await, RunState::Gone);
@@ -320,8 +339,8 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     net.down().await;
 }
 
-/// The arguments of a test node that listens at a free port.
-fn listening() -> Vec<String> {
+/// Returns the arguments of a test node that listens on a free port.
+fn listen_args() -> Vec<String> {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     vec![
         "testnode".to_owned(),
@@ -330,8 +349,8 @@ fn listening() -> Vec<String> {
     ]
 }
 
-/// One node of two components, with a volume and a file of each kind.
-async fn two_components(net: &Net) {
+/// Deploys a node with two components, a volume and one file for each write mode.
+async fn deploy_two_components(net: &Net) {
     let file = |path: &str, write| File {
         volume: "data".to_owned(),
         path: path.into(),
@@ -339,18 +358,18 @@ async fn two_components(net: &Net) {
         secret: false,
         write,
     };
-    let mut app = component(listening());
+    let mut app = component(listen_args());
     "app".clone_into(&mut app.name);
     app.files = vec![
-        file("once", Write::Once),
-        file("always", Write::Always),
-        file("absent", Write::Absent),
+        file("once", WritePolicy::Once),
+        file("always", WritePolicy::Always),
+        file("absent", WritePolicy::Absent),
     ];
-    let mut core = component(listening());
+    let mut core = component(listen_args());
     "core".clone_into(&mut core.name);
     let spec = NodeSpec {
         name: "two".to_owned(),
-        place: Place::default(),
+        placement: Placement::default(),
         components: vec![app, core],
         volumes: vec!["data".to_owned()],
         started: true,
@@ -360,10 +379,10 @@ async fn two_components(net: &Net) {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn one_component_is_killed_and_started_and_the_other_goes_on() {
+async fn restarting_one_component_leaves_the_other_running() {
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), Wish::default()).await;
-    two_components(&net).await;
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    deploy_two_components(&net).await;
     let ops = net.local.ops();
     let states = async || {
         let components = net.local.state("two").await.unwrap().components;
@@ -376,7 +395,7 @@ async fn one_component_is_killed_and_started_and_the_other_goes_on() {
     assert_eq!(states().await, [(RunState::Running, 1), (RunState::Gone, 1)]);
     ops.start("two").await.unwrap();
     assert_eq!(states().await, [(RunState::Running, 1), (RunState::Running, 2)]);
-    assert!(socket.exists(), "the files of a component that runs are left alone");
+    assert!(socket.exists(), "the files of a running component must not change");
     ops.kill("two", Some("app")).await.unwrap();
     ops.kill("two", Some("app")).await.unwrap();
     assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-runs");
@@ -384,7 +403,7 @@ async fn one_component_is_killed_and_started_and_the_other_goes_on() {
     assert_eq!(states().await, [(RunState::Running, 2), (RunState::Running, 2)]);
     assert!(
         !socket.exists(),
-        "what a killed component left is removed before its next start"
+        "stale files of a killed component must be removed before it restarts"
     );
     assert_eq!(ops.start("two").await.unwrap_err().code, "infra/node-runs");
     assert_eq!(ops.kill("two", Some("none")).await.unwrap_err().code, "infra/io");
@@ -397,8 +416,8 @@ async fn one_component_is_killed_and_started_and_the_other_goes_on() {
 #[ignore = "starts node processes"]
 async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), Wish::default()).await;
-    two_components(&net).await;
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    deploy_two_components(&net).await;
     let ops = net.local.ops();
     let data = dir.path().join("run/homes/two/data");
     std::fs::write(data.join("once"), "changed").unwrap();
@@ -418,15 +437,15 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn bytes_of_a_node_that_is_down_are_damaged_by_the_guard_and_seen_here() {
+async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), Wish::default()).await;
-    two_components(&net).await;
+    let net = Net::up(dir.path(), NetConfig::default()).await;
+    deploy_two_components(&net).await;
     let ops = net.local.ops();
     let path = dir.path().join("run/homes/two/data/blocks");
     std::fs::write(&path, "one two three").unwrap();
-    let seen = async || ops.digests("two", "bl*").await.unwrap();
-    let before = seen().await;
+    let digests = async || ops.digests("two", "bl*").await.unwrap();
+    let before = digests().await;
     assert_eq!(
         (before.len(), before[0].file.as_str(), before[0].size),
         (1, "blocks", 13)
@@ -442,37 +461,40 @@ async fn bytes_of_a_node_that_is_down_are_damaged_by_the_guard_and_seen_here() {
     ops.corrupt("two", &damages).await.unwrap();
     let mut damaged = b"one two three".to_vec();
     damaged[4] = !damaged[4];
-    assert_eq!(std::fs::read(&path).unwrap(), damaged, "once, although asked twice");
-    assert_ne!(seen().await[0].sha256, before[0].sha256);
+    assert_eq!(std::fs::read(&path).unwrap(), damaged, "corruption must be idempotent");
+    assert_ne!(digests().await[0].sha256, before[0].sha256);
     net.down().await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_node_that_does_not_stop_is_killed_after_the_grace() {
+async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--stubborn", "--escape"])]);
     let net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 1,
             args,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
-    until("the escaped child", async || table::of_run(&net.run).len() == 2).await;
+    wait_until("the escaped child", async || {
+        process_table::pids_of_run(&net.run).len() == 2
+    })
+    .await;
     let address = net.local.endpoint("n-0", "node", "p2p").unwrap().address;
-    until("it answers", async || {
+    wait_until("the node accepts connections", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
-    let began = Instant::now();
+    let start = Instant::now();
     net.local.stop("n-0", Ms(150)).await.unwrap();
-    assert!(began.elapsed() >= Duration::from_millis(150));
+    assert!(start.elapsed() >= Duration::from_millis(150));
     assert_eq!(net.run_state(0).await, RunState::Gone);
-    // Also the child that left the process group and the session.
-    until("no process", async || table::of_run(&net.run).is_empty()).await;
+    // This includes the child that left the process group and the session.
+    wait_until("no process", async || process_table::pids_of_run(&net.run).is_empty()).await;
     net.down().await;
 }
 
@@ -480,7 +502,7 @@ async fn a_node_that_does_not_stop_is_killed_after_the_grace() {
 #[ignore = "starts node processes"]
 async fn every_process_under_a_launcher_gets_the_grace_period() {
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), Wish::default()).await;
+    let net = Net::up(dir.path(), NetConfig::default()).await;
     let launcher = Component {
         program: Program::Chain {
             binary: Some("sh".to_owned()),
@@ -494,19 +516,19 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     };
     let spec = NodeSpec {
         name: name(0),
-        place: Place::default(),
+        placement: Placement::default(),
         components: vec![launcher],
         volumes: Vec::new(),
         started: true,
     };
     net.local.apply(&[spec]).await.unwrap();
     let count = |text: &str| net.log(0).matches(text).count();
-    until("the children", async || count("listening") == 2).await;
+    wait_until("the children", async || count("listening") == 2).await;
     net.local.stop("n-0", Ms::secs(30)).await.unwrap();
     assert_eq!(count("closed"), 2, "stop");
 
     net.local.start("n-0").await.unwrap();
-    until("the children", async || count("listening") == 4).await;
+    wait_until("the children", async || count("listening") == 4).await;
     let graceful = Teardown {
         grace: Ms::secs(30),
         keep_homes: false,
@@ -518,20 +540,20 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn an_exit_that_nobody_asked_for_carries_the_last_words() {
+async fn an_unexpected_exit_is_recorded_with_the_log_tail() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--exit=7", "--spam=8388608"])]);
     let mut net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 1,
             args,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
     let (code, asked, tail) = net
-        .record("the exit", |record| match record {
+        .wait_for_record("the exit", |record| match record {
             Record::Node {
                 event: NodeEvent::Exited { code, asked, tail, .. },
                 ..
@@ -541,20 +563,20 @@ async fn an_exit_that_nobody_asked_for_carries_the_last_words() {
         .await;
     assert_eq!((code, asked), (Some(7), false));
     assert_eq!((tail.len(), tail.last().map(String::as_str)), (20, Some("last words")));
-    // All of eight megabytes is there, although nobody read them meanwhile.
+    // All 8 MiB are in the log, although nothing read it during the run.
     assert!(net.log(0).len() > 8 << 20);
     net.down().await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_missing_program_is_named_before_anything_starts() {
+async fn a_missing_binary_is_reported_before_any_node_starts() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 1,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
@@ -569,7 +591,7 @@ async fn a_missing_program_is_named_before_anything_starts() {
     };
     let spec = |name: &str, component| NodeSpec {
         name: name.to_owned(),
-        place: Place::default(),
+        placement: Placement::default(),
         components: vec![component],
         volumes: Vec::new(),
         started: true,
@@ -578,11 +600,11 @@ async fn a_missing_program_is_named_before_anything_starts() {
         spec("good", component(vec!["testnode".to_owned()])),
         spec("bad", missing),
     ];
-    let trouble = net.local.apply(&specs).await.unwrap_err();
-    assert_eq!(trouble.code, "infra/program-missing");
+    let error = net.local.apply(&specs).await.unwrap_err();
+    assert_eq!(error.code, "infra/program-missing");
     assert!(
-        trouble.seen.contains("no-such-chain") && trouble.seen.contains("fetch it"),
-        "{trouble}"
+        error.seen.contains("no-such-chain") && error.seen.contains("fetch it"),
+        "{error}"
     );
     assert!(net.local.state("good").await.is_err());
     net.down().await;
@@ -590,13 +612,13 @@ async fn a_missing_program_is_named_before_anything_starts() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn jobs_run_to_their_end_or_their_limit() {
+async fn jobs_run_to_completion_or_time_out() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 1,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
@@ -613,7 +635,7 @@ async fn jobs_run_to_their_end_or_their_limit() {
         args: vec!["-c".to_owned(), script.to_owned()],
         env: BTreeMap::from([("WORD".to_owned(), "key".to_owned())]),
         user: None,
-        limit,
+        timeout: limit,
         node: None,
         volumes: Vec::new(),
     };
@@ -623,7 +645,7 @@ async fn jobs_run_to_their_end_or_their_limit() {
         .await
         .unwrap();
     assert_eq!(output.stdout, b"key\nnoise\n");
-    // A job of a node finds the node's volumes, before the node is made.
+    // A node's job can use the node's volumes before the node is created.
     let mut own = job("pwd; ls", Ms::secs(60));
     own.node = Some("later".to_owned());
     own.volumes = vec!["home".to_owned()];
@@ -643,23 +665,26 @@ async fn jobs_run_to_their_end_or_their_limit() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_killed_guard_leaves_nothing() {
+async fn a_killed_supervisor_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(1, vec!["--stubborn", "--escape"])]);
     let mut net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 3,
             args,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
-    until("the escaped child", async || table::of_run(&net.run).len() == 4).await;
+    wait_until("the escaped child", async || {
+        process_table::pids_of_run(&net.run).len() == 4
+    })
+    .await;
     net.local.pause("n-2").await.unwrap();
-    end(net.entry().guard.pid, Signal::SIGKILL);
-    let seen = net.trouble("infra/guard-died").await;
-    assert!(seen.contains("SIGKILL"), "{seen}");
+    send_signal(net.entry().guard.pid, Signal::SIGKILL);
+    let observed = net.wait_for_error("infra/guard-died").await;
+    assert!(observed.contains("SIGKILL"), "{observed}");
     assert_gone(&net.run, dir.path()).await;
     assert_eq!(net.local.kill("n-0", None).await.unwrap_err().code, "infra/guard-died");
     assert_eq!(net.local.renew().await.unwrap_err().code, "infra/guard-died");
@@ -669,71 +694,76 @@ async fn a_killed_guard_leaves_nothing() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_guard_that_is_asked_to_end_by_a_signal_tears_down() {
+async fn the_supervisor_tears_down_on_sigterm() {
     let dir = tempfile::tempdir().unwrap();
     let mut net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 2,
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
-    let guard = net.entry().guard.pid;
-    // What a terminal sends to everybody is not for the guard.
-    end(guard, Signal::SIGINT);
-    end(guard, Signal::SIGHUP);
+    let supervisor_pid = net.entry().guard.pid;
+    // The local supervisor ignores the signals that a terminal sends to the whole process group.
+    send_signal(supervisor_pid, Signal::SIGINT);
+    send_signal(supervisor_pid, Signal::SIGHUP);
     net.local.renew().await.unwrap();
     assert_eq!(net.run_state(0).await, RunState::Running);
-    end(guard, Signal::SIGTERM);
-    net.trouble("infra/guard-died").await;
+    send_signal(supervisor_pid, Signal::SIGTERM);
+    net.wait_for_error("infra/guard-died").await;
     assert_gone(&net.run, dir.path()).await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_cut_holds_open_and_new_connections_and_is_taken_back() {
+async fn a_cut_blocks_open_and_new_connections_until_reverted() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 3,
             links: vec![(0, 1), (1, 2)],
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
-    until("the nodes have heard each other", async || {
-        let seen = net.local.probe_links(&net.links, PROBE.into()).await.unwrap();
-        let heard = |open: &BTreeMap<u16, u64>| open.values().any(|&bytes| bytes > 0);
-        seen.iter()
-            .all(|link| link.first_byte.is_some() && link.open.as_ref().is_none_or(heard))
+    wait_until("the nodes have exchanged bytes", async || {
+        let observed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
+        let has_traffic = |open: &BTreeMap<u16, u64>| open.values().any(|&bytes| bytes > 0);
+        observed
+            .iter()
+            .all(|link| link.first_byte.is_some() && link.open.as_ref().is_none_or(has_traffic))
     })
     .await;
     net.cut(&[0]).await;
-    let before = net.local.probe_links(&net.links, PROBE.into()).await.unwrap();
-    let after = net.local.probe_links(&net.links, PROBE.into()).await.unwrap();
+    let before = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
+    let after = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
     assert_eq!((before[0].first_byte, after[0].first_byte), (None, None));
-    net.wait_passes(1).await;
+    net.wait_for_link(1).await;
     if let (Some(cut_then), Some(cut_now)) = (&before[0].open, &after[0].open) {
-        // The node's own connection, and not those of the probes.
+        // Only the node's own connection counts, not those of the probes.
         assert_eq!(cut_now.len(), 1);
         assert_eq!(cut_then, cut_now);
         let then = before[1].open.as_ref().unwrap();
-        until("bytes move on the other link", async || {
-            let now = net.local.probe_links(&net.links[1..], PROBE.into()).await.unwrap();
+        wait_until("bytes move on the other link", async || {
+            let now = net
+                .local
+                .probe_links(&net.links[1..], PROBE_TIMEOUT.into())
+                .await
+                .unwrap();
             let now = now[0].open.as_ref().unwrap();
             then.keys().eq(now.keys()) && then.values().lt(now.values())
         })
         .await;
     }
     net.local.shape(&[]).await.unwrap();
-    net.wait_passes(0).await;
-    let healed = net.local.probe_links(&net.links, PROBE.into()).await.unwrap();
+    net.wait_for_link(0).await;
+    let healed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
     if let (Some(cut), Some(healed)) = (&after[0].open, &healed[0].open) {
-        assert!(cut.keys().eq(healed.keys()), "the connection lived through the cut");
-        until("its bytes move again", async || {
-            net.local.probe_links(&net.links, PROBE.into()).await.unwrap()[0]
+        assert!(cut.keys().eq(healed.keys()), "the connection must survive the cut");
+        wait_until("traffic resumes on the healed link", async || {
+            net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap()[0]
                 .open
                 .as_ref()
                 .unwrap()
@@ -754,18 +784,18 @@ async fn a_cut_holds_open_and_new_connections_and_is_taken_back() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_delay_is_seen_by_the_probe() {
+async fn the_probe_measures_a_delay() {
     let dir = tempfile::tempdir().unwrap();
     let net = Net::up(
         dir.path(),
-        Wish {
+        NetConfig {
             nodes: 2,
             links: vec![(0, 1)],
-            ..Wish::default()
+            ..NetConfig::default()
         },
     )
     .await;
-    net.wait_passes(0).await;
+    net.wait_for_link(0).await;
     let slow = LinkShape {
         link: net.links[0].clone(),
         cut: false,
@@ -774,75 +804,71 @@ async fn a_delay_is_seen_by_the_probe() {
         drops: false,
     };
     net.local.shape(&[slow]).await.unwrap();
-    let seen = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
+    let observed = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
     assert!(
-        seen[0].first_byte.unwrap() >= Ms(140),
+        observed[0].first_byte.unwrap() >= Ms(140),
         "a round trip of 2 × (80 ± 10) took {:?}",
-        seen[0].first_byte
+        observed[0].first_byte
     );
     net.down().await;
 }
 
-/// Sends several times as much as may pass at this rate for half a second from one node to another; the bits a second that arrived, by the longest
-/// and by the shortest time that it can have taken.
-async fn passes(net: &Net, (from, to): (usize, usize), rate: u64) -> (u64, u64) {
-    let volley = Volley {
+/// Sends several times more than `rate` allows from one node to another for half a second. Returns the lower and upper
+/// bounds of the measured throughput, in bits per second.
+async fn measure_throughput(net: &Net, (from, to): (usize, usize), rate: u64) -> (u64, u64) {
+    let burst = ProbeBurst {
         count: u32::try_from(4 * rate / 8 / 1000).unwrap(),
         size: 1000 - DATAGRAM_HEADERS,
         spread: Some(Ms(500)),
     };
-    let seen = net
-        .local
-        .probe_packets(&[(name(from), name(to))], volley)
-        .await
-        .unwrap();
-    let bits = u64::from(seen[0].received) * 8 * 1000 * 1000;
-    (bits / seen[0].counted.0.max(1), bits / seen[0].took.0.max(1))
+    let observed = net.local.probe_packets(&[(name(from), name(to))], burst).await.unwrap();
+    let bits = u64::from(observed[0].received) * 8 * 1000 * 1000;
+    (bits / observed[0].counted.0.max(1), bits / observed[0].took.0.max(1))
 }
 
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
-async fn what_passes_from_node_to_node_is_bound_and_free_again() {
+async fn a_rate_limit_throttles_one_direction_until_reverted() {
     const RATE: u64 = 8_000_000;
     let dir = tempfile::tempdir().unwrap();
-    let wish = Wish {
+    let config = NetConfig {
         nodes: 3,
         links: vec![(0, 1), (1, 2)],
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), wish).await;
-    net.wait_passes(0).await;
-    net.wait_passes(1).await;
-    // Never more than is asked, however busy the machine is; and when it lets the proxies work, not much less.
-    let is_bound = async |pair| {
-        until("about the rate passes", async || {
-            let (least, most) = passes(&net, pair, RATE).await;
-            assert!(least <= RATE * 11 / 10, "{least} bits a second passed, {RATE} asked");
+    let net = Net::up(dir.path(), config).await;
+    net.wait_for_link(0).await;
+    net.wait_for_link(1).await;
+    // Throughput never exceeds the limit, and is close to it whenever the proxies get enough CPU.
+    let assert_throttled = async |pair| {
+        wait_until("throughput is close to the limit", async || {
+            let (least, most) = measure_throughput(&net, pair, RATE).await;
+            assert!(least <= RATE * 11 / 10, "measured {least} bit/s with a limit of {RATE}");
             most >= RATE * 7 / 10
         })
         .await;
     };
-    let is_free = async |pair| {
-        let free = async || passes(&net, pair, RATE).await.0 > RATE * 3 / 2;
-        until("more than the rate passes", free).await;
+    let assert_unthrottled = async |pair| {
+        let free = async || measure_throughput(&net, pair, RATE).await.0 > RATE * 3 / 2;
+        wait_until("throughput exceeds the limit", free).await;
     };
-    is_free((0, 1)).await;
-    let bound = |from, to| PacketShape {
+    assert_unthrottled((0, 1)).await;
+    let rate_limit = |from, to| PacketShape {
         from: name(from),
         to: name(to),
         loss: 0.0,
         rate: Some(RATE),
     };
-    // Whoever dialled.
-    net.local.filter(&[bound(0, 1), bound(2, 1)]).await.unwrap();
-    for (pair, narrow) in [((0, 1), true), ((1, 0), false), ((2, 1), true), ((1, 2), false)] {
-        if narrow {
-            is_bound(pair).await
+    // The limit applies regardless of which node dialed.
+    net.local.filter(&[rate_limit(0, 1), rate_limit(2, 1)]).await.unwrap();
+    for (pair, throttled) in [((0, 1), true), ((1, 0), false), ((2, 1), true), ((1, 2), false)] {
+        if throttled {
+            assert_throttled(pair).await
         } else {
-            is_free(pair).await
+            assert_unthrottled(pair).await
         }
     }
-    // A delay of the same link comes and goes.
+    // Adding and removing a delay on the same link does not affect the limit.
     let slow = LinkShape {
         link: net.links[0].clone(),
         cut: false,
@@ -851,40 +877,43 @@ async fn what_passes_from_node_to_node_is_bound_and_free_again() {
         drops: false,
     };
     net.local.shape(&[slow]).await.unwrap();
-    is_bound((0, 1)).await;
-    let seen = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
-    assert!(seen[0].first_byte.unwrap() >= Ms(160), "{seen:?}");
+    assert_throttled((0, 1)).await;
+    let observed = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
+    assert!(observed[0].first_byte.unwrap() >= Ms(160), "{observed:?}");
     net.local.shape(&[]).await.unwrap();
-    is_bound((0, 1)).await;
+    assert_throttled((0, 1)).await;
     net.local.filter(&[]).await.unwrap();
-    is_free((0, 1)).await;
+    assert_unthrottled((0, 1)).await;
 
     let lossy = PacketShape {
         loss: 0.5,
-        ..bound(0, 1)
+        ..rate_limit(0, 1)
     };
     assert_eq!(net.local.filter(&[lossy]).await.unwrap_err().code, "infra/not-offered");
-    assert_eq!(net.local.filter(&[bound(0, 2)]).await.unwrap_err().code, "infra/io");
+    assert_eq!(
+        net.local.filter(&[rate_limit(0, 2)]).await.unwrap_err().code,
+        "infra/io"
+    );
     net.down().await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn runs_side_by_side_share_no_address() {
+async fn concurrent_runs_share_no_address() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let wish = || Wish {
+    let config = || NetConfig {
         nodes: 2,
         links: vec![(0, 1)],
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let (one, two) = tokio::join!(Net::up(one.path(), wish()), Net::up(two.path(), wish()));
+    let (one, two) = tokio::join!(Net::up(one.path(), config()), Net::up(two.path(), config()));
     let all = |net: &Net| {
         let own = (0..2).map(|index| net.local.endpoint(&name(index), "node", "p2p").unwrap().address);
         own.chain(net.addresses.links.values().copied()).collect::<Vec<_>>()
     };
     assert!(all(&one).iter().all(|address| !all(&two).contains(address)));
-    one.wait_passes(0).await;
-    two.wait_passes(0).await;
+    one.wait_for_link(0).await;
+    two.wait_for_link(0).await;
     one.down().await;
     assert_eq!(two.run_state(0).await, RunState::Running);
     two.down().await;
@@ -892,64 +921,73 @@ async fn runs_side_by_side_share_no_address() {
 
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
-async fn faults_revert_when_nobody_renews_the_lease() {
+async fn faults_revert_when_the_lease_expires() {
     let dir = tempfile::tempdir().unwrap();
-    let wish = Wish {
+    let config = NetConfig {
         nodes: 3,
         links: vec![(0, 1)],
         lease: Some(Ms::secs(4)),
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let mut net = Net::up(dir.path(), wish).await;
-    net.wait_passes(0).await;
+    let mut net = Net::up(dir.path(), config).await;
+    net.wait_for_link(0).await;
     net.local.kill("n-1", None).await.unwrap();
     net.local.start("n-1").await.unwrap();
     net.local.kill("n-2", None).await.unwrap();
     net.cut(&[0]).await;
     let mut renewed = Instant::now();
     net.local.pause("n-0").await.unwrap();
-    until("it is halted", async || net.run_state(0).await == RunState::Paused).await;
-    // Renewed for longer than the lease, they stay.
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(5) {
+    wait_until("the node is paused", async || {
+        net.run_state(0).await == RunState::Paused
+    })
+    .await;
+    // Faults stay active for longer than the lease while it is renewed.
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(5) {
         let renewing = Instant::now();
         net.local.renew().await.unwrap();
         let state = net.run_state(0).await;
         if renewed.elapsed() >= Duration::from_secs(4) {
-            // A machine that gave this test no turn for as long as the lease: nothing was promised.
+            // The host starved this test for a whole lease period, so the lease may have expired.
             break;
         }
         assert_eq!(state, RunState::Paused);
         renewed = renewing;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let seen = net.trouble("infra/lease-lost").await;
+    let observed = net.wait_for_error("infra/lease-lost").await;
     assert!(
-        seen.contains("1 links") && seen.contains("resumed: n-0; started again: n-2"),
-        "{seen}"
+        observed.contains("cleared 1 links") && observed.contains("resumed: n-0; restarted: n-2"),
+        "{observed}"
     );
-    until("it goes on", async || net.run_state(0).await == RunState::Running).await;
-    net.wait_passes(0).await;
-    until("it is up again", async || net.run_state(2).await == RunState::Running).await;
+    wait_until("the paused node is running", async || {
+        net.run_state(0).await == RunState::Running
+    })
+    .await;
+    net.wait_for_link(0).await;
+    wait_until("the killed node is running", async || {
+        net.run_state(2).await == RunState::Running
+    })
+    .await;
     net.down().await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
-async fn a_component_that_ended_beside_one_that_was_killed_starts_with_it_when_the_lease_is_over() {
+async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
     let dir = tempfile::tempdir().unwrap();
-    let wish = Wish {
+    let config = NetConfig {
         lease: Some(Ms(1500)),
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let mut net = Net::up(dir.path(), wish).await;
-    two_components(&net).await;
+    let mut net = Net::up(dir.path(), config).await;
+    deploy_two_components(&net).await;
     net.local.kill("two", Some("core")).await.unwrap();
     let app = net.local.state("two").await.unwrap().components[0].pid.unwrap();
-    crate::killed::signal(u64::from(app), nix::sys::signal::Signal::SIGKILL);
-    let seen = net.trouble("infra/lease-lost").await;
-    assert!(seen.contains("started again: two"), "{seen}");
-    until("both are up again", async || {
+    crate::killed::send_signal(u64::from(app), nix::sys::signal::Signal::SIGKILL);
+    let observed = net.wait_for_error("infra/lease-lost").await;
+    assert!(observed.contains("restarted: two"), "{observed}");
+    wait_until("both are up again", async || {
         let components = net.local.state("two").await.unwrap().components;
         let up = |component: &trialnet_model::process::ComponentState| {
             (component.run, component.generation) == (RunState::Running, 2)
@@ -962,25 +1000,25 @@ async fn a_component_that_ended_beside_one_that_was_killed_starts_with_it_when_t
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn teardown_is_safe_at_any_moment_and_keeps_homes_if_asked() {
+async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
     let dir = tempfile::tempdir().unwrap();
     let (tx, _records) = mpsc::unbounded_channel();
     let mut options = LocalOptions::new(exe(), dir.path().join("none"), run_id(dir.path()));
     options.state_dir = Some(dir.path().join("state"));
     let before = Local::new(options, tx);
-    assert!(before.destroy(AT_ONCE).await.is_empty());
+    assert!(before.destroy(NO_GRACE).await.is_empty());
     assert_eq!(
-        before.reserve(&[wanted(0)], &[]).await.unwrap_err().code,
+        before.reserve(&[node_request(0)], &[]).await.unwrap_err().code,
         "infra/guard-setup"
     );
 
-    let wish = Wish {
+    let config = NetConfig {
         nodes: 2,
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), wish).await;
+    let net = Net::up(dir.path(), config).await;
     let address = net.local.endpoint("n-1", "node", "p2p").unwrap().address;
-    until("it answers", async || {
+    wait_until("the node accepts connections", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
@@ -994,27 +1032,30 @@ async fn teardown_is_safe_at_any_moment_and_keeps_homes_if_asked() {
         .await;
     assert!(left.is_empty(), "{left:?}");
     assert!(dir.path().join("run/homes/n-0/data").exists());
-    assert!(table::of_run(&net.run).is_empty());
+    assert!(process_table::pids_of_run(&net.run).is_empty());
     assert!(
         net.log(1).ends_with("ended politely\n"),
-        "it was resumed to end: {}",
+        "the node must be resumed to exit gracefully: {}",
         net.log(1)
     );
     net.down().await;
 }
 
-/// The guard sees the same as after a SIGKILL of trialnet: its connection closes.
+/// Dropping the backend closes the local supervisor's connection, as a SIGKILL of trialnet does.
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_dropped_backend_is_torn_down_by_its_guard() {
+async fn a_dropped_backend_is_torn_down_by_its_supervisor() {
     let dir = tempfile::tempdir().unwrap();
-    let wish = Wish {
+    let config = NetConfig {
         nodes: 2,
         args: BTreeMap::from([(0, vec!["--stubborn", "--escape"])]),
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), wish).await;
-    until("the escaped child", async || table::of_run(&net.run).len() == 3).await;
+    let net = Net::up(dir.path(), config).await;
+    wait_until("the escaped child", async || {
+        process_table::pids_of_run(&net.run).len() == 3
+    })
+    .await;
     net.local.pause("n-1").await.unwrap();
     let run = net.run.clone();
     drop(net);
@@ -1023,34 +1064,38 @@ async fn a_dropped_backend_is_torn_down_by_its_guard() {
 
 #[tokio::test]
 #[ignore = "starts node processes; slow"]
-async fn a_hundred_nodes_with_a_thousand_links_come_and_go() {
+async fn a_hundred_nodes_with_a_thousand_links_start_and_tear_down() {
     let dir = tempfile::tempdir().unwrap();
     let links = (0..100)
         .flat_map(|from| (1..=10).map(move |step| (from, (from + step * 7) % 100)))
         .collect();
-    let began = Instant::now();
+    let start = Instant::now();
     let args = (0..100).map(|index| (index, vec!["--beat=500"])).collect();
-    let wish = Wish {
+    let config = NetConfig {
         nodes: 100,
         links,
         args,
-        ..Wish::default()
+        ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), wish).await;
-    println!("100 nodes and 1000 links up: {:?}", began.elapsed());
-    until("every link passes", async || {
-        let seen = net.local.probe_links(&net.links, Ms::secs(5).into()).await.unwrap();
-        seen.iter().all(|link| link.first_byte.is_some())
+    let net = Net::up(dir.path(), config).await;
+    println!("100 nodes and 1000 links up: {:?}", start.elapsed());
+    wait_until("every link is up", async || {
+        let observed = net.local.probe_links(&net.links, Ms::secs(5).into()).await.unwrap();
+        observed.iter().all(|link| link.first_byte.is_some())
     })
     .await;
-    println!("every link passes: {:?}", began.elapsed());
+    println!("all links up: {:?}", start.elapsed());
     let all: Vec<usize> = (0..1000).collect();
-    let began = Instant::now();
+    let start = Instant::now();
     net.cut(&all).await;
-    println!("1000 links cut: {:?}", began.elapsed());
-    let seen = net.local.probe_links(&net.links[..50], PROBE.into()).await.unwrap();
-    assert!(seen.iter().all(|link| link.first_byte.is_none()));
-    let began = Instant::now();
+    println!("1000 links cut: {:?}", start.elapsed());
+    let observed = net
+        .local
+        .probe_links(&net.links[..50], PROBE_TIMEOUT.into())
+        .await
+        .unwrap();
+    assert!(observed.iter().all(|link| link.first_byte.is_none()));
+    let start = Instant::now();
     net.down().await;
-    println!("gone: {:?}", began.elapsed());
+    println!("torn down: {:?}", start.elapsed());
 }

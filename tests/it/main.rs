@@ -1,16 +1,16 @@
-//! The integration tests: one program, so that it is linked once.
+//! The integration tests, built as one binary so that they are linked once.
 #![expect(
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a test that cannot go on fails; what it measured or drew is shown when it does"
+    reason = "tests may panic, and print measurements and seeds for diagnosing a failure"
 )]
 
 mod bypass;
-mod caught;
 mod chain;
+mod chaos;
 mod cli;
 mod crash;
-mod desk;
+mod detection;
 mod devnode;
 mod engine;
 mod facade;
@@ -21,11 +21,11 @@ mod kubernetes;
 mod liars;
 mod live;
 mod local;
+mod multiple_files;
 mod readme;
 mod regions;
-mod rehearsal;
 mod scenario;
-mod several;
+mod session;
 mod smoke;
 mod supervise;
 mod support;

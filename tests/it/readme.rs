@@ -20,20 +20,20 @@ fn trialnet(arguments: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), text)
 }
 
-/// The shipped scenarios, relative to the root.
-fn shipped() -> Vec<PathBuf> {
-    fn below(folder: &Path, found: &mut Vec<PathBuf>) {
-        for entry in std::fs::read_dir(root().join(folder)).unwrap().flatten() {
-            let path = folder.join(entry.file_name());
+/// Returns the paths of the shipped scenarios, relative to the repository root.
+fn shipped_scenarios() -> Vec<PathBuf> {
+    fn collect(dir: &Path, found: &mut Vec<PathBuf>) {
+        for entry in std::fs::read_dir(root().join(dir)).unwrap().flatten() {
+            let path = dir.join(entry.file_name());
             if entry.path().is_dir() {
-                below(&path, found);
+                collect(&path, found);
             } else if path.extension().is_some_and(|extension| extension == "toml") {
                 found.push(path);
             }
         }
     }
     let mut found = Vec::new();
-    below(Path::new("scenarios"), &mut found);
+    collect(Path::new("scenarios"), &mut found);
     found.sort();
     found
 }
@@ -52,18 +52,18 @@ fn console_blocks_of_the_readme_run() {
     cases.register_bin("trialnet", exe()).case("README.md").run();
 }
 
-/// The blocks that a reader would paste name files and commands that are there.
+/// The README's TOML blocks are valid scenarios, and its `cargo run` lines name existing files.
 #[test]
-fn other_blocks_of_the_readme_are_good() {
+fn readme_scenarios_are_valid_and_named_files_exist() {
     let text = std::fs::read_to_string(root().join("README.md")).unwrap();
     let blocks: Vec<&str> = text
         .split("\n```")
         .filter_map(|block| block.strip_prefix("toml\n"))
         .collect();
     assert!(!blocks.is_empty());
-    let place = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for block in blocks {
-        let file = place.path().join("readme.toml");
+        let file = dir.path().join("readme.toml");
         std::fs::write(&file, block).unwrap();
         let (code, text) = trialnet(&["validate", file.to_str().unwrap()]);
         assert_eq!(code, Some(0), "{text}");
@@ -78,12 +78,12 @@ fn other_blocks_of_the_readme_are_good() {
 }
 
 /// Runs `ci/trialnet.sh` on these files. Returns its exit code and the number of JUnit reports that it names.
-fn ci_script(files: &[&str]) -> (Option<i32>, usize) {
-    let place = tempfile::tempdir().unwrap();
-    let folder = place.path().join("runs");
-    let output = isolate(&mut Command::new(root().join("ci/trialnet.sh")), place.path())
+fn run_ci_script(files: &[&str]) -> (Option<i32>, usize) {
+    let dir = tempfile::tempdir().unwrap();
+    let runs_dir = dir.path().join("runs");
+    let output = isolate(&mut Command::new(root().join("ci/trialnet.sh")), dir.path())
         .args(["--backend", "local", "--run-dir"])
-        .arg(&folder)
+        .arg(&runs_dir)
         .args(files)
         .env("TRIALNET", exe())
         .current_dir(root())
@@ -98,28 +98,28 @@ fn ci_script(files: &[&str]) -> (Option<i32>, usize) {
     assert!(
         reports
             .iter()
-            .all(|report| report.starts_with(&folder) && report.is_file())
+            .all(|report| report.starts_with(&runs_dir) && report.is_file())
     );
     (output.status.code(), reports.len())
 }
 
-/// The script for CI passes its arguments and the exit code on, and says where the evidence is.
+/// The CI script forwards its arguments and the exit code, and prints the paths of the reports.
 #[test]
 #[ignore = "starts node processes"]
-fn the_script_for_ci_names_the_reports_and_keeps_the_exit_code() {
+fn the_ci_script_lists_reports_and_keeps_the_exit_code() {
     let (passes, fails) = ("scenarios/kill-one.toml", "scenarios/caught/another-hash.toml");
-    assert_eq!(ci_script(&[passes]), (Some(0), 1));
-    assert_eq!(ci_script(&[passes, fails]), (Some(100), 2));
+    assert_eq!(run_ci_script(&[passes]), (Some(0), 1));
+    assert_eq!(run_ci_script(&[passes, fails]), (Some(100), 2));
 }
 
 #[test]
-fn the_script_for_ci_keeps_the_exit_code_of_an_invalid_file() {
-    assert_eq!(ci_script(&["Cargo.toml"]), (Some(94), 0));
+fn the_ci_script_keeps_the_exit_code_of_an_invalid_file() {
+    assert_eq!(run_ci_script(&["Cargo.toml"]), (Some(94), 0));
 }
 
-/// The job that users copy asks for what trialnet has.
+/// The example GitHub Actions job must match the CLI.
 #[test]
-fn the_job_for_ci_uses_commands_and_options_that_are_there() {
+fn the_ci_job_uses_only_existing_commands_and_options() {
     let text = std::fs::read_to_string(root().join("ci/github-actions.yml")).unwrap();
     let job: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
     let steps = job["jobs"]["scenarios"]["steps"].as_array().unwrap();
@@ -129,16 +129,19 @@ fn the_job_for_ci_uses_commands_and_options_that_are_there() {
         .filter_map(|run| run.strip_prefix("trialnet "))
         .map(|run| run.split_whitespace().collect())
         .collect();
-    assert!(commands.iter().any(|words| words[0] == "run"), "{commands:?}");
-    for words in commands {
-        let (code, help) = trialnet(&[words[0], "--help"]);
-        assert_eq!(code, Some(0), "trialnet {}", words[0]);
-        for option in words.iter().filter(|word| word.starts_with("--")) {
-            assert!(help.contains(option), "trialnet {} {option}", words[0]);
+    assert!(commands.iter().any(|args| args[0] == "run"), "{commands:?}");
+    for args in commands {
+        let (code, help) = trialnet(&[args[0], "--help"]);
+        assert_eq!(code, Some(0), "trialnet {}", args[0]);
+        for option in args.iter().filter(|arg| arg.starts_with("--")) {
+            assert!(help.contains(option), "trialnet {} {option}", args[0]);
         }
     }
     let kept = text.matches("if: always()").count();
-    assert_eq!(kept, 2, "JUnit and run folders are kept of failed runs too");
+    assert_eq!(
+        kept, 2,
+        "JUnit reports and run directories must also be uploaded for failed runs"
+    );
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
     assert_eq!(code, Some(0));
     let printed: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(printed == serde_json::to_value(trialnet_scenario::schema()).unwrap());
-    for file in shipped() {
+    for file in shipped_scenarios() {
         let text = std::fs::read_to_string(root().join(&file)).unwrap();
         let named = text
             .lines()
@@ -155,9 +158,9 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
             .unwrap_or_default()
             .strip_prefix("#:schema ")
             .unwrap_or_default();
-        let place = root().join(&file).parent().unwrap().join(named);
+        let schema_path = root().join(&file).parent().unwrap().join(named);
         assert!(
-            place.ends_with("fixtures/scenario.schema.json") && place.is_file(),
+            schema_path.ends_with("fixtures/scenario.schema.json") && schema_path.is_file(),
             "{file:?}: {named}"
         );
     }

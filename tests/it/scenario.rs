@@ -1,12 +1,14 @@
-//! The scenario language on a corpus of files: what a user sees of bad ones, what good ones mean.
+//! Tests the scenario language on a corpus: the diagnostics of invalid files and the plans of valid ones.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use trialnet_model::{Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, Targets, Timed};
-use trialnet_scenario::{Diagnostics, Look, Options};
+use trialnet_model::{
+    Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets,
+};
+use trialnet_scenario::{Diagnostics, Options, RenderStyle};
 
 use crate::support::{is_full_suite, seed};
 
@@ -17,17 +19,17 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
         capabilities: trialnet_local::capabilities(),
         adapter: trialnet_chain::adapter,
     };
-    // Files that are for pods say so by their name.
+    // The file name marks scenarios for the Kubernetes backend.
     if Path::new(name)
         .file_name()
         .is_some_and(|name| name.to_string_lossy().starts_with("kubernetes-"))
     {
-        return load_for_pods(name, text, seed);
+        return load_for_kubernetes(name, text, seed);
     }
     trialnet_scenario::load_text(name, text, &options)
 }
 
-fn load_for_pods(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
+fn load_for_kubernetes(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
     let options = Options {
         seed,
         backend: BackendKind::Kubernetes,
@@ -41,15 +43,15 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_path_buf()
 }
 
-/// The scenario files below a folder, sorted.
-fn files(folder: &str) -> Vec<PathBuf> {
+/// Returns the scenario files under a directory, sorted.
+fn files(dir: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![root().join(folder)];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("part of the repository") {
+    let mut dirs = vec![root().join(dir)];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).expect("part of the repository") {
             let path = entry.expect("part of the repository").path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|extension| extension == "toml") {
                 found.push(path);
             }
@@ -66,7 +68,7 @@ fn stem(path: &Path) -> String {
         .into_owned()
 }
 
-/// What loading a file says, with the file's bare name in it.
+/// Loads an invalid file and returns its diagnostics, which show only the file's base name.
 fn diagnose(path: &Path) -> Diagnostics {
     let name = path
         .file_name()
@@ -74,14 +76,14 @@ fn diagnose(path: &Path) -> Diagnostics {
         .to_string_lossy()
         .into_owned();
     let Ok(text) = fs::read_to_string(path) else {
-        // Only the path of `load` can meet bytes that are no text.
+        // Only `scenario::load` can encounter invalid UTF-8.
         let options = Options {
             seed: None,
             backend: BackendKind::Local,
             capabilities: trialnet_local::capabilities(),
             adapter: trialnet_chain::adapter,
         };
-        return trialnet_scenario::load(path, &options).expect_err("no text");
+        return trialnet_scenario::load(path, &options).expect_err("invalid UTF-8");
     };
     match load(&name, &text, Some(7)) {
         Ok(_) => panic!("{name} was accepted"),
@@ -89,12 +91,12 @@ fn diagnose(path: &Path) -> Diagnostics {
     }
 }
 
-fn assert_snapshot(folder: &str, name: &str, text: &str) {
+fn assert_snapshot(dir: &str, name: &str, text: &str) {
     let mut settings = insta::Settings::clone_current();
-    settings.set_snapshot_path(root().join(folder).join("snapshots"));
+    settings.set_snapshot_path(root().join(dir).join("snapshots"));
     settings.set_prepend_module_to_snapshot(false);
     settings.set_omit_expression(true);
-    settings.add_filter(&regex_escape(&format!("{}/", root().join(folder).display())), "");
+    settings.add_filter(&regex_escape(&format!("{}/", root().join(dir).display())), "");
     settings.bind(|| insta::assert_snapshot!(name, text));
 }
 
@@ -110,53 +112,53 @@ fn regex_escape(text: &str) -> String {
 }
 
 #[test]
-fn bad_files_say_what_is_wrong() {
+fn invalid_files_match_their_diagnostic_snapshots() {
     let files = files("fixtures/invalid");
-    assert!(files.len() >= 60, "{} bad files", files.len());
+    assert!(files.len() >= 60, "only {} invalid files", files.len());
     let mut failed = Vec::new();
     for path in files {
         let diagnostics = diagnose(&path);
         assert!(!diagnostics.problems().is_empty(), "{}", path.display());
-        let text = diagnostics.render(Look::PLAIN);
+        let text = diagnostics.render(RenderStyle::PLAIN);
         let name = stem(&path);
         let compare = || assert_snapshot("fixtures/invalid", &name, &text);
         if std::panic::catch_unwind(compare).is_err() {
             failed.push(name);
         }
     }
-    assert!(failed.is_empty(), "these look different: {failed:?}");
+    assert!(failed.is_empty(), "snapshots differ: {failed:?}");
 }
 
 #[test]
-fn every_problem_has_a_place_and_a_way_out() {
+fn every_problem_has_a_span_and_a_remedy() {
     for path in files("fixtures/invalid") {
         let diagnostics = diagnose(&path);
         let text = fs::read(&path).unwrap();
         for problem in diagnostics.problems() {
             let what = format!("{}: {problem:?}", path.display());
             assert!(problem.span.end <= text.len(), "outside the file: {what}");
-            assert!(problem.span.start <= problem.span.end, "backwards: {what}");
-            // A message with the range, or with what a key takes, is itself the way out.
-            let says = ["from", "up to", "at most", "takes"]
+            assert!(problem.span.start <= problem.span.end, "reversed span: {what}");
+            // A message that states the valid range or values needs no separate help.
+            let states_valid_values = ["between", "up to", "at most", "takes"]
                 .iter()
                 .any(|words| problem.message.contains(words));
-            assert!(problem.help.is_some() || says, "no way out: {what}");
+            assert!(problem.help.is_some() || states_valid_values, "no remedy: {what}");
             assert!(
                 trialnet_model::codes::find(problem.code).is_some(),
                 "not documented: {what}"
             );
         }
-        let places: Vec<usize> = diagnostics
+        let offsets: Vec<usize> = diagnostics
             .problems()
             .iter()
             .map(|problem| problem.span.start)
             .collect();
-        assert!(places.is_sorted(), "not sorted: {}", path.display());
+        assert!(offsets.is_sorted(), "not sorted: {}", path.display());
     }
 }
 
 #[test]
-fn every_code_is_shown_by_some_bad_file() {
+fn every_code_is_covered_by_an_invalid_file() {
     let shown: BTreeSet<&str> = files("fixtures/invalid")
         .iter()
         .flat_map(|path| {
@@ -167,47 +169,48 @@ fn every_code_is_shown_by_some_bad_file() {
                 .collect::<Vec<_>>()
         })
         .collect();
-    let silent: Vec<&str> = trialnet_model::codes::scenario::CODES
+    let uncovered: Vec<&str> = trialnet_model::codes::scenario::CODES
         .iter()
-        .chain(trialnet_model::codes::scenario::FORECAST)
+        .chain(trialnet_model::codes::scenario::QUORUM_CODES)
         .map(|(code, _, _)| *code)
         .filter(|code| !shown.contains(code))
         .collect();
-    assert!(silent.is_empty(), "no bad file shows {silent:?}");
+    assert!(uncovered.is_empty(), "no invalid file covers {uncovered:?}");
 }
 
 #[test]
-fn all_problems_come_at_once() {
+fn all_problems_are_reported_together() {
     let diagnostics = diagnose(&root().join("fixtures/invalid/many-at-once.toml"));
     assert!(
         diagnostics.problems().len() >= 10,
         "{}",
-        diagnostics.render(Look::PLAIN)
+        diagnostics.render(RenderStyle::PLAIN)
     );
 }
 
 #[test]
-fn good_files_mean_what_they_say() {
+fn valid_files_match_their_plan_snapshots() {
     let files = files("fixtures/valid");
-    assert!(files.len() >= 15, "{} good files", files.len());
+    assert!(files.len() >= 15, "only {} valid files", files.len());
     for path in files {
         let text = fs::read_to_string(&path).unwrap();
-        let plan = load(&stem(&path), &text, Some(7)).unwrap_or_else(|wrong| panic!("{wrong}"));
+        let plan = load(&stem(&path), &text, Some(7)).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
         assert_snapshot("fixtures/valid", &stem(&path), &summary(&plan));
     }
 }
 
 #[test]
-fn shipped_files_and_templates_are_good() {
+fn shipped_scenarios_and_templates_are_valid() {
     let shipped = files("scenarios");
     assert!(shipped.len() >= 20, "{shipped:?}");
     for path in shipped {
-        let for_pods = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-");
+        let kubernetes_only = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-");
         let backends = [BackendKind::Kubernetes, BackendKind::Local];
-        for backend in &backends[..if for_pods { 1 } else { 2 }] {
+        for backend in &backends[..if kubernetes_only { 1 } else { 2 }] {
             let runs = trialnet_cli::run::load_all(&path, *backend, Some(seed()));
-            let plan = &runs.unwrap_or_else(|wrong| panic!("{backend:?}: {wrong}"))[0].plan;
-            // A scenario says why it passes. One that must fail says what is caught, and has an `outcome`.
+            let plan = &runs.unwrap_or_else(|diagnostics| panic!("{backend:?}: {diagnostics}"))[0].plan;
+            // `about` explains why a scenario passes. One that must fail describes what is caught, and has an
+            // `outcome`.
             let fails = path.starts_with(root().join("scenarios/caught"));
             let begin = if fails { "Caught" } else { "Passes because" };
             let about = plan.about.as_deref().unwrap_or_default();
@@ -219,25 +222,26 @@ fn shipped_files_and_templates_are_good() {
         }
     }
     for chain in ["devnode", "cometbft", "ethereum", "cosmos-sdk", "custom"] {
-        load(chain, trialnet_scenario::template(chain), Some(seed())).unwrap_or_else(|wrong| panic!("{wrong}"));
+        load(chain, trialnet_scenario::template(chain), Some(seed()))
+            .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
     }
 }
 
 #[test]
-fn the_schema_is_checked_in_and_takes_every_good_file() {
+fn the_checked_in_schema_is_current_and_accepts_valid_files() {
     let schema = trialnet_scenario::schema();
     let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
-    let place = root().join("fixtures/scenario.schema.json");
+    let schema_path = root().join("fixtures/scenario.schema.json");
     if std::env::var_os("TRIALNET_BLESS").is_some() {
-        fs::write(&place, &text).unwrap();
+        fs::write(&schema_path, &text).unwrap();
     }
-    let checked_in = fs::read_to_string(&place).unwrap_or_default();
+    let checked_in = fs::read_to_string(&schema_path).unwrap_or_default();
     assert!(
         checked_in == text,
-        "the schema has changed: TRIALNET_BLESS=1 cargo test writes it anew"
+        "the schema has changed: regenerate it with TRIALNET_BLESS=1 cargo test"
     );
     let validator = jsonschema::validator_for(&schema).unwrap();
-    let complaints = |text: &str| -> Vec<String> {
+    let schema_errors = |text: &str| -> Vec<String> {
         let value: serde_json::Value = toml::from_str(text).unwrap();
         let errors = validator.iter_errors(&value);
         errors
@@ -245,7 +249,7 @@ fn the_schema_is_checked_in_and_takes_every_good_file() {
             .collect()
     };
     for path in files("fixtures/valid").into_iter().chain(files("scenarios")) {
-        let found = complaints(&fs::read_to_string(&path).unwrap());
+        let found = schema_errors(&fs::read_to_string(&path).unwrap());
         assert!(found.is_empty(), "{}: {found:#?}", path.display());
     }
     for name in [
@@ -257,30 +261,30 @@ fn the_schema_is_checked_in_and_takes_every_good_file() {
     ] {
         let path = root().join(format!("fixtures/invalid/{name}.toml"));
         assert!(
-            !complaints(&fs::read_to_string(path).unwrap()).is_empty(),
-            "the schema takes {name}"
+            !schema_errors(&fs::read_to_string(path).unwrap()).is_empty(),
+            "the schema accepts {name}"
         );
     }
 }
 
-/// The runs of a file, each with what was made of it.
-fn runs(text: &str, seed: Option<u64>) -> Vec<Plan> {
+/// Returns the plan of each run of a matrix scenario.
+fn matrix_plans(text: &str, seed: Option<u64>) -> Vec<Plan> {
     let options = Options {
         seed,
         backend: BackendKind::Local,
         capabilities: trialnet_local::capabilities(),
         adapter: trialnet_chain::adapter,
     };
-    let runs =
-        trialnet_scenario::load_all_text("matrix.toml", text, &options).unwrap_or_else(|wrong| panic!("{wrong}"));
+    let runs = trialnet_scenario::load_all_text("matrix.toml", text, &options)
+        .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
     runs.into_iter().map(|run| run.plan).collect()
 }
 
 #[test]
 fn a_matrix_gives_a_run_for_each_combination() {
     let text = fs::read_to_string(root().join("fixtures/matrix.toml")).unwrap();
-    let plans = runs(&text, None);
-    let made = |plan: &Plan| {
+    let plans = matrix_plans(&text, None);
+    let describe = |plan: &Plan| {
         let first = &plan.network.nodes[0];
         (
             plan.scenario.clone(),
@@ -291,7 +295,7 @@ fn a_matrix_gives_a_run_for_each_combination() {
     };
     let expected = |name: &str, nodes, version: &str, seed| (name.to_owned(), nodes, version.to_owned(), seed);
     assert_eq!(
-        plans.iter().map(made).collect::<Vec<_>>(),
+        plans.iter().map(describe).collect::<Vec<_>>(),
         [
             expected("combined-0-2-0-validator-4-seed-1", 4, "0.2.0", 1),
             expected("combined-0-2-0-validator-4-seed-2", 4, "0.2.0", 2),
@@ -305,20 +309,24 @@ fn a_matrix_gives_a_run_for_each_combination() {
     );
     let names: Vec<String> = plans.iter().map(|plan| plan.scenario.clone()).collect();
     assert_eq!(trialnet_scenario::run_names(&text), names);
-    // A seed from outside takes the place of all of them.
-    let seeded: Vec<String> = runs(&text, Some(5)).iter().map(|plan| plan.scenario.clone()).collect();
+    // An explicit seed replaces the seeds of the matrix.
+    let seeded: Vec<String> = matrix_plans(&text, Some(5))
+        .iter()
+        .map(|plan| plan.scenario.clone())
+        .collect();
     assert_eq!(seeded.len(), 4);
     assert_eq!(seeded[0], "combined-0-2-0-validator-4");
-    // As a file of its own each is the same run.
+    // Each run, written as a standalone scenario, gives the same network and seed.
     for plan in &plans {
-        let alone = trialnet_scenario::text_of_run(&text, plan).unwrap();
-        let again = load("alone.toml", &alone, None).unwrap_or_else(|wrong| panic!("{wrong}\n{alone}"));
-        assert_eq!((&again.network, again.seed), (&plan.network, plan.seed), "{alone}");
+        let standalone = trialnet_scenario::text_of_run(&text, plan).unwrap();
+        let again =
+            load("alone.toml", &standalone, None).unwrap_or_else(|diagnostics| panic!("{diagnostics}\n{standalone}"));
+        assert_eq!((&again.network, again.seed), (&plan.network, plan.seed), "{standalone}");
     }
 }
 
 #[test]
-fn broken_files_never_make_it_panic() {
+fn malformed_files_never_cause_a_panic() {
     for path in files("fixtures/valid") {
         let text = fs::read_to_string(&path).unwrap();
         let lines: Vec<&str> = text.lines().collect();
@@ -328,7 +336,7 @@ fn broken_files_never_make_it_panic() {
             without.remove(index);
             for text in [without.join("\n"), lines[..index].join("\n")] {
                 if let Err(diagnostics) = load("broken.toml", &text, Some(1)) {
-                    assert!(!diagnostics.render(Look::PLAIN).is_empty());
+                    assert!(!diagnostics.render(RenderStyle::PLAIN).is_empty());
                 }
             }
         }
@@ -336,7 +344,7 @@ fn broken_files_never_make_it_panic() {
 }
 
 #[test]
-fn the_seed_decides() {
+fn the_seed_determines_random_targets() {
     let text = fs::read_to_string(root().join("fixtures/valid/kill-one.toml")).unwrap();
     let victim = |seed: u64| {
         load("kill-one", &text, Some(seed))
@@ -349,7 +357,7 @@ fn the_seed_decides() {
     assert_eq!(victim(1), victim(1));
     let all: BTreeSet<String> = (0..40).map(|seed| format!("{:?}", victim(seed))).collect();
     assert_eq!(all.len(), 4, "every validator is picked by some seed: {all:?}");
-    // A step more before it changes nothing, since the choice hangs on the step's id.
+    // An extra step before the fault changes nothing, because the choice depends on the step's ID.
     let longer = text.replacen("[[steps]]", "[[steps]]\nwait = \"1s\"\n\n[[steps]]", 1);
     let moved = load("kill-one", &longer, Some(1))
         .unwrap()
@@ -358,26 +366,26 @@ fn the_seed_decides() {
         .targets
         .clone();
     assert_eq!(moved, victim(1));
-    // The file's own seed counts unless it is overridden.
+    // The file's own seed applies unless it is overridden.
     let seeded = text.replacen("\n[network]", "seed = 5\n[network]", 1);
     assert_eq!(load("kill-one", &seeded, None).unwrap().seed, 5);
     assert_eq!(load("kill-one", &seeded, Some(6)).unwrap().seed, 6);
 }
 
 #[test]
-fn a_missing_file_is_said_to_be_missing() {
+fn a_missing_file_is_reported_as_unreadable() {
     let options = Options {
         seed: None,
         backend: BackendKind::Local,
         capabilities: trialnet_local::capabilities(),
         adapter: trialnet_chain::adapter,
     };
-    let wrong = trialnet_scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
-    assert_eq!(wrong.problems()[0].code, "scenario/unreadable");
-    assert!(wrong.to_string().contains("no-such-file.toml"), "{wrong}");
+    let diagnostics = trialnet_scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
+    assert_eq!(diagnostics.problems()[0].code, "scenario/unreadable");
+    assert!(diagnostics.to_string().contains("no-such-file.toml"), "{diagnostics}");
 }
 
-/// A plan in a few lines.
+/// Summarizes a plan for a snapshot.
 fn summary(plan: &Plan) -> String {
     let network = &plan.network;
     let mut text = format!(
@@ -393,7 +401,8 @@ fn summary(plan: &Plan) -> String {
     for node in &network.nodes {
         let start = format!("{:?}", node.start).to_lowercase();
         let (name, power, version) = (&node.name, node.power, &node.version);
-        write!(text, "  {name}: {:?}, power {power}, {version}, {start}", node.role).expect("a string takes all");
+        write!(text, "  {name}: {:?}, power {power}, {version}, {start}", node.role)
+            .expect("writing to a string cannot fail");
         writeln!(
             text,
             "{}{}",
@@ -408,12 +417,12 @@ fn summary(plan: &Plan) -> String {
                 format!(", {:?}", node.resources)
             }
         )
-        .expect("a string takes all");
+        .expect("writing to a string cannot fail");
     }
     for (name, version) in &plan.versions {
-        writeln!(text, "version {name}: {version:?}").expect("a string takes all");
+        writeln!(text, "version {name}: {version:?}").expect("writing to a string cannot fail");
     }
-    writeln!(text, "config {:?}", network.config).expect("a string takes all");
+    writeln!(text, "config {:?}", network.config).expect("writing to a string cannot fail");
     let more = [
         network.app.as_ref().map(|app| format!("{app:?}")),
         network
@@ -425,11 +434,11 @@ fn summary(plan: &Plan) -> String {
         (plan.kubernetes != Kubernetes::default()).then(|| format!("{:?}", plan.kubernetes)),
     ];
     for more in more.into_iter().flatten() {
-        writeln!(text, "{more}").expect("a string takes all");
+        writeln!(text, "{more}").expect("writing to a string cannot fail");
     }
-    writeln!(text, "{:?}", plan.limits).expect("a string takes all");
-    writeln!(text, "{:?}", plan.invariants).expect("a string takes all");
-    writeln!(text, "outcome {:?}", plan.outcome).expect("a string takes all");
+    writeln!(text, "{:?}", plan.limits).expect("writing to a string cannot fail");
+    writeln!(text, "{:?}", plan.invariants).expect("writing to a string cannot fail");
+    writeln!(text, "outcome {:?}", plan.outcome).expect("writing to a string cannot fail");
     for step in &plan.steps {
         let id = step.id.as_deref().unwrap_or("-");
         write!(
@@ -437,11 +446,11 @@ fn summary(plan: &Plan) -> String {
             "{} [{id}] line {}: {}",
             step.index + 1,
             step.line,
-            action(&step.action)
+            describe_action(&step.action)
         )
-        .expect("a string takes all");
+        .expect("writing to a string cannot fail");
         if let Some(when) = &step.when {
-            write!(text, " when {when:?}").expect("a string takes all");
+            write!(text, " when {when:?}").expect("writing to a string cannot fail");
         }
         let flags = [(step.go_on, " continue"), (step.background, " background")];
         flags
@@ -450,25 +459,27 @@ fn summary(plan: &Plan) -> String {
             .for_each(|(_, word)| text.push_str(word));
         text.push('\n');
         for Repeat { after, fault, .. } in plan.repeats.iter().filter(|repeat| repeat.step == step.index) {
-            let again = action(&Action::Fault(fault.clone()));
-            writeln!(text, "  after {after} [{}] {again}", fault.id).expect("a string takes all");
+            let again = describe_action(&Action::Fault(fault.clone()));
+            writeln!(text, "  after {after} [{}] {again}", fault.id).expect("writing to a string cannot fail");
         }
     }
     if let Some(chaos) = &plan.chaos {
         let (recovery, halts, most) = (chaos.recovery, chaos.halts, chaos.most);
-        writeln!(text, "rehearsal: recovery {recovery}, halts {halts}, at most {most:?}").expect("a string takes all");
-        for Timed { at, fault } in &chaos.schedule {
+        writeln!(text, "rehearsal: recovery {recovery}, halts {halts}, at most {most:?}")
+            .expect("writing to a string cannot fail");
+        for ScheduledFault { at, fault } in &chaos.schedule {
             let id = &fault.id;
-            writeln!(text, "  {at} [{id}] {}", action(&Action::Fault(fault.clone()))).expect("a string takes all");
+            writeln!(text, "  {at} [{id}] {}", describe_action(&Action::Fault(fault.clone())))
+                .expect("writing to a string cannot fail");
         }
     }
     for sum in &plan.sums {
-        writeln!(text, "sum {}: {}", sum.step + 1, sum.forecast).expect("a string takes all");
+        writeln!(text, "sum {}: {}", sum.step + 1, sum.forecast).expect("writing to a string cannot fail");
     }
     text
 }
 
-fn action(action: &Action) -> String {
+fn describe_action(action: &Action) -> String {
     let Action::Fault(fault) = action else {
         return format!("{action:?}");
     };
@@ -485,15 +496,15 @@ fn action(action: &Action) -> String {
     let wipe = if fault.wipe { ", wiped" } else { "" };
     format!(
         "{} {component}{targets}, {:?}{more}{wipe}",
-        fault.kind.word(),
+        fault.kind.keyword(),
         fault.lasts
     )
 }
 
 #[test]
-fn nothing_builds_on_an_upgrade_that_a_node_may_not_have() {
+fn a_step_that_builds_on_a_possibly_failed_upgrade_is_rejected() {
     let (version, settings) = ("to = '0.38.26'", "env = { A = 'b' }");
-    for (first, on_failure, go_on, second, refused) in [
+    for (first, on_failure, continues, second, rejected) in [
         (version, "rollback", true, settings, true),
         (settings, "rollback", true, version, true),
         (version, "rollback", false, settings, false),
@@ -516,42 +527,45 @@ fn nothing_builds_on_an_upgrade_that_a_node_may_not_have() {
         let text = format!(
             "format = 1\nname = 'back'\n[network]\nchain = 'cometbft'\nversion = '0.38.17'\n\
              [network.groups.validator]\nrole = 'validator'\ncount = 4\n\
-             [[steps]]\nupgrade = {{ {first}, on_failure = '{on_failure}' }}\ncontinue = {go_on}\n\
+             [[steps]]\nupgrade = {{ {first}, on_failure = '{on_failure}' }}\ncontinue = {continues}\n\
              [[steps]]\nupgrade = {{ {second} }}\n"
         );
         match load("back", &text, Some(seed())) {
-            Ok(_) => assert!(!refused, "{text}"),
-            Err(wrong) => assert!(refused && wrong.to_string().contains("may have failed"), "{wrong}"),
+            Ok(_) => assert!(!rejected, "{text}"),
+            Err(diagnostics) => assert!(
+                rejected && diagnostics.to_string().contains("` may fail "),
+                "{diagnostics}"
+            ),
         }
     }
 }
 
 #[test]
-fn a_transaction_that_changes_no_power_is_refused() {
+fn a_transaction_that_changes_no_power_is_rejected() {
     let text = |to: u64| {
         format!(
-            "format = 1\nname = 'same'\n[network]\nchain = 'devnode'\n[network.groups.validator]\nrole = 'validator'\ncount = 4\npower = 10\n\
-             [[steps]]\ntx = {{ power = {{ validator = 'validator-0', to = {to} }} }}\n"
+            "format = 1\nname = 'same'\n[network]\nchain = 'devnode'\n[network.groups.validator]\nrole = 'validator'\n\
+             count = 4\npower = 10\n[[steps]]\ntx = {{ power = {{ validator = 'validator-0', to = {to} }} }}\n"
         )
     };
     assert!(load("same", &text(11), Some(seed())).is_ok());
-    let wrong = load("same", &text(10), Some(seed())).unwrap_err().to_string();
-    assert!(wrong.contains("has this power already"), "{wrong}");
+    let diagnostics = load("same", &text(10), Some(seed())).unwrap_err().to_string();
+    assert!(diagnostics.contains("already has this voting power"), "{diagnostics}");
 }
 
 #[test]
-fn a_plan_in_the_background_has_to_move_a_quorum_and_no_more() {
+fn a_background_upgrade_plan_must_cover_a_quorum() {
     let text = |nodes: &str| {
         format!(
-            "format = 1\nname = 'plan'\n[network]\nchain = 'cosmos-sdk'\nversion = '0.45.16'\n[network.groups.validator]\nrole = 'validator'\ncount = 4\n\
-             [[steps]]\nid = 'u'\nbackground = true\n\
-             upgrade = {{ to = '0.46.16', nodes = [{nodes}], strategy = 'at-height', height = 70, plan = 'v045-to-v046' }}\n\
-             [[steps]]\njoin = {{ id = 'u', within = '3m' }}\n"
+            "format = 1\nname = 'plan'\n[network]\nchain = 'cosmos-sdk'\nversion = '0.45.16'\n\
+             [network.groups.validator]\nrole = 'validator'\ncount = 4\n[[steps]]\nid = 'u'\nbackground = true\n\
+             upgrade = {{ to = '0.46.16', nodes = [{nodes}], strategy = 'at-height', height = 70, plan = \
+             'v045-to-v046' }}\n[[steps]]\njoin = {{ id = 'u', within = '3m' }}\n"
         )
     };
     load("plan", &text("'all'"), Some(seed())).unwrap();
-    let wrong = load("plan", &text("'validator-0', 'validator-1'"), Some(seed()))
+    let diagnostics = load("plan", &text("'validator-0', 'validator-1'"), Some(seed()))
         .unwrap_err()
         .to_string();
-    assert!(wrong.contains("pass its gates"), "{wrong}");
+    assert!(diagnostics.contains("pass its gates"), "{diagnostics}");
 }

@@ -6,7 +6,7 @@ use std::fs;
 
 use trialnet_model::verdict::Verdict;
 
-use crate::killed::processes;
+use crate::killed::find_processes;
 use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
 
 /// Runs a scenario that must pass and leave no process behind.
@@ -15,7 +15,7 @@ fn assert_passes(scenario: &str) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
     let mut command = support::trialnet(dir.path());
-    // The user's own settings of a chain must not reach the nodes.
+    // The user's own chain settings must not reach the nodes.
     let elsewhere = ["CMTHOME", "GETH_DATADIR"].map(|name| (name, dir.path().join("elsewhere")));
     let output = command
         .envs(elsewhere)
@@ -26,7 +26,7 @@ fn assert_passes(scenario: &str) {
     let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
     assert_verdict(&serde_json::from_slice(&report).unwrap(), Verdict::Passed, &text);
     assert!(output.status.success(), "{text}");
-    assert_eq!(processes(dir.path()), [""; 0]);
+    assert_eq!(find_processes(dir.path()), [""; 0]);
 }
 
 #[test]

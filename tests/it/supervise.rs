@@ -1,7 +1,7 @@
-//! Supervisors as plain processes, with real programs, signals and links. In a pod each is the first process of a container; the last test
-//! makes one the first process of a namespace of its own, which needs root.
+//! Supervisors as ordinary processes, with real binaries, signals and links. In a pod, a supervisor is PID 1 of its
+//! container; the last test runs one as PID 1 of a PID namespace, which needs root.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 mod stress;
 
@@ -20,21 +20,21 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use trialnet_agent::supervise::protocol::{
-    Ask, Call, MAX_REQUEST, PROTOCOL, Reply, Said, Spec, SpecFile, SpecLink, token_digest,
+    Call, MAX_REQUEST, PROTOCOL, Reply, Spec, SpecFile, SpecLink, SupervisorMessage, SupervisorRequest, token_digest,
 };
-use trialnet_agent::{INSTALL, SUPERVISE, table};
+use trialnet_agent::{INSTALL, SUPERVISE, process_table};
 use trialnet_model::Ms;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkShape};
 use trialnet_model::process::RunState;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::spec::Write;
+use trialnet_model::spec::WritePolicy;
 use trialnet_model::volume::{Damage, Digest};
 
 use crate::support::{self, exe, isolate};
 
-/// Far more than anything here takes; a test that waits this long has failed.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Hang guard, far longer than any operation here takes.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const TOKEN: &str = "token-of-the-test";
 
@@ -42,7 +42,7 @@ fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-/// A spec that runs a test node with these arguments; everything is below `dir`.
+/// Returns a spec that runs a test node with these arguments and keeps all files under `dir`.
 fn spec(dir: &Path, args: &[&str]) -> Spec {
     let run: String = dir.to_str().unwrap().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     Spec {
@@ -71,8 +71,8 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
     }
 }
 
-/// A shell instead of the test node.
-fn shell(dir: &Path, script: &str) -> Spec {
+/// Returns a spec that runs a shell script instead of the test node.
+fn shell_spec(dir: &Path, script: &str) -> Spec {
     Spec {
         program: Some("sh".into()),
         args: vec!["-c".to_owned(), script.to_owned()],
@@ -80,7 +80,7 @@ fn shell(dir: &Path, script: &str) -> Spec {
     }
 }
 
-/// A supervisor that runs.
+/// A running supervisor.
 struct Supervisor {
     child: Child,
     spec: Spec,
@@ -88,12 +88,12 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts a container, so to speak: the log is appended to.
+    /// Starts a supervisor as a container start would. Its output is appended to the log.
     fn start(dir: &Path, spec: Spec) -> Self {
-        Self::start_by(support::trialnet(dir), dir, spec)
+        Self::start_with(support::trialnet(dir), dir, spec)
     }
 
-    fn start_by(mut command: Command, dir: &Path, spec: Spec) -> Self {
+    fn start_with(mut command: Command, dir: &Path, spec: Spec) -> Self {
         let file = dir.join("spec.json");
         fs::write(&file, serde_json::to_vec(&spec).unwrap()).unwrap();
         fs::create_dir_all(&spec.volumes[0]).unwrap();
@@ -116,9 +116,9 @@ impl Supervisor {
         Self { child, spec, log }
     }
 
-    /// A new connection that has said hello.
+    /// Opens a control connection and completes the handshake.
     async fn connect(&self, after: u64) -> Client {
-        let stream = until("the control port answers", async || {
+        let stream = wait_for("the control port accepts connections", async || {
             TcpStream::connect(("127.0.0.1", self.spec.control)).await.ok()
         })
         .await;
@@ -128,11 +128,11 @@ impl Supervisor {
             writer,
             next: 0,
             events: VecDeque::new(),
-            troubles: VecDeque::new(),
-            last: 0,
+            errors: VecDeque::new(),
+            last_event: 0,
         };
         let token = TOKEN.to_owned();
-        match client.ask(Ask::Hello { after, token }).await.unwrap() {
+        match client.request(SupervisorRequest::Hello { after, token }).await.unwrap() {
             Reply::Hello {
                 protocol,
                 node,
@@ -141,7 +141,7 @@ impl Supervisor {
                 container: _,
             } => {
                 assert_eq!((protocol, node.as_str(), component.as_str()), (PROTOCOL, "n-0", "node"));
-                client.last = last;
+                client.last_event = last;
             }
             other => panic!("{other:?}"),
         }
@@ -152,16 +152,16 @@ impl Supervisor {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned()
     }
 
-    async fn end(&mut self) -> ExitStatus {
-        until("the supervisor's end", async || self.child.try_wait().unwrap()).await
+    async fn wait_for_exit(&mut self) -> ExitStatus {
+        wait_for("the supervisor exits", async || self.child.try_wait().unwrap()).await
     }
 
     fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(self.child.id().try_into().unwrap()), signal).unwrap();
     }
 
-    fn running(&self) -> usize {
-        table::of_run(&self.spec.run).len()
+    fn process_count(&self) -> usize {
+        process_table::pids_of_run(&self.spec.run).len()
     }
 }
 
@@ -170,8 +170,8 @@ impl Drop for Supervisor {
         drop(self.child.kill());
         drop(self.child.wait());
         assert!(
-            table::end_run(&self.spec.run, LIMIT).is_empty() || std::thread::panicking(),
-            "processes are left"
+            process_table::kill_run(&self.spec.run, TIMEOUT).is_empty() || std::thread::panicking(),
+            "processes remain"
         );
     }
 }
@@ -182,94 +182,104 @@ struct Client {
     writer: OwnedWriteHalf,
     next: u64,
     events: VecDeque<(u64, NodeEvent)>,
-    troubles: VecDeque<(u64, Trouble)>,
-    /// What the hello said.
-    last: u64,
+    errors: VecDeque<(u64, InfraError)>,
+    /// The number of the latest event at the time of the handshake.
+    last_event: u64,
 }
 
 impl Client {
-    async fn say(&mut self, ask: Ask) -> u64 {
+    async fn send(&mut self, request: SupervisorRequest) -> u64 {
         self.next += 1;
-        let call = Call { id: self.next, ask };
+        let call = Call {
+            id: self.next,
+            ask: request,
+        };
         let line = serde_json::to_string(&call).unwrap() + "\n";
         self.writer.write_all(line.as_bytes()).await.unwrap();
         self.next
     }
 
-    async fn hear(&mut self) -> Option<Said> {
-        let line = tokio::time::timeout(LIMIT, self.lines.next_line()).await;
-        let line = line.unwrap_or_else(|_| panic!("nothing was said for {LIMIT:?}"));
+    async fn receive(&mut self) -> Option<SupervisorMessage> {
+        let line = tokio::time::timeout(TIMEOUT, self.lines.next_line()).await;
+        let line = line.unwrap_or_else(|_| panic!("no message within {TIMEOUT:?}"));
         line.ok().flatten().map(|line| serde_json::from_str(&line).unwrap())
     }
 
-    async fn answer(&mut self, id: u64) -> Result<Reply, Trouble> {
+    async fn response(&mut self, id: u64) -> Result<Reply, InfraError> {
         loop {
-            match self.hear().await.expect("an answer before the end") {
-                Said::Answer { id: its, result } if its == id => return result,
-                Said::Answer { id, .. } => panic!("an answer to {id}"),
-                Said::Event { number, event } => self.events.push_back((number, event)),
-                Said::Trouble { id, trouble } => self.troubles.push_back((id, trouble)),
+            match self.receive().await.expect("a response before the connection closes") {
+                SupervisorMessage::Answer {
+                    id: response_id,
+                    result,
+                } if response_id == id => return result,
+                SupervisorMessage::Answer { id, .. } => panic!("unexpected response to request {id}"),
+                SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
+                SupervisorMessage::Trouble { id, trouble: error } => self.errors.push_back((id, error)),
             }
         }
     }
 
-    async fn ask(&mut self, ask: Ask) -> Result<Reply, Trouble> {
-        let id = self.say(ask).await;
-        self.answer(id).await
+    async fn request(&mut self, request: SupervisorRequest) -> Result<Reply, InfraError> {
+        let id = self.send(request).await;
+        self.response(id).await
     }
 
-    async fn done(&mut self, ask: Ask) {
-        assert_eq!(self.ask(ask).await.unwrap(), Reply::Done);
+    async fn request_ok(&mut self, request: SupervisorRequest) {
+        assert_eq!(self.request(request).await.unwrap(), Reply::Done);
     }
 
     async fn digests(&mut self, pattern: &str) -> Vec<Digest> {
-        match self.ask(Ask::Digests(pattern.to_owned())).await.unwrap() {
+        match self
+            .request(SupervisorRequest::Digests(pattern.to_owned()))
+            .await
+            .unwrap()
+        {
             Reply::Digests(digests) => digests,
             other => panic!("{other:?}"),
         }
     }
 
-    async fn code(&mut self, ask: Ask) -> String {
-        self.ask(ask).await.unwrap_err().code
+    async fn error_code(&mut self, request: SupervisorRequest) -> String {
+        self.request(request).await.unwrap_err().code
     }
 
-    async fn event(&mut self) -> (u64, NodeEvent) {
+    async fn next_event(&mut self) -> (u64, NodeEvent) {
         loop {
             if let Some(event) = self.events.pop_front() {
                 return event;
             }
-            match self.hear().await.expect("an event before the end") {
-                Said::Event { number, event } => self.events.push_back((number, event)),
+            match self.receive().await.expect("an event before the connection closes") {
+                SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
                 other => panic!("{other:?}"),
             }
         }
     }
 
-    async fn trouble(&mut self) -> Trouble {
+    async fn next_error(&mut self) -> InfraError {
         loop {
-            if let Some((id, trouble)) = self.troubles.pop_front() {
-                self.done(Ask::Heed(id)).await;
-                return trouble;
+            if let Some((id, error)) = self.errors.pop_front() {
+                self.request_ok(SupervisorRequest::Heed(id)).await;
+                return error;
             }
-            match self.hear().await.expect("a trouble before the end") {
-                Said::Trouble { id, trouble } => self.troubles.push_back((id, trouble)),
-                Said::Event { number, event } => self.events.push_back((number, event)),
+            match self.receive().await.expect("an error before the connection closes") {
+                SupervisorMessage::Trouble { id, trouble: error } => self.errors.push_back((id, error)),
+                SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
                 other => panic!("{other:?}"),
             }
         }
     }
 
-    /// The number and generation of a start, which is the next event.
-    async fn started(&mut self) -> (u64, u32, u32) {
-        match self.event().await {
+    /// Reads the next event, which must be a start. Returns its number, the generation and the PID.
+    async fn expect_started(&mut self) -> (u64, u32, u32) {
+        match self.next_event().await {
             (number, NodeEvent::Started { generation, pid, .. }) => (number, generation, pid),
             other => panic!("{other:?}"),
         }
     }
 
-    /// The next event, which is an exit.
-    async fn exited(&mut self) -> Exit {
-        match self.event().await {
+    /// Reads the next event, which must be an exit.
+    async fn expect_exited(&mut self) -> Exit {
+        match self.next_event().await {
             (
                 number,
                 NodeEvent::Exited {
@@ -283,8 +293,8 @@ impl Client {
             ) => Exit {
                 number,
                 generation,
-                how: (code, signal),
-                asked,
+                status: (code, signal),
+                requested: asked,
                 tail,
             },
             other => panic!("{other:?}"),
@@ -292,19 +302,22 @@ impl Client {
     }
 
     async fn state(&mut self) -> (Option<u32>, u32, RunState) {
-        match self.ask(Ask::State).await.unwrap() {
+        match self.request(SupervisorRequest::State).await.unwrap() {
             Reply::State { pid, generation, run } => (pid, generation, run),
             other => panic!("{other:?}"),
         }
     }
 
-    async fn until_state(&mut self, wanted: RunState) {
-        until_true(&format!("it is {wanted:?}"), async || self.state().await.2 == wanted).await;
+    async fn wait_for_state(&mut self, wanted: RunState) {
+        wait_until(&format!("the state is {wanted:?}"), async || {
+            self.state().await.2 == wanted
+        })
+        .await;
     }
 
-    async fn look(&mut self, link: &LinkId, limit: Ms) -> LinkEvidence {
-        let (links, look) = (vec![link.clone()], limit.into());
-        match self.ask(Ask::Probe { links, look }).await.unwrap() {
+    async fn probe_link(&mut self, link: &LinkId, timeout: Ms) -> LinkEvidence {
+        let (links, look) = (vec![link.clone()], timeout.into());
+        match self.request(SupervisorRequest::Probe { links, look }).await.unwrap() {
             Reply::Links(mut all) => all.remove(0),
             other => panic!("{other:?}"),
         }
@@ -314,24 +327,24 @@ impl Client {
 struct Exit {
     number: u64,
     generation: u32,
-    how: (Option<i32>, Option<i32>),
-    asked: bool,
+    status: (Option<i32>, Option<i32>),
+    requested: bool,
     tail: Vec<String>,
 }
 
-async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
+async fn wait_for<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(seen) = look().await {
-            return seen;
+        if let Some(value) = poll().await {
+            return value;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {LIMIT:?}");
+        assert!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-async fn until_true(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    until(what, async || condition().await.then_some(())).await;
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    wait_for(what, async || condition().await.then_some(())).await;
 }
 
 #[tokio::test]
@@ -341,98 +354,105 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["--listen", &address.to_string()]));
     let mut client = supervisor.connect(0).await;
-    let (number, generation, pid) = client.started().await;
+    let (number, generation, pid) = client.expect_started().await;
     assert_eq!((number, generation), (1, 1));
     assert_eq!(client.state().await, (Some(pid), 1, RunState::Running));
-    assert_eq!(client.code(Ask::Start).await, "infra/node-runs");
-    assert_eq!(client.code(Ask::Wipe).await, "infra/node-runs");
-    let reaches = async || TcpStream::connect(address).await.is_ok();
-    until_true("the program listens", reaches).await;
+    assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-runs");
+    assert_eq!(client.error_code(SupervisorRequest::Wipe).await, "infra/node-runs");
+    let is_reachable = async || TcpStream::connect(address).await.is_ok();
+    wait_until("the node listens", is_reachable).await;
 
-    client.done(Ask::Pause).await;
-    client.until_state(RunState::Paused).await;
-    client.done(Ask::Resume).await;
-    client.until_state(RunState::Running).await;
+    client.request_ok(SupervisorRequest::Pause).await;
+    client.wait_for_state(RunState::Paused).await;
+    client.request_ok(SupervisorRequest::Resume).await;
+    client.wait_for_state(RunState::Running).await;
 
-    client.done(Ask::Kill).await;
-    let exit = client.exited().await;
-    assert_eq!((exit.number, exit.how, exit.asked), (2, (None, Some(9)), true));
+    client.request_ok(SupervisorRequest::Kill).await;
+    let exit = client.expect_exited().await;
+    assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
     assert_eq!(
-        (client.state().await, supervisor.running()),
+        (client.state().await, supervisor.process_count()),
         ((Some(pid), 1, RunState::Gone), 0)
     );
-    assert!(!reaches().await);
-    client.done(Ask::Kill).await;
-    for ask in [Ask::Pause, Ask::Resume] {
-        assert_eq!(client.code(ask).await, "infra/node-down");
+    assert!(!is_reachable().await);
+    client.request_ok(SupervisorRequest::Kill).await;
+    for request in [SupervisorRequest::Pause, SupervisorRequest::Resume] {
+        assert_eq!(client.error_code(request).await, "infra/node-down");
     }
 
-    // A paused process is resumed to be stopped, so that it can end politely.
-    client.done(Ask::Start).await;
-    assert_eq!(client.started().await.1, 2);
-    until_true("the program listens again", reaches).await;
-    client.done(Ask::Pause).await;
-    client.until_state(RunState::Paused).await;
-    client.done(Ask::Stop(Ms::secs(60))).await;
-    let exit = client.exited().await;
-    assert_eq!((exit.generation, exit.how, exit.asked), (2, (Some(0), None), true));
-    until_true("its last words are in the log", async || {
+    // `Stop` resumes a paused process, so that it can exit gracefully.
+    client.request_ok(SupervisorRequest::Start).await;
+    assert_eq!(client.expect_started().await.1, 2);
+    wait_until("the node listens again", is_reachable).await;
+    client.request_ok(SupervisorRequest::Pause).await;
+    client.wait_for_state(RunState::Paused).await;
+    client.request_ok(SupervisorRequest::Stop(Ms::secs(60))).await;
+    let exit = client.expect_exited().await;
+    assert_eq!(
+        (exit.generation, exit.status, exit.requested),
+        (2, (Some(0), None), true)
+    );
+    wait_until("the shutdown message is in the log", async || {
         supervisor.log()
             == "=== trialnet: node test, generation 1 ===\n=== trialnet: node test, generation 2 ===\nended politely\n"
     })
     .await;
 
-    // Held down, the supervisor ends at once.
+    // With its process stopped, the supervisor exits immediately.
     supervisor.signal(Signal::SIGTERM);
-    assert_eq!(supervisor.end().await.code(), Some(0));
+    assert_eq!(supervisor.wait_for_exit().await.code(), Some(0));
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn nothing_of_a_program_escapes() {
+async fn signals_reach_children_that_left_the_process_group() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let args = ["--listen", &address.to_string(), "--stubborn", "--escape"];
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &args));
     let mut client = supervisor.connect(0).await;
-    until_true("the escaped child", async || supervisor.running() == 2).await;
-    until_true("it listens", async || TcpStream::connect(address).await.is_ok()).await;
-    let began = Instant::now();
-    client.done(Ask::Stop(Ms(150))).await;
-    assert!(began.elapsed() >= Duration::from_millis(150));
-    // The child that left the group and the session, too. The prober is no part of it.
-    assert_eq!(supervisor.running(), 0);
+    wait_until("the escaped child", async || supervisor.process_count() == 2).await;
+    wait_until("the node listens", async || TcpStream::connect(address).await.is_ok()).await;
+    let start = Instant::now();
+    client.request_ok(SupervisorRequest::Stop(Ms(150))).await;
+    assert!(start.elapsed() >= Duration::from_millis(150));
+    // This includes the child that left the process group and the session. The prober is not counted.
+    assert_eq!(supervisor.process_count(), 0);
     assert_eq!(client.state().await.2, RunState::Gone);
 
-    client.done(Ask::Start).await;
-    // Halted between its fork and its exec, a child would hold its parent in a wait that does not look like a halt.
-    until_true("it listens again", async || TcpStream::connect(address).await.is_ok()).await;
-    assert_eq!(supervisor.running(), 2);
-    client.done(Ask::Pause).await;
-    until_true("all are halted", async || {
-        let all = table::of_run(&supervisor.spec.run);
-        all.iter().all(|&pid| table::look(pid).unwrap().run == RunState::Paused)
+    client.request_ok(SupervisorRequest::Start).await;
+    // A child paused between fork and exec would block its parent in a wait that does not show as paused.
+    wait_until("the node listens again", async || {
+        TcpStream::connect(address).await.is_ok()
     })
     .await;
-    client.done(Ask::Kill).await;
-    assert_eq!(supervisor.running(), 0);
+    assert_eq!(supervisor.process_count(), 2);
+    client.request_ok(SupervisorRequest::Pause).await;
+    wait_until("all processes are paused", async || {
+        let all = process_table::pids_of_run(&supervisor.spec.run);
+        all.iter()
+            .all(|&pid| process_table::process_status(pid).unwrap().run == RunState::Paused)
+    })
+    .await;
+    client.request_ok(SupervisorRequest::Kill).await;
+    assert_eq!(supervisor.process_count(), 0);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn every_process_under_a_launcher_gets_the_grace_period() {
     let dir = tempfile::tempdir().unwrap();
-    let mut supervisor = Supervisor::start(dir.path(), shell(dir.path(), support::LAUNCHER));
+    let mut supervisor = Supervisor::start(dir.path(), shell_spec(dir.path(), support::LAUNCHER));
     let mut client = supervisor.connect(0).await;
     let count = |supervisor: &Supervisor, text: &str| supervisor.log().matches(text).count();
-    until_true("the children", async || count(&supervisor, "listening") == 2).await;
-    client.done(Ask::Stop(Ms::secs(30))).await;
-    until_true("a clean stop", async || count(&supervisor, "closed") == 2).await;
+    wait_until("the children", async || count(&supervisor, "listening") == 2).await;
+    client.request_ok(SupervisorRequest::Stop(Ms::secs(30))).await;
+    wait_until("a clean stop", async || count(&supervisor, "closed") == 2).await;
 
-    client.done(Ask::Start).await;
-    until_true("the children", async || count(&supervisor, "listening") == 4).await;
+    client.request_ok(SupervisorRequest::Start).await;
+    wait_until("the children", async || count(&supervisor, "listening") == 4).await;
     supervisor.signal(Signal::SIGTERM);
-    supervisor.end().await;
+    supervisor.wait_for_exit().await;
     assert_eq!(count(&supervisor, "closed"), 4);
 }
 
@@ -441,10 +461,10 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
 async fn orphans_are_reaped() {
     let dir = tempfile::tempdir().unwrap();
     let script = "for n in 1 2 3 4 5; do sh -c 'sleep 0.05 & exit' & done; wait; sleep 1000";
-    let supervisor = Supervisor::start(dir.path(), shell(dir.path(), script));
+    let supervisor = Supervisor::start(dir.path(), shell_spec(dir.path(), script));
     let mut client = supervisor.connect(0).await;
-    client.started().await;
-    // No zombie stays, and what runs is seen.
+    client.expect_started().await;
+    // No zombie remains, and the live processes are counted.
     let children = || {
         let stat = |pid: u32| fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let all = fs::read_dir("/proc").unwrap().flatten();
@@ -459,45 +479,45 @@ async fn orphans_are_reaped() {
             })
             .count()
     };
-    until_true("the shell alone is left", async || {
-        children() == 1 && supervisor.running() == 2
+    wait_until("the shell is the only child", async || {
+        children() == 1 && supervisor.process_count() == 2
     })
     .await;
     assert_eq!(client.state().await.2, RunState::Running);
-    client.done(Ask::Kill).await;
+    client.request_ok(SupervisorRequest::Kill).await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn an_exit_is_kept_with_its_last_words_and_is_no_loop() {
+async fn an_exit_is_replayed_with_its_log_tail_and_causes_no_restart() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["--exit=7", "--spam=8388608"]));
     let mut client = supervisor.connect(0).await;
-    client.started().await;
-    let exit = client.exited().await;
-    assert_eq!((exit.how, exit.asked), ((Some(7), None), false));
+    client.expect_started().await;
+    let exit = client.expect_exited().await;
+    assert_eq!((exit.status, exit.requested), ((Some(7), None), false));
     assert_eq!((exit.tail.len(), exit.tail[19].as_str()), (20, "last words"));
     assert!(supervisor.log().len() > 8 << 20);
     assert_eq!(client.state().await, (client.state().await.0, 1, RunState::Gone));
 
-    // Somebody who comes later is told, too; who has heard it is not.
+    // A new client gets the past events too, except those that it has already received.
     let mut late = supervisor.connect(0).await;
-    assert_eq!((late.last, late.started().await.0), (2, 1));
-    assert_eq!(late.exited().await.tail, exit.tail);
+    assert_eq!((late.last_event, late.expect_started().await.0), (2, 1));
+    assert_eq!(late.expect_exited().await.tail, exit.tail);
     let mut informed = supervisor.connect(2).await;
-    informed.done(Ask::Start).await;
-    assert_eq!(informed.started().await.1, 2);
-    assert_eq!(client.started().await.0, 3);
+    informed.request_ok(SupervisorRequest::Start).await;
+    assert_eq!(informed.expect_started().await.1, 2);
+    assert_eq!(client.expect_started().await.0, 3);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_missing_binary_ends_the_container_and_names_the_key_to_set() {
+async fn a_missing_binary_exits_the_container_and_names_the_key_to_set() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
     spec.program = Some("no-such-chain".into());
     let mut supervisor = Supervisor::start(dir.path(), spec);
-    let status = until("the supervisor exits", async || supervisor.child.try_wait().unwrap()).await;
+    let status = wait_for("the supervisor exits", async || supervisor.child.try_wait().unwrap()).await;
     assert_eq!(status.code(), Some(127));
     let errors = fs::read_to_string(dir.path().join("errors")).unwrap();
     assert!(errors.contains("`no-such-chain`"), "{errors}");
@@ -508,7 +528,7 @@ async fn a_missing_binary_ends_the_container_and_names_the_key_to_set() {
 #[ignore = "starts node processes"]
 async fn a_node_inherits_the_images_environment_except_for_overriding_variables() {
     let dir = tempfile::tempdir().unwrap();
-    let mut spec = shell(dir.path(), "echo \"$CMTHOME,$CMT_MONIKER,$JAVA_HOME\"");
+    let mut spec = shell_spec(dir.path(), "echo \"$CMTHOME,$CMT_MONIKER,$JAVA_HOME\"");
     spec.unset_env = vec!["CMT".into()];
     spec.env.insert("CMT_MONIKER".into(), "scenario".into());
     let mut container = support::trialnet(dir.path());
@@ -517,59 +537,62 @@ async fn a_node_inherits_the_images_environment_except_for_overriding_variables(
         ("CMT_MONIKER", "image"),
         ("JAVA_HOME", "/jre"),
     ]);
-    let supervisor = Supervisor::start_by(container, dir.path(), spec);
+    let supervisor = Supervisor::start_with(container, dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    client.started().await;
-    assert_eq!(client.exited().await.tail, [",scenario,/jre"]);
+    client.expect_started().await;
+    assert_eq!(client.expect_exited().await.tail, [",scenario,/jre"]);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_crash_takes_the_supervisor_along_and_the_next_one_goes_on() {
+async fn a_crash_exits_the_supervisor_and_the_next_one_restores_its_state() {
     let dir = tempfile::tempdir().unwrap();
-    let mut supervisor = Supervisor::start(dir.path(), shell(dir.path(), "printf unfinished; exec sleep 1000"));
+    let mut supervisor = Supervisor::start(dir.path(), shell_spec(dir.path(), "printf unfinished; exec sleep 1000"));
     let mut client = supervisor.connect(0).await;
-    client.started().await;
-    until_true("its output", async || supervisor.log().ends_with("unfinished")).await;
-    client.done(Ask::Crash).await;
-    let exit = client.exited().await;
-    assert_eq!((exit.number, exit.how, exit.asked), (2, (None, Some(9)), true));
-    assert!(client.hear().await.is_none(), "the connection goes on");
-    assert_eq!(supervisor.end().await.code(), Some(137));
+    client.expect_started().await;
+    wait_until("the script's output", async || supervisor.log().ends_with("unfinished")).await;
+    client.request_ok(SupervisorRequest::Crash).await;
+    let exit = client.expect_exited().await;
+    assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
+    assert!(client.receive().await.is_none(), "the connection is still open");
+    assert_eq!(supervisor.wait_for_exit().await.code(), Some(137));
 
-    // The platform starts the container again: the process starts too, one generation later.
+    // The kubelet restarts the container, and the process starts with the next generation.
     let spec = supervisor.spec.clone();
     let mut supervisor = Supervisor::start(dir.path(), spec.clone());
     let mut client = supervisor.connect(2).await;
-    let (number, generation, pid) = client.started().await;
+    let (number, generation, pid) = client.expect_started().await;
     assert_eq!((number, generation), (3, 2));
 
-    // The platform ends it all: nobody asked for that, and nobody saw how.
+    // The container is killed: the exit was not requested, and its status is unknown.
     supervisor.signal(Signal::SIGKILL);
-    assert_eq!(supervisor.end().await.signal(), Some(9));
-    until_true("the program is gone", async || supervisor.running() == 0).await;
+    assert_eq!(supervisor.wait_for_exit().await.signal(), Some(9));
+    wait_until("the process has exited", async || supervisor.process_count() == 0).await;
     let mut supervisor = Supervisor::start(dir.path(), spec.clone());
     let mut client = supervisor.connect(3).await;
-    let exit = client.exited().await;
+    let exit = client.expect_exited().await;
     assert_eq!(
-        (exit.number, exit.generation, exit.how, exit.asked),
+        (exit.number, exit.generation, exit.status, exit.requested),
         (4, 2, (None, None), false)
     );
-    let (number, generation, next) = client.started().await;
+    let (number, generation, next) = client.expect_started().await;
     assert_eq!((number, generation), (5, 3));
     assert_ne!(pid, next);
 
-    // What is held down stays down in the next container, also when this one crashes on top.
-    client.done(Ask::Kill).await;
-    client.done(Ask::Crash).await;
-    assert_eq!(supervisor.end().await.code(), Some(137));
+    // A killed process stays down in the next container, even if this container also crashes.
+    client.request_ok(SupervisorRequest::Kill).await;
+    client.request_ok(SupervisorRequest::Crash).await;
+    assert_eq!(supervisor.wait_for_exit().await.code(), Some(137));
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(6).await;
-    assert_eq!((client.last, client.state().await.1), (6, 3));
-    assert_eq!((client.state().await.2, supervisor.running()), (RunState::Gone, 0));
-    client.done(Ask::Start).await;
-    assert_eq!(client.started().await.1, 4);
-    until_true("all generations are in the log", async || {
+    assert_eq!((client.last_event, client.state().await.1), (6, 3));
+    assert_eq!(
+        (client.state().await.2, supervisor.process_count()),
+        (RunState::Gone, 0)
+    );
+    client.request_ok(SupervisorRequest::Start).await;
+    assert_eq!(client.expect_started().await.1, 4);
+    wait_until("all generations are in the log", async || {
         supervisor
             .log()
             .contains("generation 1 ===\nunfinished=== trialnet: node test, generation 2 ===\n")
@@ -580,43 +603,43 @@ async fn a_crash_takes_the_supervisor_along_and_the_next_one_goes_on() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn the_end_of_the_pod_is_polite() {
+async fn pod_termination_stops_the_process_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let script = "trap 'echo bye; exit 3' TERM; echo up; while true; do sleep 0.02; done";
-    let mut supervisor = Supervisor::start(dir.path(), shell(dir.path(), script));
+    let mut supervisor = Supervisor::start(dir.path(), shell_spec(dir.path(), script));
     let mut client = supervisor.connect(0).await;
-    client.started().await;
-    until_true("it is up", async || supervisor.log().ends_with("up\n")).await;
+    client.expect_started().await;
+    wait_until("the script has started", async || supervisor.log().ends_with("up\n")).await;
     supervisor.signal(Signal::SIGTERM);
-    let exit = client.exited().await;
-    assert_eq!((exit.how, exit.asked), ((Some(3), None), true));
-    assert_eq!(supervisor.end().await.code(), Some(3));
+    let exit = client.expect_exited().await;
+    assert_eq!((exit.status, exit.requested), ((Some(3), None), true));
+    assert_eq!(supervisor.wait_for_exit().await.code(), Some(3));
     assert!(supervisor.log().ends_with("bye\n"));
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_process_that_is_not_to_start_waits_for_the_order() {
+async fn a_process_without_autostart_waits_for_a_start_request() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
     spec.started = false;
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
     assert_eq!(client.state().await, (None, 0, RunState::Gone));
-    client.done(Ask::Start).await;
-    assert_eq!(client.started().await.1, 1);
+    client.request_ok(SupervisorRequest::Start).await;
+    assert_eq!(client.expect_started().await.1, 1);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn the_control_port_obeys_only_the_token_and_bounds_lines() {
+async fn the_control_port_requires_the_token_and_limits_line_length() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
     let mut client = supervisor.connect(0).await;
-    client.started().await;
+    client.expect_started().await;
     let hello = |token: &str| serde_json::json!({ "id": 0, "ask": { "Hello": { "after": 0, "token": token } } });
     let kill = "{\"id\":1,\"ask\":\"Kill\"}\n";
-    for (request, answer) in [
+    for (request, expected_code) in [
         (kill.to_owned(), Some("infra/supervisor-refused")),
         (format!("{}\n{kill}", hello("")), Some("infra/supervisor-refused")),
         // The node can read the digest in the spec.
@@ -633,12 +656,12 @@ async fn the_control_port_obeys_only_the_token_and_bounds_lines() {
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut lines = BufReader::new(stream).lines();
         let mut next = async || {
-            tokio::time::timeout(LIMIT, lines.next_line())
+            tokio::time::timeout(TIMEOUT, lines.next_line())
                 .await
                 .unwrap()
                 .unwrap_or_default()
         };
-        if let Some(code) = answer {
+        if let Some(code) = expected_code {
             let line = next().await.unwrap();
             assert!(line.contains(code), "{line}");
         }
@@ -649,12 +672,12 @@ async fn the_control_port_obeys_only_the_token_and_bounds_lines() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn files_and_environment_are_as_the_spec_says() {
+async fn files_and_environment_match_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let (mounted, volume) = (dir.path().join("mounted"), dir.path().join("volume"));
     fs::write(&mounted, "one").unwrap();
     let script = "cat config/a config/b; echo; echo $TRIALNET_RUN $TRIALNET_NODE $A; pwd; echo $HOME; exec sleep 1000";
-    let mut spec = shell(dir.path(), script);
+    let mut spec = shell_spec(dir.path(), script);
     spec.home = volume.join("home");
     spec.env = BTreeMap::from([("A".to_owned(), "b".to_owned())]);
     let file = |name: &str, secret, write| SpecFile {
@@ -663,16 +686,22 @@ async fn files_and_environment_are_as_the_spec_says() {
         secret,
         write,
     };
-    spec.files = vec![file("a", true, Write::Once), file("b", false, Write::Always)];
+    spec.files = vec![
+        file("a", true, WritePolicy::Once),
+        file("b", false, WritePolicy::Always),
+    ];
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    client.started().await;
+    client.expect_started().await;
     let home = volume.join("home");
-    let words = |files: &str| {
+    let expected_output = |files: &str| {
         let (run, home) = (&supervisor.spec.run, home.display());
         format!("{files}\n{run} n-0 b\n{home}\n{home}\n")
     };
-    until_true("its words", async || supervisor.log().ends_with(&words("oneone"))).await;
+    wait_until("the script's output", async || {
+        supervisor.log().ends_with(&expected_output("oneone"))
+    })
+    .await;
     let mode = |name: &str| {
         fs::metadata(home.join("config").join(name))
             .unwrap()
@@ -683,13 +712,13 @@ async fn files_and_environment_are_as_the_spec_says() {
     assert_eq!((mode("a"), mode("b")), (0o600, 0o644));
 
     fs::write(&mounted, "two").unwrap();
-    client.done(Ask::Kill).await;
-    client.done(Ask::Start).await;
-    until_true("what is written always", async || {
-        supervisor.log().ends_with(&words("onetwo"))
+    client.request_ok(SupervisorRequest::Kill).await;
+    client.request_ok(SupervisorRequest::Start).await;
+    wait_until("the `Write::Always` file is rewritten", async || {
+        supervisor.log().ends_with(&expected_output("onetwo"))
     })
     .await;
-    // Bytes are damaged only while nothing runs, and another process than the supervisor reads them.
+    // Files are corrupted only while the process is down, and a process other than the supervisor reads them.
     let pattern = "home/config/*";
     let before = client.digests(pattern).await;
     let damage = |at: usize| Damage {
@@ -698,9 +727,12 @@ async fn files_and_environment_are_as_the_spec_says() {
         offsets: vec![1],
     };
     assert_eq!([&before[0].file, &before[1].file], ["home/config/a", "home/config/b"]);
-    assert_eq!(client.code(Ask::Corrupt(vec![damage(0)])).await, "infra/node-runs");
-    client.done(Ask::Kill).await;
-    client.done(Ask::Corrupt(vec![damage(0)])).await;
+    assert_eq!(
+        client.error_code(SupervisorRequest::Corrupt(vec![damage(0)])).await,
+        "infra/node-runs"
+    );
+    client.request_ok(SupervisorRequest::Kill).await;
+    client.request_ok(SupervisorRequest::Corrupt(vec![damage(0)])).await;
     assert_eq!(fs::read(home.join("config/a")).unwrap(), [b'o', !b'n', b'e']);
     let after = client.digests(pattern).await;
     assert!(
@@ -708,38 +740,38 @@ async fn files_and_environment_are_as_the_spec_says() {
         "{after:?}"
     );
 
-    client.done(Ask::Wipe).await;
+    client.request_ok(SupervisorRequest::Wipe).await;
     assert_eq!(fs::read_dir(&volume).unwrap().count(), 0);
-    client.done(Ask::Start).await;
-    until_true("all anew", async || supervisor.log().ends_with(&words("twotwo"))).await;
+    client.request_ok(SupervisorRequest::Start).await;
+    wait_until("both files are rewritten", async || {
+        supervisor.log().ends_with(&expected_output("twotwo"))
+    })
+    .await;
 
-    // A file that cannot be written is named, and nothing starts.
-    client.done(Ask::Kill).await;
+    // If a file cannot be written, the error names it and nothing starts.
+    client.request_ok(SupervisorRequest::Kill).await;
     fs::remove_file(&mounted).unwrap();
-    let trouble = client.ask(Ask::Start).await.unwrap_err();
-    assert!(
-        trouble.code == "infra/home" && trouble.seen.contains("mounted"),
-        "{trouble}"
-    );
+    let error = client.request(SupervisorRequest::Start).await.unwrap_err();
+    assert!(error.code == "infra/home" && error.seen.contains("mounted"), "{error}");
     assert_eq!(client.state().await.2, RunState::Gone);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_start_that_fails_at_first_is_told_to_whoever_comes() {
+async fn a_failed_first_start_is_reported_to_a_later_client() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
     spec.files = vec![SpecFile {
         from: dir.path().join("none"),
         to: dir.path().join("home/file"),
         secret: false,
-        write: Write::Always,
+        write: WritePolicy::Always,
     }];
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    let trouble = client.trouble().await;
+    let error = client.next_error().await;
     assert_eq!(
-        (trouble.code.as_str(), trouble.node.as_deref()),
+        (error.code.as_str(), error.node.as_deref()),
         ("infra/home", Some("n-0"))
     );
     assert_eq!(client.state().await.2, RunState::Gone);
@@ -747,76 +779,82 @@ async fn a_start_that_fails_at_first_is_told_to_whoever_comes() {
 
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
-async fn a_lost_lease_ends_every_fault() {
+async fn lease_expiry_reverts_every_fault() {
     let dir = tempfile::tempdir().unwrap();
-    let (link, mut spec) = linked(dir.path(), free_port());
+    let (link, mut spec) = linked_spec(dir.path(), free_port());
     spec.lease = Ms(500);
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
     let cut = vec![shape(&link, true, Ms(0))];
-    client.done(Ask::Shape(cut.clone())).await;
+    client.request_ok(SupervisorRequest::Shape(cut.clone())).await;
     let mut renewed = Instant::now();
-    client.done(Ask::Pause).await;
-    // Kept alive for longer than it lasts.
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_millis(1000) {
+    client.request_ok(SupervisorRequest::Pause).await;
+    // Renew the lease for longer than its duration.
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_millis(1000) {
         let renewing = Instant::now();
-        client.done(Ask::Renew).await;
+        client.request_ok(SupervisorRequest::Renew).await;
         let state = client.state().await.2;
         if renewed.elapsed() >= Duration::from_millis(500) {
-            // A machine that gave this test no turn for as long as the lease: nothing was promised.
+            // The host starved this test for a whole lease period, so the lease may have expired.
             break;
         }
         assert_eq!(state, RunState::Paused);
-        assert!(client.troubles.is_empty());
+        assert!(client.errors.is_empty());
         renewed = renewing;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let trouble = client.trouble().await;
-    assert_eq!(trouble.code, "infra/lease-lost");
+    let error = client.next_error().await;
+    assert_eq!(error.code, "infra/lease-lost");
     assert!(
-        trouble.seen.contains("1 links") && trouble.seen.contains("resumed"),
-        "{trouble}"
+        error.seen.contains("cleared 1 links") && error.seen.contains("resumed"),
+        "{error}"
     );
-    client.until_state(RunState::Running).await;
-    client.done(Ask::Kill).await;
+    client.wait_for_state(RunState::Running).await;
+    client.request_ok(SupervisorRequest::Kill).await;
 
-    // Where nobody is there to hear it, it is said to whoever comes next.
-    client.done(Ask::Shape(cut)).await;
+    // With no client connected, the error is reported to the next one.
+    client.request_ok(SupervisorRequest::Shape(cut)).await;
     drop(client);
     tokio::time::sleep(Duration::from_millis(700)).await;
     let mut client = supervisor.connect(0).await;
-    let trouble = client.trouble().await;
-    assert_eq!(trouble.code, "infra/lease-lost");
+    let error = client.next_error().await;
+    assert_eq!(error.code, "infra/lease-lost");
     assert!(
-        trouble.seen.contains("1 links") && trouble.seen.contains("started again"),
-        "{trouble}"
+        error.seen.contains("cleared 1 links") && error.seen.contains("will be restarted"),
+        "{error}"
     );
-    client.until_state(RunState::Running).await;
+    client.wait_for_state(RunState::Running).await;
 }
 
-/// What ended while another component of its node was held down is its fault's effect, and starts again with that.
+/// An exit while another component of the node is held down counts as an effect of that fault, and is reverted with it.
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
-async fn what_ended_beside_another_component_starts_when_the_lease_is_over() {
-    for attends in [true, false] {
+async fn lease_expiry_restarts_a_process_that_exited_with_its_sibling() {
+    for sibling_down in [true, false] {
         let dir = tempfile::tempdir().unwrap();
-        let (_, mut spec) = linked(dir.path(), free_port());
+        let (_, mut spec) = linked_spec(dir.path(), free_port());
         spec.lease = Ms::secs(3);
         let supervisor = Supervisor::start(dir.path(), spec);
         let mut client = supervisor.connect(0).await;
-        client.until_state(RunState::Running).await;
-        client.done(if attends { Ask::Attend } else { Ask::Pause }).await;
-        if !attends {
-            client.done(Ask::Resume).await;
+        client.wait_for_state(RunState::Running).await;
+        client
+            .request_ok(if sibling_down {
+                SupervisorRequest::Attend
+            } else {
+                SupervisorRequest::Pause
+            })
+            .await;
+        if !sibling_down {
+            client.request_ok(SupervisorRequest::Resume).await;
         }
         let pid = client.state().await.0.unwrap();
-        crate::killed::signal(u64::from(pid), nix::sys::signal::Signal::SIGKILL);
-        client.until_state(RunState::Gone).await;
-        if attends {
-            let trouble = client.trouble().await;
-            assert!(trouble.seen.contains("started again"), "{trouble}");
-            client.until_state(RunState::Running).await;
+        crate::killed::send_signal(u64::from(pid), nix::sys::signal::Signal::SIGKILL);
+        client.wait_for_state(RunState::Gone).await;
+        if sibling_down {
+            let error = client.next_error().await;
+            assert!(error.seen.contains("will be restarted"), "{error}");
+            client.wait_for_state(RunState::Running).await;
             assert_eq!(client.state().await.1, 2);
         } else {
             // Longer than the lease.
@@ -828,50 +866,50 @@ async fn what_ended_beside_another_component_starts_when_the_lease_is_over() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_cut_outlives_its_container_and_not_its_lease() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+async fn a_cut_survives_a_container_restart_but_not_lease_expiry() {
+    let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let port = free_port();
-    let mut target = self::spec(there.path(), &["--listen", &format!("127.0.0.1:{port}")]);
+    let mut target = self::spec(target_dir.path(), &["--listen", &format!("127.0.0.1:{port}")]);
     target.node = "n-1".to_owned();
-    let _target = Supervisor::start(there.path(), target);
-    let (link, spec) = linked(here.path(), port);
-    let mut supervisor = Supervisor::start(here.path(), spec.clone());
+    let _target = Supervisor::start(target_dir.path(), target);
+    let (link, spec) = linked_spec(source_dir.path(), port);
+    let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
     let mut client = supervisor.connect(0).await;
-    until_true("bytes over a new connection", async || {
-        client.look(&link, Ms(200)).await.first_byte.is_some()
+    wait_until("bytes over a new connection", async || {
+        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
     })
     .await;
     let cut = vec![shape(&link, true, Ms(0))];
-    client.done(Ask::Shape(cut.clone())).await;
+    client.request_ok(SupervisorRequest::Shape(cut.clone())).await;
 
-    // The container dies, and nobody tells the next one anything.
+    // The container dies, and the next one gets no request to cut the link.
     supervisor.signal(Signal::SIGKILL);
-    supervisor.end().await;
-    let mut supervisor = Supervisor::start(here.path(), spec.clone());
+    supervisor.wait_for_exit().await;
+    let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
     let mut client = supervisor.connect(0).await;
-    assert_eq!(client.look(&link, Ms(500)).await.first_byte, None);
+    assert_eq!(client.probe_link(&link, Ms(500)).await.first_byte, None);
 
-    // What was healed is not cut again.
-    client.done(Ask::Shape(Vec::new())).await;
+    // A healed cut is not restored.
+    client.request_ok(SupervisorRequest::Shape(Vec::new())).await;
     supervisor.signal(Signal::SIGKILL);
-    supervisor.end().await;
-    let mut supervisor = Supervisor::start(here.path(), spec.clone());
+    supervisor.wait_for_exit().await;
+    let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
     let mut client = supervisor.connect(0).await;
-    until_true("bytes after the heal", async || {
-        client.look(&link, Ms(200)).await.first_byte.is_some()
+    wait_until("bytes after the heal", async || {
+        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
     })
     .await;
 
-    // Nor is what nobody holds: the lease of the next container ends it.
-    client.done(Ask::Shape(cut)).await;
+    // A restored cut is reverted when the next container's lease expires.
+    client.request_ok(SupervisorRequest::Shape(cut)).await;
     supervisor.signal(Signal::SIGKILL);
-    supervisor.end().await;
+    supervisor.wait_for_exit().await;
     let brief = Spec { lease: Ms(300), ..spec };
-    let supervisor = Supervisor::start(here.path(), brief);
+    let supervisor = Supervisor::start(source_dir.path(), brief);
     let mut client = supervisor.connect(0).await;
-    assert_eq!(client.trouble().await.code, "infra/lease-lost");
-    until_true("bytes after the lease", async || {
-        client.look(&link, Ms(200)).await.first_byte.is_some()
+    assert_eq!(client.next_error().await.code, "infra/lease-lost");
+    wait_until("bytes after the lease", async || {
+        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
     })
     .await;
 }
@@ -886,8 +924,8 @@ fn shape(link: &LinkId, cut: bool, latency: Ms) -> LinkShape {
     }
 }
 
-/// A spec of a test node that dials a link to this port.
-fn linked(dir: &Path, port: u16) -> (LinkId, Spec) {
+/// Returns a link to `port` and the spec of a test node that dials it.
+fn linked_spec(dir: &Path, port: u16) -> (LinkId, Spec) {
     let listen = SocketAddr::from(([127, 77, 0, 1], free_port()));
     let link = LinkId {
         from: "n-0".to_owned(),
@@ -906,46 +944,54 @@ fn linked(dir: &Path, port: u16) -> (LinkId, Spec) {
 
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
-async fn links_are_cut_and_delayed_as_seen_by_the_prober() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+async fn the_prober_observes_cuts_and_delays() {
+    let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let port = free_port();
-    let (link, spec) = linked(here.path(), port);
-    let supervisor = Supervisor::start(here.path(), spec);
+    let (link, spec) = linked_spec(source_dir.path(), port);
+    let supervisor = Supervisor::start(source_dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    // The dialled node is not there yet: its link is silent, and the dialler waits.
-    assert_eq!(client.look(&link, Ms(200)).await.first_byte, None);
-    let mut target = self::spec(there.path(), &["--listen", &format!("127.0.0.1:{port}")]);
+    // The target node has not started, so the link carries no bytes and the dialer waits.
+    assert_eq!(client.probe_link(&link, Ms(200)).await.first_byte, None);
+    let mut target = self::spec(target_dir.path(), &["--listen", &format!("127.0.0.1:{port}")]);
     target.node = "n-1".to_owned();
-    let _target = Supervisor::start(there.path(), target);
-    until_true("bytes over a new connection", async || {
-        client.look(&link, Ms(200)).await.first_byte.is_some()
+    let _target = Supervisor::start(target_dir.path(), target);
+    wait_until("bytes over a new connection", async || {
+        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
     })
     .await;
-    let open = until("an open connection of the node", async || {
-        let open = client.look(&link, Ms(200)).await.open.expect("the kernel tells");
-        // Not those of the prober, which end with the look.
+    let open = wait_for("an open connection of the node", async || {
+        let open = client
+            .probe_link(&link, Ms(200))
+            .await
+            .open
+            .expect("socket statistics from the kernel");
+        // The prober's own connections close with each probe.
         (open.len() == 1).then_some(open)
     })
     .await;
     let port = *open.keys().next().unwrap();
-    until_true("its bytes move", async || {
-        client.look(&link, Ms(200)).await.open.unwrap()[&port] > open[&port]
+    wait_until("traffic on the connection", async || {
+        client.probe_link(&link, Ms(200)).await.open.unwrap()[&port] > open[&port]
     })
     .await;
 
-    client.done(Ask::Shape(vec![shape(&link, true, Ms(0))])).await;
-    let one = client.look(&link, Ms(300)).await;
-    let two = client.look(&link, Ms(300)).await;
+    client
+        .request_ok(SupervisorRequest::Shape(vec![shape(&link, true, Ms(0))]))
+        .await;
+    let one = client.probe_link(&link, Ms(300)).await;
+    let two = client.probe_link(&link, Ms(300)).await;
     assert_eq!((one.first_byte, two.first_byte), (None, None));
     assert_eq!(one.open.unwrap()[&port], two.open.unwrap()[&port]);
 
-    client.done(Ask::Shape(vec![shape(&link, false, Ms(100))])).await;
-    let late = client.look(&link, Ms::secs(20)).await.first_byte.unwrap();
+    client
+        .request_ok(SupervisorRequest::Shape(vec![shape(&link, false, Ms(100))]))
+        .await;
+    let late = client.probe_link(&link, Ms::secs(20)).await.first_byte.unwrap();
     assert!(late >= Ms(200), "{late}");
-    client.done(Ask::Shape(Vec::new())).await;
-    until_true("no delay", async || {
+    client.request_ok(SupervisorRequest::Shape(Vec::new())).await;
+    wait_until("no delay", async || {
         client
-            .look(&link, Ms::secs(20))
+            .probe_link(&link, Ms::secs(20))
             .await
             .first_byte
             .is_some_and(|byte| byte < Ms(150))
@@ -956,37 +1002,39 @@ async fn links_are_cut_and_delayed_as_seen_by_the_prober() {
         ..link.clone()
     };
     assert_eq!(
-        client.code(Ask::Shape(vec![shape(&other, true, Ms(0))])).await,
+        client
+            .error_code(SupervisorRequest::Shape(vec![shape(&other, true, Ms(0))]))
+            .await,
         "infra/io"
     );
-    let ask = Ask::Probe {
+    let request = SupervisorRequest::Probe {
         links: vec![other],
         look: Ms(10).into(),
     };
-    assert_eq!(client.code(ask).await, "infra/io");
+    assert_eq!(client.error_code(request).await, "infra/io");
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn questions_are_answered_while_a_look_takes_its_time() {
+async fn requests_are_served_during_a_slow_probe() {
     let dir = tempfile::tempdir().unwrap();
-    let (link, spec) = linked(dir.path(), free_port());
+    let (link, spec) = linked_spec(dir.path(), free_port());
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    let ask = Ask::Probe {
+    let request = SupervisorRequest::Probe {
         links: vec![link],
         look: Ms::secs(3600).into(),
     };
-    client.say(ask).await;
+    client.send(request).await;
     let mut other = supervisor.connect(0).await;
     assert_eq!(other.state().await.2, RunState::Running);
-    other.done(Ask::Kill).await;
-    // The prober is no part of the program, and lives.
+    other.request_ok(SupervisorRequest::Kill).await;
+    // The prober is not one of the node's processes, so it survives the kill.
     assert_eq!(other.state().await.2, RunState::Gone);
 }
 
 #[test]
-fn the_program_is_installed_for_other_containers() {
+fn install_copies_the_binary_and_its_libraries() {
     let dir = tempfile::tempdir().unwrap();
     let (bin, to) = (dir.path().join("bin"), dir.path().join("install"));
     fs::create_dir_all(bin.join("lib")).unwrap();
@@ -1009,7 +1057,7 @@ fn the_program_is_installed_for_other_containers() {
 }
 
 #[test]
-fn a_spec_that_cannot_be_used_is_an_error_in_the_log() {
+fn an_unusable_spec_is_logged_as_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let run = |text: &str| {
         let file = dir.path().join("spec.json");
@@ -1026,17 +1074,17 @@ fn a_spec_that_cannot_be_used_is_an_error_in_the_log() {
     let mut other = spec(dir.path(), &[]);
     other.protocol = PROTOCOL + 1;
     assert!(run(&serde_json::to_string(&other).unwrap()).contains(&format!("version {PROTOCOL}")));
-    // A port that is taken is named.
+    // The error names a port that is in use.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut spec = spec(dir.path(), &[]);
     spec.control = taken.local_addr().unwrap().port();
-    let said = run(&serde_json::to_string(&spec).unwrap());
-    assert!(said.contains(&format!("127.0.0.1:{}", spec.control)), "{said}");
+    let stderr = run(&serde_json::to_string(&spec).unwrap());
+    assert!(stderr.contains(&format!("127.0.0.1:{}", spec.control)), "{stderr}");
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn it_is_the_first_process_of_a_namespace() {
+async fn the_supervisor_works_as_pid_1_of_a_namespace() {
     let dir = tempfile::tempdir().unwrap();
     let unshare = || {
         let mut command = Command::new(support::require_binary("unshare"));
@@ -1051,24 +1099,27 @@ async fn it_is_the_first_process_of_a_namespace() {
     let mut command = unshare();
     isolate(&mut command, dir.path()).arg(exe());
     let script = "sleep 1000 & setsid sleep 1000 & echo $$ $PPID; trap 'exit 4' TERM; while true; do sleep 0.02; done";
-    let mut supervisor = Supervisor::start_by(command, dir.path(), shell(dir.path(), script));
+    let mut supervisor = Supervisor::start_with(command, dir.path(), shell_spec(dir.path(), script));
     let mut client = supervisor.connect(0).await;
-    let (_, _, pid) = client.started().await;
-    until_true("its words", async || {
+    let (_, _, pid) = client.expect_started().await;
+    wait_until("the script's output", async || {
         supervisor.log().ends_with(&format!("\n{pid} 1\n"))
     })
     .await;
     assert_eq!(client.state().await, (Some(pid), 1, RunState::Running));
-    client.done(Ask::Kill).await;
-    assert_eq!((client.state().await.2, supervisor.running()), (RunState::Gone, 0));
-    client.done(Ask::Start).await;
-    until_true("it is up", async || {
-        supervisor.log().ends_with(" 1\n") && supervisor.running() >= 3
+    client.request_ok(SupervisorRequest::Kill).await;
+    assert_eq!(
+        (client.state().await.2, supervisor.process_count()),
+        (RunState::Gone, 0)
+    );
+    client.request_ok(SupervisorRequest::Start).await;
+    wait_until("the script has started", async || {
+        supervisor.log().ends_with(" 1\n") && supervisor.process_count() >= 3
     })
     .await;
 
-    // SIGTERM to the first process itself, which lies below unshare.
-    let first = table::descendants(supervisor.child.id())
+    // Send SIGTERM to PID 1 itself, which is a descendant of `unshare`.
+    let first = process_table::descendants(supervisor.child.id())
         .into_iter()
         .find(|pid| {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -1077,7 +1128,7 @@ async fn it_is_the_first_process_of_a_namespace() {
                 .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))
         })
         .unwrap();
-    table::signal(first, Signal::SIGTERM);
-    assert_eq!(supervisor.end().await.code(), Some(4));
-    assert_eq!(supervisor.running(), 0);
+    process_table::signal(first, Signal::SIGTERM);
+    assert_eq!(supervisor.wait_for_exit().await.code(), Some(4));
+    assert_eq!(supervisor.process_count(), 0);
 }

@@ -1,8 +1,8 @@
-//! Random trials: a seed gives a scenario, and often something that goes wrong in it. Because the script is known, so is the truth: a network
-//! that keeps its promises has to pass, and what goes wrong has to be found, on the right node.
+//! Randomized trials. A seed generates a scenario and often a defect, so the correct verdict is known: a healthy
+//! network must pass, and a defect must be reported on the right node.
 //!
-//! Engine, observer and judge are the real ones, on the in-memory double and in the runtime's own time, so that a minute takes a moment.
-//! `cargo xtask full seeded` runs ten thousand of them. `TRIALNET_TRIAL=SEED` repeats one and prints its file.
+//! The real engine, observer and judge run on the in-memory backend in tokio's virtual time. `cargo xtask full seeded`
+//! runs ten thousand trials. `TRIALNET_TRIAL=SEED` reproduces one and prints its scenario.
 
 mod bypass;
 mod initial_height;
@@ -13,15 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bypass::Bypass;
-pub(crate) use script::Dice;
-use script::{Planted, RACES_A_FAULT, UNDER_FAULT, script};
-use trialnet_chain::{ForeignKeys, validator_key};
+pub(crate) use script::SeededRng;
+use script::{Planted, RACES_A_FAULT, UNDER_FAULT, generate_scenario};
+use trialnet_chain::{ExternalKeys, validator_key};
 use trialnet_engine::{Cancel, Keep, Setup};
 use trialnet_model::exhaustion::Resource;
-use trialnet_model::record::{Event, Phase, Record, Stamped};
+use trialnet_model::record::{Event, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
-use trialnet_model::{Action, BackendKind, Fault, FaultKind, Lasts, Ms, Plan, Start, Step, Targets, What};
-use trialnet_testkit::{Flaw, Memory, Tamper, Wrong};
+use trialnet_model::{Action, BackendKind, Condition, Fault, FaultDuration, FaultKind, Ms, Plan, Start, Step, Targets};
+use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
 
 use crate::support;
 
@@ -30,10 +30,11 @@ const TRIALS: u64 = 200;
 /// The number of trials in the full suite.
 const FULL_TRIALS: u64 = 10_000;
 
-/// In place of a script that is refused a trial draws that of a seed so much greater: which seeds are played hangs on no thread.
-const REDRAW: u64 = 1_000_000;
-/// What is seldom drawn, or easily refused, and has to be in some script that was played.
-const RARE: &[&str] = &[
+/// The amount added to the seed when validation rejects a scenario. A fixed offset keeps the seeds independent of
+/// thread scheduling.
+const RETRY_SEED_OFFSET: u64 = 1_000_000;
+/// Scenario fragments that are rarely generated or often rejected. Each must appear in at least one trial that ran.
+const RARE_FRAGMENTS: &[&str] = &[
     "fill =",
     "cordon =",
     "machine =",
@@ -47,36 +48,36 @@ const RARE: &[&str] = &[
     "load = { rate = 5",
 ];
 
-/// What goes wrong.
+/// The defect injected into a trial.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {
     Nothing,
-    /// A node does something wrong by itself.
-    Node(usize, Wrong),
-    /// A node's process ends.
+    /// A node misbehaves without a declared fault.
+    Node(usize, NodeDefect),
+    /// A node's process exits.
     Dies(usize),
-    /// There are no more blocks.
+    /// The chain stops producing blocks.
     Stall,
-    /// There are no blocks while any validator is missing.
+    /// The chain produces no blocks while any validator is missing.
     Fragile,
-    /// Blocks go on although there is no quorum.
-    Grows,
-    /// Nodes reach each other around the link proxies.
+    /// The chain produces blocks without a quorum.
+    GrowsWithoutQuorum,
+    /// Nodes bypass the link proxies.
     Bypassed(Bypass),
-    /// Faults do something else than they say.
+    /// The fault injector malfunctions.
     Tampered(Tamper),
-    /// Something is wrong with the version to which the first upgrade moves.
+    /// The target version of the first upgrade is broken.
     Flawed(Flaw),
     /// The host runs out of a resource: the chain stalls, and this node exits.
     Exhausted(Resource, Option<usize>),
     /// Only this node runs out of a resource: it logs the error and exits.
     NodeExhausted(Resource, usize),
-    /// What the script says goes wrong, and nothing else.
+    /// The scenario itself causes the only failure.
     Planted(Planted),
 }
 
-/// The nodes that no fault and no step touches, so that nothing excuses what they do.
-fn untouched(plan: &Plan) -> Vec<usize> {
+/// Returns the nodes that no fault or step affects, so that any failure of theirs is a finding.
+fn untouched_nodes(plan: &Plan) -> Vec<usize> {
     let mut touched = BTreeSet::new();
     let mut touch = |targets: &Targets| touched.extend(targets.nodes().iter().cloned());
     for (_, fault) in plan.faults() {
@@ -98,74 +99,74 @@ fn untouched(plan: &Plan) -> Vec<usize> {
     (0..plan.network.nodes.len()).filter(free).collect()
 }
 
-/// Draws what goes wrong, as far as the plan leaves room for it.
-fn defect(plan: &Plan, dice: &mut Dice) -> Defect {
-    let free = untouched(plan);
+/// Picks a random defect among those that apply to the plan.
+fn pick_defect(plan: &Plan, rng: &mut SeededRng) -> Defect {
+    let free = untouched_nodes(plan);
     let halts = plan.steps.iter().any(|step| match &step.action {
-        Action::Expect(expect) => matches!(expect.what, What::Halt { .. }),
+        Action::Expect(expect) => matches!(expect.what, Condition::Halt { .. }),
         _ => false,
     });
     let has = |of: &dyn Fn(&FaultKind) -> bool| {
-        let own = |fault: &Fault| fault.lasts != Lasts::Platform && of(&fault.kind);
+        let own = |fault: &Fault| fault.lasts != FaultDuration::Platform && of(&fault.kind);
         plan.faults().any(|(_, fault)| own(fault))
     };
-    let mut ways = vec![Defect::Nothing; 6];
-    if let Some(node) = dice.one_of(&free) {
-        let height = dice.from(2, 8);
-        ways.extend([
-            Defect::Node(node, Wrong::Hashes(height)),
-            Defect::Node(node, Wrong::States(height)),
-            Defect::Node(node, Wrong::Back(5)),
-            Defect::Node(node, Wrong::Mute),
-            Defect::Node(node, Wrong::Stands),
+    let mut candidates = vec![Defect::Nothing; 6];
+    if let Some(node) = rng.one_of(&free) {
+        let height = rng.range(2, 8);
+        candidates.extend([
+            Defect::Node(node, NodeDefect::Hashes(height)),
+            Defect::Node(node, NodeDefect::States(height)),
+            Defect::Node(node, NodeDefect::HeightRegression(5)),
+            Defect::Node(node, NodeDefect::Hangs),
+            Defect::Node(node, NodeDefect::Stalls),
             Defect::Dies(node),
         ]);
         if plan
             .steps
             .iter()
-            .any(|step| matches!(&step.action, Action::Expect(expect) if matches!(expect.what, What::Tx { .. })))
+            .any(|step| matches!(&step.action, Action::Expect(expect) if matches!(expect.what, Condition::Tx { .. })))
         {
-            ways.push(Defect::Node(node, Wrong::Forgets));
+            candidates.push(Defect::Node(node, NodeDefect::LosesTxs));
         }
     }
     if plan.upgrades().next().is_some() {
-        ways.extend([Flaw::Dies, Flaw::Stands, Flaw::Silent].map(Defect::Flawed));
+        candidates.extend([Flaw::Dies, Flaw::Stalls, Flaw::Unresponsive].map(Defect::Flawed));
     }
-    ways.push(Defect::Stall);
+    candidates.push(Defect::Stall);
     let resources = [Resource::Disk, Resource::FileDescriptors, Resource::Memory];
-    let (resource, victim) = (dice.one_of(&resources).unwrap(), dice.one_of(&free));
-    ways.extend([None, victim].map(|victim| Defect::Exhausted(resource, victim)));
-    ways.extend(victim.map(|node| Defect::NodeExhausted(resource, node)));
+    let (resource, victim) = (rng.one_of(&resources).unwrap(), rng.one_of(&free));
+    candidates.extend([None, victim].map(|victim| Defect::Exhausted(resource, victim)));
+    candidates.extend(victim.map(|node| Defect::NodeExhausted(resource, node)));
     if plan.steps.iter().any(|step| step.name.as_deref() == Some(UNDER_FAULT)) {
-        ways.extend([Defect::Fragile; 6]);
+        candidates.extend([Defect::Fragile; 6]);
     }
     if halts {
-        ways.push(Defect::Grows);
+        candidates.push(Defect::GrowsWithoutQuorum);
     }
     if has(&|kind| matches!(kind, FaultKind::Kill)) {
-        ways.push(Defect::Tampered(Tamper::KillNothing));
-        ways.push(Defect::Tampered(Tamper::StartNothing));
+        candidates.push(Defect::Tampered(Tamper::KillNothing));
+        candidates.push(Defect::Tampered(Tamper::StartNothing));
     }
     if has(&|kind| matches!(kind, FaultKind::Partition { .. } | FaultKind::Isolate)) {
-        ways.push(Defect::Tampered(Tamper::CutNothing));
+        candidates.push(Defect::Tampered(Tamper::CutNothing));
     }
-    if let Some(bypass) = Bypass::draw(plan, dice) {
-        ways.extend([Defect::Bypassed(bypass); 4]);
+    if let Some(bypass) = Bypass::draw(plan, rng) {
+        candidates.extend([Defect::Bypassed(bypass); 4]);
     }
-    dice.one_of(&ways).unwrap()
+    rng.one_of(&candidates).unwrap()
 }
 
-/// Whether no quorum may be seen to grow while a node stands still and a fault is on.
-fn blocks(plan: &Plan, stands: usize) -> bool {
+/// Returns whether the quorum may be lost when node `stalled` stops advancing during a fault.
+fn may_lose_quorum(plan: &Plan, stalled: usize) -> bool {
     let power = |index: usize| plan.network.nodes[index].power;
-    let sure = untouched(plan).into_iter().filter(|index| *index != stands);
+    let sure = untouched_nodes(plan).into_iter().filter(|index| *index != stalled);
     let all = (0..plan.network.nodes.len()).map(power).sum::<u64>();
-    // Who has which power may have changed.
+    // A power change makes the initial powers unreliable.
     plan.power_changes().next().is_some() || 3 * sure.map(power).sum::<u64>() <= 2 * all
 }
 
-/// Why the verdict is not the truth.
-fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
+/// Describes how the report differs from the expected result; `None` if the report is correct.
+fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
     let any = |fits: &dyn Fn(&Finding) -> bool| report.findings.iter().any(fits);
     let on = |index: usize, codes: &'static [&'static str]| {
         let name = plan.network.nodes[index].name.clone();
@@ -184,23 +185,26 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
             let blames_other = matches!(report.verdict, Verdict::SafetyViolated | Verdict::Infrastructure);
             report.verdict != Verdict::Passed && !blames_other && !plan.steps.iter().any(met)
         }
-        // The first contradiction ends the run: with the others, with what it gave before, or with what stands in its own next block.
-        Defect::Node(node, Wrong::Hashes(_)) => {
+        // The first conflict ends the run. It may be with other nodes, with the node's earlier response, or with the
+        // parent hash of its next block.
+        Defect::Node(node, NodeDefect::Hashes(_)) => {
             any(&on(node, &["safety/fork", "safety/hash-change", "safety/parent-link"]))
         }
-        Defect::Node(node, Wrong::States(_)) => any(&on(node, &["safety/app-state"])),
-        // What it has forgotten is asked for too.
-        Defect::Node(node, Wrong::Back(_)) => any(&on(node, &["safety/height-back", "safety/tx-lost"])),
-        Defect::Node(node, Wrong::Mute) => any(&on(node, &["liveness/hang"])),
-        Defect::Node(node, Wrong::Stands | Wrong::Late(_)) => {
-            let late = &["liveness/lag", "expect/recovery", "expect/lag", "upgrade/gate"];
-            any(&on(node, late)) || blocks(plan, node) && any(&|finding| finding.code == "liveness/stall")
+        Defect::Node(node, NodeDefect::States(_)) => any(&on(node, &["safety/app-state"])),
+        // Transactions in the lost blocks are also queried.
+        Defect::Node(node, NodeDefect::HeightRegression(_)) => {
+            any(&on(node, &["safety/height-back", "safety/tx-lost"]))
         }
-        // A transaction that comes later it never knew.
-        Defect::Node(node, Wrong::Forgets) => any(&on(node, &["safety/tx-lost", "expect/tx"])),
+        Defect::Node(node, NodeDefect::Hangs) => any(&on(node, &["liveness/hang"])),
+        Defect::Node(node, NodeDefect::Stalls | NodeDefect::Late(_)) => {
+            let late = &["liveness/lag", "expect/recovery", "expect/lag", "upgrade/gate"];
+            any(&on(node, late)) || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
+        }
+        // The node never has a transaction that is sent later, so the expectation fails instead.
+        Defect::Node(node, NodeDefect::LosesTxs) => any(&on(node, &["safety/tx-lost", "expect/tx"])),
         Defect::Dies(node) => any(&on(node, &["liveness/exit"])),
         Defect::Stall => any(&|finding| finding.class == Class::LivenessFailed || finding.code.starts_with("upgrade/")),
-        Defect::Grows => any(&|finding| finding.class == Class::SafetyViolated),
+        Defect::GrowsWithoutQuorum => any(&|finding| finding.class == Class::SafetyViolated),
         Defect::Bypassed(bypass) if bypass.defeats_a_fault => bypass::is_reported(report),
         Defect::Bypassed(_) => report.findings.iter().all(lost_a_race),
         Defect::Tampered(_) => report.verdict == Verdict::Infrastructure,
@@ -215,17 +219,17 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
             report.verdict == class && any(&is_it)
         }
     };
-    // Whoever is named has to be the one.
-    let guilty = match defect {
+    // Safety findings must not blame any other node.
+    let culprit = match defect {
         Defect::Node(node, _) | Defect::Dies(node) => Some(plan.network.nodes[node].name.as_str()),
         Defect::Planted(Planted { node, .. }) => node,
         _ => None,
     };
-    let slandered = report.findings.iter().find(|finding| {
-        let other = |guilty| finding.node.as_ref().is_some_and(|node| node != guilty);
-        finding.class == Class::SafetyViolated && guilty.is_some_and(other)
+    let misattributed = report.findings.iter().find(|finding| {
+        let other = |culprit| finding.node.as_ref().is_some_and(|node| node != culprit);
+        finding.class == Class::SafetyViolated && culprit.is_some_and(other)
     });
-    if right && slandered.is_none() {
+    if right && misattributed.is_none() {
         return None;
     }
     let findings = report.findings.iter().map(|finding| {
@@ -249,7 +253,7 @@ fn wrong(plan: &Plan, defect: Defect, report: &Report) -> Option<String> {
     ))
 }
 
-/// The log line of a node that has run out of a resource.
+/// Returns the log record of a node that has run out of a resource.
 fn error_line(node: &str, resource: Resource) -> Record {
     let line = match resource {
         Resource::Disk => "panic: write data/wal: no space left on device",
@@ -265,8 +269,8 @@ fn error_line(node: &str, resource: Resource) -> Record {
     }
 }
 
-/// Plays a plan on the double, with the defect from a moment after the begin of the steps on.
-async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped>) {
+/// Runs a plan on the in-memory backend, and activates the defect `after` the start of the steps.
+async fn run_trial(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<TimedRecord>) {
     if let Defect::Bypassed(bypass) = defect {
         bypass.configure(&mut plan);
     }
@@ -279,12 +283,12 @@ async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped
     let (memory, records, events) = Memory::new(Arc::clone(&plan), tamper);
     memory.start_at(first_height);
     let keys = plan.network.nodes.iter().map(|node| {
-        let key = validator_key(&plan, &ForeignKeys::default(), &node.name).unwrap();
+        let key = validator_key(&plan, &ExternalKeys::default(), &node.name).unwrap();
         (key.public, key.address)
     });
-    memory.tell_keys(keys.collect());
+    memory.set_keys(keys.collect());
     if let (Defect::Flawed(flaw), Some((_, upgrade))) = (defect, plan.upgrades().next()) {
-        memory.flaw(None, &upgrade.to, flaw);
+        memory.add_flaw(None, &upgrade.to, flaw);
     }
     if let Defect::Bypassed(bypass) = defect {
         bypass.apply(&memory);
@@ -302,12 +306,12 @@ async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped
         if !done && running.is_some_and(|at| stamped.at >= at + after) {
             done = true;
             match defect {
-                Defect::Node(node, wrong) => memory.go_wrong(&names[node], wrong),
+                Defect::Node(node, wrong) => memory.add_defect(&names[node], wrong),
                 Defect::Dies(node) => memory.die(&names[node], 1),
-                Defect::Stall => memory.let_grow(false),
+                Defect::Stall => memory.force_progress(false),
                 Defect::Exhausted(resource, victim) => {
                     memory.exhaust(resource);
-                    memory.let_grow(false);
+                    memory.force_progress(false);
                     victim.into_iter().for_each(|node| memory.die(&names[node], 1));
                 }
                 Defect::NodeExhausted(resource, node) => {
@@ -315,7 +319,7 @@ async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped
                     log.send(error_line(&names[node], resource)).unwrap();
                 }
                 Defect::Fragile => memory.make_fragile(),
-                Defect::Grows => memory.let_grow(true),
+                Defect::GrowsWithoutQuorum => memory.force_progress(true),
                 Defect::Nothing
                 | Defect::Bypassed(_)
                 | Defect::Tampered(_)
@@ -333,22 +337,22 @@ async fn play(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Stamped
         records,
         events,
         cancel: Cancel::default(),
-        asked: trialnet_engine::by_hand().1,
+        heal_requests: trialnet_engine::heal_channel().1,
         sink: &mut sink,
         keep: Keep::Never,
     })
     .await;
-    assert!(memory.is_empty(), "something is left");
+    assert!(memory.is_empty(), "resources remain after teardown");
     (finished.report, written.into_inner().unwrap())
 }
 
-/// A short run with a fault in it: its plan, its file and its records.
-pub(crate) fn example() -> (Plan, String, Vec<Stamped>) {
-    let text = "format = 1\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
-                [[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], down = \"1s\" }\n\
-                [[steps]]\nexpect.recovery = { of = \"victim\", within = \"60s\" }\n";
+/// Returns the plan, scenario text and records of a short run with one fault.
+pub(crate) fn example() -> (Plan, String, Vec<TimedRecord>) {
+    let text = "format = 1\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+         \"validator\"\ncount = 4\n[[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], down = \"1s\" }\n\
+         [[steps]]\nexpect.recovery = { of = \"victim\", within = \"60s\" }\n";
     let plan = trialnet_scenario::load_text("example.toml", text, &options(7, false)).unwrap();
-    let (_, records) = runtime().block_on(play(plan.clone(), Defect::Nothing, Ms(0)));
+    let (_, records) = runtime().block_on(run_trial(plan.clone(), Defect::Nothing, Ms(0)));
     (plan, text.to_owned(), records)
 }
 
@@ -366,69 +370,69 @@ fn options(seed: u64, pods: bool) -> trialnet_scenario::Options<'static> {
     }
 }
 
-/// Its time goes on when nobody has anything to do.
+/// Builds a runtime whose virtual clock advances whenever all tasks are idle.
 fn runtime() -> tokio::runtime::Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().start_paused(true).build().unwrap()
 }
 
-/// What became of a trial.
+/// The result of a trial.
 enum Outcome {
-    /// The loader did not take the scenario: what it had to say against it.
-    Refused(Vec<&'static str>),
-    /// With its script.
-    Right(String),
-    Wrong(String),
+    /// Validation rejected the scenario with these error codes.
+    Rejected(Vec<&'static str>),
+    /// The verdict was correct. Holds the scenario text.
+    Correct(String),
+    Incorrect(String),
 }
 
-fn trial(seed: u64, shown: bool) -> Outcome {
-    let mut dice = Dice::new(seed);
-    let pods = dice.from(0, 2) == 0;
-    let (text, planted) = script(&mut dice, pods);
+fn trial(seed: u64, verbose: bool) -> Outcome {
+    let mut rng = SeededRng::new(seed);
+    let pods = rng.range(0, 2) == 0;
+    let (text, planted) = generate_scenario(&mut rng, pods);
     let plan = match trialnet_scenario::load_text("trial.toml", &text, &options(seed, pods)) {
         Ok(plan) => plan,
         Err(problems) => {
-            if shown {
-                println!("{text}\n{}", problems.render(trialnet_scenario::Look::PLAIN));
+            if verbose {
+                println!("{text}\n{}", problems.render(trialnet_scenario::RenderStyle::PLAIN));
             }
-            return Outcome::Refused(problems.problems().iter().map(|problem| problem.code).collect());
+            return Outcome::Rejected(problems.problems().iter().map(|problem| problem.code).collect());
         }
     };
     let defect = match planted {
         Some(planted) => Defect::Planted(planted),
-        None => defect(&plan, &mut dice),
+        None => pick_defect(&plan, &mut rng),
     };
-    let after = Ms(dice.from(0, 3_000));
-    let (report, records) = runtime().block_on(play(plan.clone(), defect, after));
-    if shown {
+    let after = Ms(rng.range(0, 3_000));
+    let (report, records) = runtime().block_on(run_trial(plan.clone(), defect, after));
+    if verbose {
         println!("{text}\n{defect:?} after {after}");
         for record in &records {
             println!("{}", serde_json::to_string(record).unwrap());
         }
     }
-    match wrong(&plan, defect, &report) {
-        None => Outcome::Right(text),
-        Some(words) => Outcome::Wrong(format!(
-            "seed {seed}: {defect:?} {after} after the begin of the steps\n{words}\n\n{text}"
+    match verdict_mismatch(&plan, defect, &report) {
+        None => Outcome::Correct(text),
+        Some(message) => Outcome::Incorrect(format!(
+            "seed {seed}: {defect:?} {after} after the start of the steps\n{message}\n\n{text}"
         )),
     }
 }
 
 #[test]
-fn no_verdict_is_false() {
+fn random_trials_get_the_correct_verdict() {
     if let Ok(seed) = std::env::var("TRIALNET_TRIAL") {
         match trial(seed.parse().unwrap(), true) {
-            Outcome::Wrong(words) => panic!("{words}"),
-            Outcome::Right(_) | Outcome::Refused(_) => return,
+            Outcome::Incorrect(message) => panic!("{message}"),
+            Outcome::Correct(_) | Outcome::Rejected(_) => return,
         }
     }
     let trials = support::repetitions(TRIALS, FULL_TRIALS);
-    // The default seed is 1, so the gate runs the scripts from 0 on.
+    // The default seed is 1, so by default the trials start at 0.
     let first = support::seed().wrapping_sub(1).wrapping_mul(FULL_TRIALS) % (u64::MAX / 2);
     let next = AtomicU64::new(0);
     let refused = AtomicU64::new(0);
     let wrong = Mutex::new(Vec::new());
-    let unplayed = Mutex::new(RARE.to_vec());
+    let uncovered = Mutex::new(RARE_FRAGMENTS.to_vec());
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
             scope.spawn(|| {
@@ -437,9 +441,9 @@ fn no_verdict_is_false() {
                     if number >= trials || wrong.lock().unwrap().len() >= 5 {
                         return;
                     }
-                    match play_one(first + number, &refused) {
-                        Ok(text) => unplayed.lock().unwrap().retain(|word| !text.contains(word)),
-                        Err(words) => wrong.lock().unwrap().push(words),
+                    match run_next_valid(first + number, &refused) {
+                        Ok(text) => uncovered.lock().unwrap().retain(|word| !text.contains(word)),
+                        Err(message) => wrong.lock().unwrap().push(message),
                     }
                 }
             });
@@ -447,28 +451,28 @@ fn no_verdict_is_false() {
     });
     let wrong = wrong.into_inner().unwrap();
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n=====\n\n"));
-    let (refused, unplayed) = (refused.into_inner(), unplayed.into_inner().unwrap());
-    println!("{trials} trials were played; {refused} more scripts were refused by the arithmetic");
-    assert!(refused < trials, "most scripts were refused");
-    assert!(unplayed.is_empty(), "never played: {unplayed:?}");
+    let (refused, uncovered) = (refused.into_inner(), uncovered.into_inner().unwrap());
+    println!("ran {trials} trials; quorum analysis rejected {refused} more scenarios");
+    assert!(refused < trials, "most scenarios were rejected");
+    assert!(uncovered.is_empty(), "never covered: {uncovered:?}");
 }
 
-/// Draws until a script is taken, and plays it: its text, or what is wrong.
-fn play_one(number: u64, refused: &AtomicU64) -> Result<String, String> {
-    for seed in (0..50).map(|draw| number + draw * REDRAW) {
+/// Generates scenarios until one is valid, and runs it. Returns the scenario text, or a description of the failure.
+fn run_next_valid(number: u64, refused: &AtomicU64) -> Result<String, String> {
+    for seed in (0..50).map(|draw| number + draw * RETRY_SEED_OFFSET) {
         let codes = match trial(seed, false) {
-            Outcome::Right(text) => return Ok(text),
-            Outcome::Wrong(words) => return Err(words),
-            Outcome::Refused(codes) => codes,
+            Outcome::Correct(text) => return Ok(text),
+            Outcome::Incorrect(message) => return Err(message),
+            Outcome::Rejected(codes) => codes,
         };
         refused.fetch_add(1, Ordering::Relaxed);
-        // The script speaks the language; only the arithmetic may object, or say beforehand what would fail. That a seed draws no fault for a
-        // short rehearsal is such an objection.
+        // Generated scenarios are well-formed, so only static analysis may reject them: for the quorum, for a
+        // predictable failure, or because a short chaos schedule has no faults.
         let known = ["scenario/already-down", "scenario/chaos"];
-        let ours = |code: &&&str| !code.starts_with("quorum/") && !known.contains(code);
-        if let Some(code) = codes.iter().find(ours) {
-            return Err(format!("seed {seed} is refused: {code}"));
+        let is_unexpected = |code: &&&str| !code.starts_with("quorum/") && !known.contains(code);
+        if let Some(code) = codes.iter().find(is_unexpected) {
+            return Err(format!("seed {seed} was rejected: {code}"));
         }
     }
-    Err(format!("every script of trial {number} is refused"))
+    Err(format!("every scenario of trial {number} was rejected"))
 }

@@ -1,7 +1,8 @@
-//! The in-memory double: a backend without processes, on which engine, judge and teardown are tested.
+//! The in-memory test double: a backend without processes, for testing the engine, the judge and teardown.
 //!
-//! It keeps a small world (nodes, links, one chain that grows while a quorum is connected) and answers for each node ([`Inside`]), so that the observer and
-//! the probes work as ever, and that in the runtime's own time: no bytes are under way anywhere. It can be told to lie about its faults ([`Tamper`]) and to let a node die, so that what must be caught can be tried.
+//! It simulates nodes, links and one chain that grows while a quorum is connected. It serves each node's RPC in process
+//! ([`InProcessNode`]), so that the observer and the probes work as usual, in tokio's virtual time and without I/O.
+//! Tests can make it misapply faults ([`Tamper`]) or crash a node, to check that this is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,27 +16,30 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_chain::rpc::{Committed, Inside, Leader, MAX_HEADERS, Peers, RpcError, Status, Validator, ValidatorSet};
-use trialnet_engine::backend::{Deployer, MachineStrike, NodeOps, Teardown};
+use trialnet_chain::rpc::{
+    Committed, InProcessNode, Leader, MAX_HEADERS, Peers, RpcError, Status, Validator, ValidatorSet,
+};
+use trialnet_engine::backend::{Deployer, KubeNodeDisruption, NodeOps, Teardown};
 use trialnet_model::effects::net_of;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::exhaustion::Resource;
 use trialnet_model::link::{
-    DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkLook, LinkShape, PacketEvidence, PacketShape, Volley, rate_burst,
+    DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
+    rate_burst,
 };
-use trialnet_model::process::{ComponentState, Incarnation, NodeState, RunState, StressEvidence, Stressed};
-use trialnet_model::quorum::{Effect, Engine, Forecast};
-use trialnet_model::record::{Header, NodeEvent, Record, Silence};
-use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeAddresses, NodeSpec, Wanted};
+use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, RunState, StressEvidence, StressUsage};
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
+use trialnet_model::record::{Header, NodeEvent, Record, RpcFailure};
+use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::traffic::{Bypass, Traffic, Transport};
-use trialnet_model::volume::{Copying, Damage, Digest, VolumeEvidence, Writable};
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence, Writable};
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Removal, Stress, quorum};
 
-/// The first process id that the double gives out.
+/// The first simulated PID.
 const FIRST_PID: u32 = 1_000_000;
 
-/// What the program of a Cosmos SDK chain prints when it is asked for its genesis, with the modules that every node is rendered with.
+/// The genesis that a Cosmos SDK binary prints, with the modules that rendering needs.
 const GENESIS: &str = r#"{ "app_message": { "auth": {}, "bank": {}, "genutil": {} } }"#;
 
 /// A backend without processes.
@@ -47,59 +51,59 @@ pub struct Memory {
     over: CancellationToken,
 }
 
-/// How the double lies about faults.
+/// A way in which the double misbehaves as a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tamper {
-    /// It does not.
+    /// It works correctly.
     #[default]
     None,
-    /// `shape` and `filter` say done and do nothing.
+    /// `shape` and `filter` succeed without effect.
     CutNothing,
-    /// `kill` says done and does nothing.
+    /// `kill` succeeds without effect.
     KillNothing,
-    /// `kill` strikes the next node too.
+    /// `kill` also kills the next node.
     KillMore,
-    /// `start` fails, and the platform brings nothing back.
+    /// `start` fails, and the simulated kubelet restarts nothing.
     StartNothing,
-    /// `remove` and `crash` say done and do nothing.
+    /// Pod removals and `crash` succeed without effect.
     RemoveNothing,
-    /// The disruption budget lets no pod go.
+    /// The disruption budget blocks all evictions.
     RefuseEvictions,
-    /// `corrupt` says done and does nothing.
+    /// `corrupt` succeeds without effect.
     CorruptNothing,
-    /// `wipe` says done and does nothing.
+    /// `wipe` succeeds without effect.
     WipeNothing,
-    /// `resume` fails, so many times.
+    /// `resume` fails this many times.
     ResumeFails(u32),
     /// `pause` panics.
     PanicAtPause,
-    /// `stress` says done and does nothing.
+    /// `stress` succeeds without effect.
     StressNothing,
-    /// `stress` takes 64 KiB of memory from one look to the next, and no more than so many bytes.
+    /// `stress` allocates 64 KiB per probe, up to this many bytes.
     StressSlowly(u64),
-    /// `stress` never ends what it began.
+    /// `stress` never stops a stressor.
     StressForEver,
-    /// `replace` says done, and starts what was there before.
+    /// `replace` succeeds, but starts the old version.
     ReplaceNothing,
-    /// Somebody else starts a node that is down once more before `replace` does.
+    /// A stopped node is started an extra time before `replace` starts it.
     StartMore,
-    /// Nodes do not end when they are asked to, only when they are killed.
-    EndUnwillingly,
-    /// `destroy` says that something could not be removed.
+    /// Nodes ignore SIGTERM and exit only when killed.
+    IgnoreSigterm,
+    /// `destroy` reports a leftover.
     LeaveSomething,
     /// `destroy` panics, the first time.
     PanicAtEnd,
-    /// `shape` cuts all links where it is to cut some.
+    /// `shape` cuts all links instead of some.
     CutMore,
-    /// `shape` makes links twice as slow as asked.
+    /// `shape` doubles the requested latency.
     DelayMore,
-    /// `shape` makes all links slow where it is to make some.
+    /// `shape` delays all links instead of some.
     DelayOthers,
     /// `state` fails.
-    ShowNothing,
+    StateFails,
     /// `start` and `resume` take this long.
     RevertSlowly(Ms),
-    /// `struck_machines` fails as it does when docker cannot be reached.
+    /// [`NodeOps::probe_kube_nodes`] fails as if docker were unreachable.
     DockerFails,
 }
 
@@ -116,64 +120,64 @@ pub enum Route {
     Pending,
 }
 
-/// What is wrong with a version.
+/// A defect of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// Its nodes end by themselves when they are started.
+    /// Its nodes exit when they are started.
     Dies,
-    /// Its nodes run, and never have another block.
-    Stands,
-    /// Its nodes run and do not answer.
-    Silent,
+    /// Its nodes run, but commit no more blocks.
+    Stalls,
+    /// Its nodes run, but do not respond.
+    Unresponsive,
 }
 
-/// What a node does wrong by itself, without any fault.
+/// A defect of a node that is not caused by a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wrong {
-    /// It gives other hashes than the others from this height on.
+pub enum NodeDefect {
+    /// It reports different block hashes from this height on.
     Hashes(u64),
-    /// Its application has another state from this height on.
+    /// It reports a different application state from this height on.
     States(u64),
-    /// It reports so many blocks fewer than it has.
-    Back(u64),
-    /// It takes requests and answers none.
-    Mute,
-    /// It never has another block.
-    Stands,
-    /// It has no block until the others have so many.
+    /// It reports a height that is this many blocks too low.
+    HeightRegression(u64),
+    /// It accepts requests but never responds.
+    Hangs,
+    /// It commits no more blocks.
+    Stalls,
+    /// It reports no blocks until the others reach this height.
     Late(u64),
-    /// It knows no transaction any more.
-    Forgets,
+    /// It has lost all transactions.
+    LosesTxs,
 }
 
 struct World {
     plan: Arc<Plan>,
     tamper: Tamper,
-    /// What is wrong with a version, on one node or on all.
+    /// The defects of versions, on one node or on all.
     flaws: Vec<(Option<NodeName>, String, Flaw)>,
-    /// What is wrong with a node by itself.
-    wrongs: Vec<(NodeName, Wrong)>,
-    /// Whether there are blocks, whatever the arithmetic says.
+    /// The defects of nodes.
+    defects: Vec<(NodeName, NodeDefect)>,
+    /// Overrides the quorum analysis on whether blocks are committed.
     grows: Option<bool>,
-    /// The heights of the blocks with these transactions, by their hashes.
+    /// The height of each transaction, by hash.
     txs: BTreeMap<String, u64>,
-    /// The public key and the address of each node, in the order of the plan; none where nobody has told them.
+    /// The public key and address of each node, in plan order; empty until set.
     keys: Vec<(String, String)>,
-    /// From which height on which node has which power, where it is another than in the plan.
+    /// Changes to the plan's powers: (first height, node, power).
     powers: Vec<(u64, usize, u64)>,
     nodes: Vec<MemoryNode>,
     shapes: Vec<LinkShape>,
     filters: Vec<PacketShape>,
     /// The pairs of nodes that do not use their proxies, the lower index first.
     routes: BTreeMap<(usize, usize), Route>,
-    /// What was done to machines, by fault, and whose they were.
-    machines: BTreeMap<String, (MachineStrike, Vec<NodeName>)>,
+    /// The disruption of cluster nodes and its targets, by fault.
+    kube_nodes: BTreeMap<String, (KubeNodeDisruption, Vec<NodeName>)>,
     /// The height of the first block.
     first: u64,
-    /// Height of the chain, and the heights at which each node stands.
+    /// The height of the chain.
     height: u64,
-    /// The chain goes on whatever is down or cut: it has no consensus worth the name.
-    reckless: bool,
+    /// The chain makes progress whatever is down or cut, ignoring the quorum.
+    ignores_quorum: bool,
     /// The host resource that is exhausted.
     exhausted: Option<Resource>,
     /// The chain needs every validator, although it is declared as BFT.
@@ -187,41 +191,41 @@ struct MemoryNode {
     version: String,
     generation: u32,
     height: u64,
-    /// The height after which it ends by itself.
+    /// The height after which it exits.
     last: Option<u64>,
     run: watch::Sender<RunState>,
-    /// Its RPC takes questions.
+    /// Whether its RPC port is open.
     listens: bool,
-    /// How many pods it has had, and how often the platform has started its container again in this one.
+    /// The number of pods that it has had, and the container's restarts in the current one.
     pods: u32,
     restarts: u32,
     /// Its only file, `blocks`.
     file: Vec<u8>,
-    /// Its file for what its key has signed.
+    /// The content of its signing state file.
     signed: String,
-    /// What is used beside it, by fault.
+    /// Its stressors, by fault.
     stress: BTreeMap<String, Stress>,
-    /// How often that was looked at.
-    looks: u64,
-    /// Nobody can write to its volume.
+    /// The number of stress probes so far.
+    stress_probes: u64,
+    /// Whether its volume is read-only.
     locked: bool,
-    /// What its process was told to do wrong.
-    told: Vec<Wrong>,
-    /// The heights of its copies, by name.
-    copies: BTreeMap<String, u64>,
+    /// The misbehaviors that its process was given.
+    misbehaviors: Vec<NodeDefect>,
+    /// The heights of its snapshots, by name.
+    snapshots: BTreeMap<String, u64>,
 }
 
-/// How long a look at links takes.
-const LOOK: Ms = Ms(10);
+/// The duration of a link probe.
+const LINK_PROBE_TIME: Ms = Ms(10);
 
-/// How long it takes to change a node's data: what the node said before was asked for before.
-const TOUCH: Ms = Ms(1);
+/// The duration of a change to a node's data, so that earlier responses have earlier timestamps.
+const DATA_CHANGE_TIME: Ms = Ms(1);
 
-/// How long the platform takes to bring a node back, where the plan is one for pods.
-const COMES_BACK: Ms = Ms(300);
+/// How long the simulated kubelet takes to restart a node.
+const RESTART_TIME: Ms = Ms(300);
 
 impl Memory {
-    /// A double for a plan, and the two ends of the way on which it will report.
+    /// Creates a double for a plan, and both ends of its record channel.
     #[must_use]
     pub fn new(
         plan: Arc<Plan>,
@@ -232,7 +236,7 @@ impl Memory {
             plan,
             tamper,
             flaws: Vec::new(),
-            wrongs: Vec::new(),
+            defects: Vec::new(),
             grows: None,
             txs: BTreeMap::new(),
             keys: Vec::new(),
@@ -241,17 +245,17 @@ impl Memory {
             shapes: Vec::new(),
             filters: Vec::new(),
             routes: BTreeMap::new(),
-            machines: BTreeMap::new(),
+            kube_nodes: BTreeMap::new(),
             first: 1,
             height: 0,
-            reckless: false,
+            ignores_quorum: false,
             exhausted: None,
             fragile: false,
             destroyed: false,
         };
         let capabilities = Arc::new(Capabilities {
             backend: "memory",
-            lacks: BTreeMap::new(),
+            unsupported: BTreeMap::new(),
         });
         let records = events.clone();
         let memory = Self {
@@ -269,11 +273,11 @@ impl Memory {
         (world.first, world.height) = (height, height - 1);
     }
 
-    /// Lets a node die by itself with an exit code.
+    /// Makes a node exit with this code.
     pub fn die(&self, node: &str, code: i32) {
         let mut world = self.lock();
         if let Some(node) = world.nodes.iter_mut().find(|known| known.name == node) {
-            node.end(&self.events, Some(code), false);
+            node.exit(&self.events, Some(code), false);
         }
     }
 
@@ -291,7 +295,7 @@ impl Memory {
         };
     }
 
-    /// Waits for as long as [`Tamper::RevertSlowly`] says.
+    /// Waits for the time set by [`Tamper::RevertSlowly`].
     async fn delay_revert(&self) {
         let tamper = self.lock().tamper;
         if let Tamper::RevertSlowly(time) = tamper {
@@ -299,14 +303,14 @@ impl Memory {
         }
     }
 
-    /// Somebody else makes all links clear, whatever they were told to be.
+    /// Clears all links without the engine's knowledge.
     pub fn open_links(&self) {
         self.lock().shapes.clear();
     }
 
-    /// From now on the chain grows on every node that runs, whatever is down or cut.
-    pub fn make_reckless(&self) {
-        self.lock().reckless = true;
+    /// Makes the chain grow on every running node, whatever is down or cut.
+    pub fn ignore_quorum(&self) {
+        self.lock().ignores_quorum = true;
     }
 
     /// From now on the chain commits no block while any validator is down or cut off.
@@ -314,45 +318,47 @@ impl Memory {
         self.lock().fragile = true;
     }
 
-    /// From now on there is something wrong with a version, on one node or on all: with what is started then, and with what stands.
-    pub fn flaw(&self, node: Option<&str>, version: &str, flaw: Flaw) {
+    /// Gives a version a defect, on one node or on all. It affects later starts, and a stall also affects running
+    /// nodes.
+    pub fn add_flaw(&self, node: Option<&str>, version: &str, flaw: Flaw) {
         let node = node.map(str::to_owned);
         self.lock().flaws.push((node, version.to_owned(), flaw));
     }
 
-    /// From now on a node does something wrong by itself.
-    pub fn go_wrong(&self, node: &str, wrong: Wrong) {
-        self.lock().wrongs.push((node.to_owned(), wrong));
+    /// Gives a node a defect.
+    pub fn add_defect(&self, node: &str, defect: NodeDefect) {
+        self.lock().defects.push((node.to_owned(), defect));
     }
 
-    /// From now on the chain grows or stands still, whatever the arithmetic says.
-    pub fn let_grow(&self, grows: bool) {
+    /// Forces the chain to grow or to halt, regardless of the quorum.
+    pub fn force_progress(&self, grows: bool) {
         self.lock().grows = Some(grows);
     }
 
-    /// The public key and the address of each node, in the order of the plan. From then on nodes tell who validates, and a transaction changes that.
-    pub fn tell_keys(&self, keys: Vec<(String, String)>) {
+    /// Sets the public key and address of each node, in plan order. Nodes then report the validator set, and
+    /// transactions can change it.
+    pub fn set_keys(&self, keys: Vec<(String, String)>) {
         self.lock().keys = keys;
     }
 
-    /// The version that a node runs.
+    /// Returns the version that a node runs.
     #[must_use]
     pub fn version(&self, node: &str) -> Option<String> {
         self.with(node, |node| node.version.clone()).ok()
     }
 
-    /// Lets the double lie from now on.
+    /// Sets how the double misbehaves from now on.
     pub fn tamper(&self, tamper: Tamper) {
         self.lock().tamper = tamper;
     }
 
-    /// What stands in a node's file for what its key has signed; at first that the node's own has.
+    /// Returns the content of a node's signing state file; initially the node's name.
     #[must_use]
     pub fn signed(&self, node: &str) -> Option<String> {
         self.with(node, |node| node.signed.clone()).ok()
     }
 
-    /// Whether everything is gone: no node answers or runs.
+    /// Returns whether the network is destroyed and no node runs or listens.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let world = self.lock();
@@ -363,7 +369,7 @@ impl Memory {
                 .all(|node| !node.listens && *node.run.borrow() == RunState::Gone)
     }
 
-    /// The plan that it plays.
+    /// Returns the simulated plan.
     #[must_use]
     pub fn plan(&self) -> Arc<Plan> {
         Arc::clone(&self.lock().plan)
@@ -373,7 +379,7 @@ impl Memory {
         lock(&self.world)
     }
 
-    fn with<T>(&self, node: &str, act: impl FnOnce(&mut MemoryNode) -> T) -> Result<T, Trouble> {
+    fn with<T>(&self, node: &str, act: impl FnOnce(&mut MemoryNode) -> T) -> Result<T, InfraError> {
         let mut world = self.lock();
         let known = world
             .nodes
@@ -383,7 +389,7 @@ impl Memory {
         Ok(act(known))
     }
 
-    /// Starts a node's "process", unless all is over.
+    /// Starts a node's simulated process, unless the network is destroyed.
     fn run(&self, index: usize) {
         let mut world = self.lock();
         if world.destroyed {
@@ -393,7 +399,7 @@ impl Memory {
         let flaw = world.flaw(index);
         let node = &mut world.nodes[index];
         node.generation += 1;
-        node.told.clear();
+        node.misbehaviors.clear();
         node.run.send_replace(RunState::Running);
         let event = NodeEvent::Started {
             component: "node".to_owned(),
@@ -401,45 +407,45 @@ impl Memory {
             generation: node.generation,
             version,
         };
-        // Nobody listens any more once the run is over.
+        // The receiver is dropped when the run is over.
         drop(self.events.send(Record::Node {
             node: node.name.clone(),
             event,
         }));
         match flaw {
-            Some(Flaw::Dies) => node.end(&self.events, Some(1), false),
-            Some(Flaw::Silent) => {}
-            Some(Flaw::Stands) | None => node.listens = true,
+            Some(Flaw::Dies) => node.exit(&self.events, Some(1), false),
+            Some(Flaw::Unresponsive) => {}
+            Some(Flaw::Stalls) | None => node.listens = true,
         }
     }
 
-    /// Whether the plan is one for pods, which the platform brings back.
+    /// Returns whether the plan is for Kubernetes, which restarts pods.
     fn has_pods(&self) -> bool {
         self.lock().plan.backend == BackendKind::Kubernetes
     }
 
-    /// Ends a node, as the platform does or after a crash, and lets the platform bring it back.
-    fn leave_to_platform(&self, node: &str, mut how: impl FnMut(&mut MemoryNode)) -> Result<(), Trouble> {
+    /// Terminates a node, and has the simulated kubelet restart it.
+    fn exit_and_restart(&self, node: &str, mut how: impl FnMut(&mut MemoryNode)) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
         if tamper == Tamper::RemoveNothing {
             return Ok(());
         }
         self.with(node, |node| {
-            node.end(&self.events, None, false);
+            node.exit(&self.events, None, false);
             how(node);
         })?;
         let index = self.lock().nodes.iter().position(|known| known.name == node);
         if let (Some(index), true) = (index, tamper != Tamper::StartNothing) {
             let memory = self.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(COMES_BACK.duration()).await;
+                tokio::time::sleep(RESTART_TIME.duration()).await;
                 memory.run(index);
             });
         }
         Ok(())
     }
 
-    /// Lets the chain grow while a quorum is up and connected.
+    /// Grows the chain while a quorum is up and connected.
     async fn grow(self) {
         let interval = self.lock().plan.network.block_time;
         let mut tick = tokio::time::interval(interval.duration());
@@ -448,7 +454,7 @@ impl Memory {
             let mut world = self.lock();
             for node in &mut world.nodes {
                 if node.last.is_some_and(|last| node.height >= last) {
-                    node.end(&self.events, Some(0), false);
+                    node.exit(&self.events, Some(0), false);
                 }
             }
             world.step();
@@ -457,10 +463,10 @@ impl Memory {
 }
 
 impl World {
-    /// One block, if the arithmetic says that there can be one; every node that is connected to the quorum has it.
+    /// Commits one block if a quorum exists. Every node connected to the quorum gets it.
     fn step(&mut self) {
-        let (net, effects) = self.arithmetic();
-        let must = || self.reckless || quorum::reckon(&net, &effects).forecast == Forecast::MustGoOn;
+        let (net, effects) = self.quorum_inputs();
+        let must = || self.ignores_quorum || quorum::evaluate(&net, &effects).liveness == ExpectedLiveness::MustGoOn;
         if !self.grows.unwrap_or_else(must) {
             return;
         }
@@ -471,28 +477,31 @@ impl World {
         }
         self.height += 1;
         for index in 0..self.nodes.len() {
-            // A node is with the quorum when the network would halt if all nodes it reaches were lost; in this world that is:
-            // it is up and some uncut path leads to another node that is up, or it is alone.
-            let stands = self.flaw(index) == Some(Flaw::Stands) || self.has(index, Wrong::Stands);
+            // A node gets the block if it runs, is not stalled, and is in the connected component with the most power.
+            let stands = self.flaw(index) == Some(Flaw::Stalls) || self.has(index, NodeDefect::Stalls);
             let runs = *self.nodes[index].run.borrow() == RunState::Running;
-            if runs && !stands && (self.reckless || majority.contains(&index)) {
+            if runs && !stands && (self.ignores_quorum || majority.contains(&index)) {
                 let node = &mut self.nodes[index];
                 node.height = self.height.min(node.last.unwrap_or(u64::MAX));
             }
         }
     }
 
-    fn has(&self, index: usize, wrong: Wrong) -> bool {
-        self.wrongs(index).any(|known| known == wrong)
+    fn has(&self, index: usize, defect: NodeDefect) -> bool {
+        self.defects(index).any(|known| known == defect)
     }
 
-    fn wrongs(&self, index: usize) -> impl Iterator<Item = Wrong> + '_ {
-        let MemoryNode { name, told, .. } = &self.nodes[index];
-        let own = self.wrongs.iter().filter(move |(node, _)| node == name);
-        own.map(|(_, wrong)| *wrong).chain(told.iter().copied())
+    fn defects(&self, index: usize) -> impl Iterator<Item = NodeDefect> + '_ {
+        let MemoryNode {
+            name,
+            misbehaviors: commanded,
+            ..
+        } = &self.nodes[index];
+        let own = self.defects.iter().filter(move |(node, _)| node == name);
+        own.map(|(_, defect)| *defect).chain(commanded.iter().copied())
     }
 
-    /// The voting power of each node in the block of a height.
+    /// Returns the voting power of each node at a height.
     fn powers(&self, height: u64) -> Vec<u64> {
         let mut powers: Vec<u64> = self.plan.network.nodes.iter().map(|node| node.power).collect();
         for (_, node, power) in self.powers.iter().filter(|(from, ..)| *from <= height) {
@@ -501,7 +510,7 @@ impl World {
         powers
     }
 
-    /// What a transaction in the next block does to the voting powers: from the second block after that on, as on a devnode.
+    /// Applies a power change transaction in the next block. As on a devnode, it takes effect two blocks later.
     fn change_power(&mut self, bytes: &[u8]) {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
         let change = text.strip_prefix("val=ed25519!").and_then(|rest| rest.split_once('!'));
@@ -512,7 +521,7 @@ impl World {
         }
     }
 
-    /// With whom a node is connected.
+    /// Returns a node's connected peers.
     fn peers(&self, index: usize) -> Vec<NodeName> {
         let others = self.plan.network.links.iter().filter_map(|&(a, b)| match index {
             _ if index == a => Some(b),
@@ -527,7 +536,7 @@ impl World {
         names.into_iter().collect()
     }
 
-    /// What is wrong with the version that a node runs.
+    /// Returns the defect of the version that a node runs.
     fn flaw(&self, index: usize) -> Option<Flaw> {
         let MemoryNode { name, version, .. } = &self.nodes[index];
         let of_it = |(node, of, _): &&(Option<NodeName>, String, Flaw)| {
@@ -536,7 +545,7 @@ impl World {
         self.flaws.iter().find(of_it).map(|(_, _, flaw)| *flaw)
     }
 
-    /// The connected component with the most power.
+    /// Returns the connected component with the most power.
     fn majority(&self) -> BTreeSet<usize> {
         let up = |index: usize| *self.nodes[index].run.borrow() == RunState::Running;
         let powers = self.powers(self.height);
@@ -566,7 +575,7 @@ impl World {
         best.1
     }
 
-    /// All links as one of them is.
+    /// Returns `shape` applied to every link.
     fn every_link(&self, shape: &LinkShape) -> Vec<LinkShape> {
         let links = self.plan.network.links.iter();
         let like = |&(from, to): &(usize, usize)| LinkShape {
@@ -613,26 +622,26 @@ impl World {
         let (a, b) = (&self.nodes[a].name, &self.nodes[b].name);
         let between = |link: &LinkId| (&link.from == a && &link.to == b) || (&link.from == b && &link.to == a);
         let cut = !bypassed && self.shapes.iter().any(|shape| shape.cut && between(&shape.link));
-        cut || self.is_deaf(a, b) || self.is_deaf(b, a)
+        cut || self.is_blocked(a, b) || self.is_blocked(b, a)
     }
 
-    /// Whether no packet gets from one node to the other. A connection needs both directions.
-    fn is_deaf(&self, from: &str, to: &str) -> bool {
+    /// Returns whether all packets from one node to the other are dropped. A connection needs both directions.
+    fn is_blocked(&self, from: &str, to: &str) -> bool {
         self.filter(from, to).0 >= 1.0
     }
 
-    /// What share of the packets from one node to another is lost, and what passes at most.
+    /// Returns the loss probability and rate limit from one node to another.
     fn filter(&self, from: &str, to: &str) -> (f64, Option<u64>) {
         let shape = (self.filters.iter()).find(|shape| shape.from == from && shape.to == to);
         shape.map_or((0.0, None), |shape| (shape.loss, shape.rate))
     }
 
-    fn arithmetic(&self) -> (quorum::Net, Vec<Effect>) {
+    fn quorum_inputs(&self) -> (quorum::NetworkModel, Vec<Effect>) {
         let network = &self.plan.network;
         let ordered = |&(a, b): &(usize, usize)| (a.min(b), a.max(b));
-        let net = quorum::Net {
+        let net = quorum::NetworkModel {
             powers: self.powers(self.height + 1),
-            ..net_of(&self.plan, Engine::Bft)
+            ..net_of(&self.plan, ConsensusModel::Bft)
         };
         let down = (0..self.nodes.len())
             .filter(|&index| *self.nodes[index].run.borrow() != RunState::Running)
@@ -652,22 +661,22 @@ impl MemoryNode {
         FIRST_PID + self.generation * 1000 + u32::try_from(index).unwrap_or(0)
     }
 
-    /// Halts it, or lets it go on.
-    fn halt(&mut self, halted: bool) -> Result<(), Trouble> {
+    /// Pauses or resumes the node.
+    fn set_paused(&mut self, paused: bool) -> Result<(), InfraError> {
         if *self.run.borrow() == RunState::Gone {
-            return Err(Trouble {
+            return Err(InfraError {
                 code: "infra/node-down".to_owned(),
-                seen: "it does not run".to_owned(),
+                seen: "it is not running".to_owned(),
                 ..unknown(&self.name)
             });
         }
-        let run = if halted { RunState::Paused } else { RunState::Running };
+        let run = if paused { RunState::Paused } else { RunState::Running };
         self.run.send_replace(run);
         Ok(())
     }
 
-    /// Ends the node's "process".
-    fn end(&mut self, events: &mpsc::UnboundedSender<Record>, code: Option<i32>, asked: bool) {
+    /// Terminates the node's simulated process.
+    fn exit(&mut self, events: &mpsc::UnboundedSender<Record>, code: Option<i32>, asked: bool) {
         self.listens = false;
         if self.run.send_replace(RunState::Gone) == RunState::Gone {
             return;
@@ -694,22 +703,26 @@ impl Deployer for Memory {
         &self.capabilities
     }
 
-    fn reserve<'a>(&'a self, wanted: &'a [Wanted], links: &'a [LinkId]) -> BoxFuture<'a, Result<Addresses, Trouble>> {
+    fn reserve<'a>(
+        &'a self,
+        requested: &'a [NodeRequest],
+        links: &'a [LinkId],
+    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let node = |wanted: &Wanted| {
-            let ports = wanted
+        let node = |requested: &NodeRequest| {
+            let ports = requested
                 .ports
                 .iter()
                 .map(|port| (port.name.to_string(), port.number))
                 .collect();
-            let volumes = wanted
+            let volumes = requested
                 .volumes
                 .iter()
                 .map(|volume| (volume.clone(), PathBuf::from("/").join(volume)))
                 .collect();
-            (wanted.node.clone(), NodeAddresses { ip, ports, volumes })
+            (requested.node.clone(), NodeAddresses { ip, ports, volumes })
         };
-        let nodes = wanted.iter().map(node).collect();
+        let nodes = requested.iter().map(node).collect();
         let links = links
             .iter()
             .map(|link| (link.clone(), SocketAddr::new(ip, 1)))
@@ -717,17 +730,17 @@ impl Deployer for Memory {
         async move { Ok(Addresses { nodes, links }) }.boxed()
     }
 
-    fn run_job<'a>(&'a self, _job: &'a Job) -> BoxFuture<'a, Result<JobOutput, Trouble>> {
-        // Of all jobs only one that asks for a genesis prints something that nodes are made of.
+    fn run_job<'a>(&'a self, _job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
+        // Only the genesis job's output is used for rendering.
         let stdout = GENESIS.as_bytes().to_vec();
         async { Ok(JobOutput { stdout }) }.boxed()
     }
 
-    fn provide<'a>(&'a self, _later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn prepare_replacements<'a>(&'a self, _later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
         async { Ok(()) }.boxed()
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             for spec in specs {
                 let (run, _) = watch::channel(RunState::Gone);
@@ -744,10 +757,10 @@ impl Deployer for Memory {
                     file: vec![0; 64],
                     signed: spec.name.clone(),
                     stress: BTreeMap::new(),
-                    looks: 0,
+                    stress_probes: 0,
                     locked: false,
-                    told: Vec::new(),
-                    copies: BTreeMap::new(),
+                    misbehaviors: Vec::new(),
+                    snapshots: BTreeMap::new(),
                 };
                 self.lock().nodes.push(node);
             }
@@ -764,8 +777,8 @@ impl Deployer for Memory {
         .boxed()
     }
 
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<Trouble>> {
-        let exhausted = self.lock().exhausted.map(|resource| Trouble {
+    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
+        let exhausted = self.lock().exhausted.map(|resource| InfraError {
             code: resource.code().to_owned(),
             node: None,
             expected: format!("enough {}", resource.name()),
@@ -779,18 +792,18 @@ impl Deployer for Memory {
     }
 
     fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>> {
-        if how.grace > Ms(0) && self.lock().tamper == Tamper::EndUnwillingly {
+        if how.grace > Ms(0) && self.lock().tamper == Tamper::IgnoreSigterm {
             return std::future::pending().boxed();
         }
         let panics = self.lock().tamper == Tamper::PanicAtEnd;
         if panics {
             self.tamper(Tamper::None);
         }
-        assert!(!panics, "as it was told to");
+        assert!(!panics, "simulated panic in destroy");
         self.over.cancel();
         let mut world = self.lock();
         for node in &mut world.nodes {
-            node.end(&self.events, None, true);
+            node.exit(&self.events, None, true);
         }
         world.destroyed = true;
         let something = world.tamper == Tamper::LeaveSomething;
@@ -800,7 +813,7 @@ impl Deployer for Memory {
 }
 
 impl NodeOps for Memory {
-    fn kill<'a>(&'a self, node: &'a str, _component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn kill<'a>(&'a self, node: &'a str, _component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
         let tamper = self.lock().tamper;
         let done = match tamper {
             Tamper::KillNothing => Ok(()),
@@ -812,36 +825,36 @@ impl NodeOps for Memory {
                     .position(|known| known.name == node)
                     .map(|index| index + 1);
                 let (next, count) = (next.unwrap_or(0), world.nodes.len());
-                world.nodes[next % count].end(&self.events, None, false);
+                world.nodes[next % count].exit(&self.events, None, false);
                 drop(world);
-                self.with(node, |node| node.end(&self.events, None, true))
+                self.with(node, |node| node.exit(&self.events, None, true))
             }
-            _ => self.with(node, |node| node.end(&self.events, None, true)),
+            _ => self.with(node, |node| node.exit(&self.events, None, true)),
         };
         async { done }.boxed()
     }
 
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
         if self.has_pods() {
-            let done = self.leave_to_platform(node, |node| node.restarts += 1);
+            let done = self.exit_and_restart(node, |node| node.restarts += 1);
             return async { done }.boxed();
         }
-        // Nobody but trialnet starts a process of this machine again.
+        // Only trialnet restarts a local process.
         self.kill(node, component)
     }
 
-    fn remove<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         let (tamper, persistence) = {
             let world = self.lock();
             (world.tamper, world.plan.network.persistence)
         };
         let done = if how == Removal::Evict && tamper == Tamper::RefuseEvictions {
-            Err(Trouble {
+            Err(InfraError {
                 code: "infra/eviction-refused".to_owned(),
                 ..unknown(node)
             })
         } else {
-            self.leave_to_platform(node, |node| {
+            self.exit_and_restart(node, |node| {
                 node.pods += 1;
                 node.restarts = 0;
                 if persistence.is_lost(true) {
@@ -852,23 +865,23 @@ impl NodeOps for Memory {
         async { done }.boxed()
     }
 
-    fn strike_machines<'a>(
+    fn disrupt_kube_nodes<'a>(
         &'a self,
         fault: &'a str,
         nodes: &'a [NodeName],
-        how: MachineStrike,
-    ) -> BoxFuture<'a, Result<(), Trouble>> {
+        how: KubeNodeDisruption,
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             if self.lock().tamper == Tamper::RemoveNothing {
                 return Ok(());
             }
-            self.lock().machines.insert(fault.to_owned(), (how, nodes.to_vec()));
+            self.lock().kube_nodes.insert(fault.to_owned(), (how, nodes.to_vec()));
             for node in nodes {
                 match how {
-                    // There is another machine for each.
-                    MachineStrike::Drain(_) => self.remove(node, Removal::Evict).await?,
-                    MachineStrike::Cordon => {}
-                    MachineStrike::Fail(_) => self.with(node, |node| node.end(&self.events, None, false))?,
+                    // Each pod is rescheduled on another cluster node.
+                    KubeNodeDisruption::Drain(_) => self.remove_pod(node, Removal::Evict).await?,
+                    KubeNodeDisruption::Cordon => {}
+                    KubeNodeDisruption::Fail(_) => self.with(node, |node| node.exit(&self.events, None, false))?,
                 }
             }
             Ok(())
@@ -876,17 +889,17 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn struck_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
-        let struck = self.lock().machines.contains_key(fault);
+    fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+        let disrupted = self.lock().kube_nodes.contains_key(fault);
         let seen = if self.lock().tamper == Tamper::DockerFails {
-            Err(Trouble {
+            Err(InfraError {
                 code: "infra/machine-docker".to_owned(),
                 ..unknown(fault)
             })
-        } else if struck {
-            Ok("struck".to_owned())
+        } else if disrupted {
+            Ok("disrupted".to_owned())
         } else {
-            Err(Trouble {
+            Err(InfraError {
                 code: "infra/machine-none".to_owned(),
                 ..unknown(fault)
             })
@@ -894,17 +907,17 @@ impl NodeOps for Memory {
         async { seen }.boxed()
     }
 
-    fn restore_machines<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn restore_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
-            let struck = {
-                let machines = &mut self.lock().machines;
+            let disrupted = {
+                let machines = &mut self.lock().kube_nodes;
                 match machines.get(fault) {
-                    // Of those that were only cordoned it is asked whether they take pods again.
-                    Some((MachineStrike::Cordon, _)) => None,
+                    // Keep cordons, because the revert check probes whether they are schedulable again.
+                    Some((KubeNodeDisruption::Cordon, _)) => None,
                     _ => machines.remove(fault),
                 }
             };
-            let Some((MachineStrike::Fail(_), nodes)) = struck else {
+            let Some((KubeNodeDisruption::Fail(_), nodes)) = disrupted else {
                 return Ok(());
             };
             for node in nodes {
@@ -915,15 +928,15 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         if self.lock().tamper == Tamper::WipeNothing {
-            return touched(Ok(()));
+            return after_data_change(Ok(()));
         }
         let done = self.with(node, |node| node.height = 0);
-        touched(done)
+        after_data_change(done)
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
         let nothing = self.lock().tamper == Tamper::CorruptNothing;
         let offsets = damages.iter().flat_map(|damage| &damage.offsets);
         let offsets: Vec<usize> = offsets.filter_map(|offset| usize::try_from(*offset).ok()).collect();
@@ -932,56 +945,56 @@ impl NodeOps for Memory {
                 node.file[offset] = !node.file[offset];
             }
         });
-        touched(done)
+        after_data_change(done)
     }
 
-    fn read<'a>(&'a self, node: &'a str, _file: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
+    fn read<'a>(&'a self, node: &'a str, _file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         let signed = self.with(node, |node| node.signed.clone());
         async { signed }.boxed()
     }
 
-    fn copy<'a>(&'a self, node: &'a str, copying: &'a Copying) -> BoxFuture<'a, Result<(), Trouble>> {
-        let done = self.with(node, |node| match copying {
-            Copying::Keep { name } => {
-                node.copies.insert(name.clone(), node.height);
+    fn copy<'a>(&'a self, node: &'a str, operation: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+        let done = self.with(node, |node| match operation {
+            SnapshotOp::Keep { name } => {
+                node.snapshots.insert(name.clone(), node.height);
             }
-            Copying::PutBack { name, .. } => node.height = node.copies.get(name).copied().unwrap_or(0),
-            Copying::Write { text, .. } => node.signed.clone_from(text),
+            SnapshotOp::PutBack { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
+            SnapshotOp::Write { text, .. } => node.signed.clone_from(text),
         });
-        touched(done)
+        after_data_change(done)
     }
 
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, Trouble>> {
+    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
         let seen = self.with(node, |node| Digest {
             file: "blocks".to_owned(),
             size: 64,
-            // As good as a digest.
+            // The content serves as the digest.
             sha256: format!("{:?}", node.file),
         });
         let there = pattern == "blocks" || self.with(node, |node| pattern == "*" && node.height > 0) == Ok(true);
         async move { Ok(if there { vec![seen?] } else { Vec::new() }) }.boxed()
     }
 
-    fn stop<'a>(&'a self, node: &'a str, _grace: Ms) -> BoxFuture<'a, Result<(), Trouble>> {
-        let done = self.with(node, |node| node.end(&self.events, Some(0), true));
+    fn stop<'a>(&'a self, node: &'a str, _grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
+        let done = self.with(node, |node| node.exit(&self.events, Some(0), true));
         async { done }.boxed()
     }
 
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             self.delay_revert().await;
             let index = {
                 let world = self.lock();
                 if world.tamper == Tamper::StartNothing {
-                    return Err(unknown("the program"));
+                    return Err(unknown("the binary"));
                 }
                 let index = world.nodes.iter().position(|known| known.name == node);
                 let index = index.ok_or_else(|| unknown(node))?;
                 if *world.nodes[index].run.borrow() != RunState::Gone {
-                    return Err(Trouble {
+                    return Err(InfraError {
                         code: "infra/node-runs".to_owned(),
                         expected: "a node that is down".to_owned(),
-                        seen: "it runs already".to_owned(),
+                        seen: "it is already running".to_owned(),
                         ..unknown(node)
                     });
                 }
@@ -993,7 +1006,7 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             if self.lock().tamper == Tamper::StartMore {
                 self.with(&spec.name, |node| node.generation += 1)?;
@@ -1007,43 +1020,43 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         let tamper = self.lock().tamper;
-        assert!(tamper != Tamper::PanicAtPause, "the double was told to panic");
-        let done = self.with(node, |node| node.halt(true)).and_then(|done| done);
+        assert!(tamper != Tamper::PanicAtPause, "simulated panic in pause");
+        let done = self.with(node, |node| node.set_paused(true)).and_then(|done| done);
         async { done }.boxed()
     }
 
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         if let Tamper::ResumeFails(times @ 1..) = &mut self.lock().tamper {
             *times -= 1;
             return async { Err(unknown("the process")) }.boxed();
         }
         async move {
             self.delay_revert().await;
-            self.with(node, |node| node.halt(false))?
+            self.with(node, |node| node.set_paused(false))?
         }
         .boxed()
     }
 
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
         let mut world = self.lock();
-        let mut wanted = shapes.to_vec();
+        let mut requested = shapes.to_vec();
         match world.tamper {
             Tamper::CutNothing => return async { Ok(()) }.boxed(),
-            Tamper::DelayMore => (wanted.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
+            Tamper::DelayMore => (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
             Tamper::CutMore | Tamper::DelayOthers => {
                 if let Some(first) = shapes.first() {
-                    wanted = world.every_link(first);
+                    requested = world.every_link(first);
                 }
             }
             _ => {}
         }
-        world.shapes = wanted;
+        world.shapes = requested;
         async { Ok(()) }.boxed()
     }
 
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
         let mut world = self.lock();
         if world.tamper != Tamper::CutNothing {
             world.filters = shapes.to_vec();
@@ -1054,20 +1067,20 @@ impl NodeOps for Memory {
     fn probe_packets<'a>(
         &'a self,
         pairs: &'a [(NodeName, NodeName)],
-        volley: Volley,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, Trouble>> {
-        let took = volley.spread.unwrap_or(Ms(100));
+        burst: ProbeBurst,
+    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
+        let took = burst.spread.unwrap_or(Ms(100));
         let world = self.lock();
         let evidence = |(from, to): &(NodeName, NodeName)| {
             let (lost, rate) = world.filter(from, to);
             let most = rate.map(|rate| rate_burst(rate) + rate / 8 * took.0 / 1000);
-            let most = most.map(|bytes| bytes / u64::from(volley.size + DATAGRAM_HEADERS));
+            let most = most.map(|bytes| bytes / u64::from(burst.size + DATAGRAM_HEADERS));
             let most = most.map_or(u32::MAX, |count| u32::try_from(count).unwrap_or(u32::MAX));
             PacketEvidence {
                 from: from.clone(),
                 to: to.clone(),
-                sent: volley.count,
-                received: arrived(volley.count, lost).min(most),
+                sent: burst.count,
+                received: arrived(burst.count, lost).min(most),
                 took,
                 counted: took,
             }
@@ -1077,15 +1090,15 @@ impl NodeOps for Memory {
         async { Ok(evidence) }.boxed()
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, Trouble>> {
-        if self.lock().tamper == Tamper::ShowNothing {
-            let blind = Trouble {
+    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+        if self.lock().tamper == Tamper::StateFails {
+            let error = InfraError {
                 code: "infra/io".to_owned(),
                 node: Some(node.to_owned()),
                 expected: format!("the state of {node}"),
-                seen: "nobody can see it".to_owned(),
+                seen: "the state is unavailable".to_owned(),
             };
-            return std::future::ready(Err(blind)).boxed();
+            return std::future::ready(Err(error)).boxed();
         }
         let has_pods = self.has_pods();
         let state = self.with(node, |node| NodeState {
@@ -1094,7 +1107,7 @@ impl NodeOps for Memory {
                 pid: Some(node.pid(0)),
                 generation: node.generation,
                 run: *node.run.borrow(),
-                place: has_pods.then(|| Incarnation {
+                container: has_pods.then(|| ContainerIdentity {
                     pod_uid: format!("{}-{}", node.name, node.pods),
                     container_id: format!("double://{}", node.generation),
                     restarts: node.restarts,
@@ -1104,19 +1117,19 @@ impl NodeOps for Memory {
         async { state }.boxed()
     }
 
-    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), InfraError>> {
         let nothing = self.lock().tamper == Tamper::StressNothing;
         let done = self.with(node, |node| {
             if on && !nothing {
-                // It is ended, and cannot start where it cannot write.
-                node.end(&self.events, None, true);
+                // The process is terminated, and cannot start on a read-only volume.
+                node.exit(&self.events, None, true);
             }
             node.locked = on && !nothing;
         });
         async { done }.boxed()
     }
 
-    fn volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, Trouble>> {
+    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
         let locked = self.with(node, |node| node.locked);
         async move {
             let read_only = locked?;
@@ -1127,12 +1140,12 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn another<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, Trouble>> {
+    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         async move {
-            let look = || self.with(node, |node| (node.pods, node.restarts));
-            let (before, mut run) = (look()?, self.with(node, |node| node.run.subscribe())?);
+            let read_counts = || self.with(node, |node| (node.pods, node.restarts));
+            let (before, mut run) = (read_counts()?, self.with(node, |node| node.run.subscribe())?);
             loop {
-                let now = look()?;
+                let now = read_counts()?;
                 if now != before {
                     return Ok(format!("{node}: pod {} instead of {}", now.0, before.0));
                 }
@@ -1147,28 +1160,28 @@ impl NodeOps for Memory {
     fn probe_links<'a>(
         &'a self,
         links: &'a [LinkId],
-        look: LinkLook,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, Trouble>> {
+        probe: LinkProbeOptions,
+    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
         async move {
-            // Otherwise who looks until something changes would look for ever: in the runtime's own time nothing else would come to pass.
-            tokio::time::sleep(LOOK.duration()).await;
+            // Advance virtual time; otherwise a polling caller would spin forever.
+            tokio::time::sleep(LINK_PROBE_TIME.duration()).await;
             let seen = || {
                 let world = self.lock();
                 let evidence = |link: &LinkId| {
                     let shape = world.shapes.iter().find(|shape| shape.link == *link);
                     let LinkId { from, to, .. } = link;
-                    let deaf = world.is_deaf(from, to) || world.is_deaf(to, from);
-                    let cut = deaf || shape.is_some_and(|shape| shape.cut);
-                    // There and back.
+                    let blocked = world.is_blocked(from, to) || world.is_blocked(to, from);
+                    let cut = blocked || shape.is_some_and(|shape| shape.cut);
+                    // A round trip.
                     let latency = shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
                     let bytes = if cut { 0 } else { world.height };
                     let mut nodes = world.nodes.iter();
                     let answers = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
-                    let first_byte = (answers && !cut && latency < look.limit).then_some(latency);
+                    let first_byte = (answers && !cut && latency < probe.limit).then_some(latency);
                     LinkEvidence {
                         link: link.clone(),
                         first_byte,
-                        past: (answers && look.past).then_some(Ms(0)),
+                        past: (answers && probe.past).then_some(Ms(0)),
                         open: Some(BTreeMap::from([(1, bytes)])),
                         accepted: Some(BTreeMap::from([(1, bytes)])),
                     }
@@ -1180,18 +1193,18 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, Trouble>> {
+    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
         async move { Ok(Some(self.lock().traffic(nodes))) }.boxed()
     }
 
-    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), Trouble>> {
+    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             let tamper = self.lock().tamper;
             let events = self.events.clone();
             self.with(node, |node| {
                 if all.values().any(|stress| stress.fill.is_some()) {
                     // It cannot write.
-                    node.end(&events, Some(1), false);
+                    node.exit(&events, Some(1), false);
                 }
                 if tamper == Tamper::StressForEver {
                     node.stress.extend(all.clone());
@@ -1203,18 +1216,22 @@ impl NodeOps for Memory {
         .boxed()
     }
 
-    fn stressed<'a>(&'a self, node: &'a str, fault: &'a str) -> BoxFuture<'a, Result<Vec<StressEvidence>, Trouble>> {
+    fn probe_stress<'a>(
+        &'a self,
+        node: &'a str,
+        fault: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
         async move {
-            let (stress, looks) = self.with(node, |node| {
-                node.looks += 1;
-                (node.stress.get(fault).copied(), node.looks)
+            let (stress, probes) = self.with(node, |node| {
+                node.stress_probes += 1;
+                (node.stress.get(fault).copied(), node.stress_probes)
             })?;
             let held = match self.lock().tamper {
-                Tamper::StressSlowly(most) => most.min(looks << 16),
+                Tamper::StressSlowly(most) => most.min(probes << 16),
                 _ => u64::MAX,
             };
             let took = Ms(100);
-            let seen = stress.map(|Stress { cpu, memory, fill, .. }| Stressed {
+            let seen = stress.map(|Stress { cpu, memory, fill, .. }| StressUsage {
                 busy: cpu,
                 used: Ms(took.0 * u64::from(cpu)),
                 took,
@@ -1222,21 +1239,24 @@ impl NodeOps for Memory {
                 full: fill.map_or(0, |fill| fill.percent),
             });
             let component = "node".to_owned();
-            Ok(vec![StressEvidence { component, seen }])
+            Ok(vec![StressEvidence {
+                component,
+                observed: seen,
+            }])
         }
         .boxed()
     }
 
-    fn endpoint(&self, node: &str, _component: &str, _port: &str) -> Result<Endpoint, Trouble> {
+    fn endpoint(&self, node: &str, _component: &str, _port: &str) -> Result<Endpoint, InfraError> {
         let world = self.lock();
         let index = (world.nodes.iter()).position(|known| known.name == node);
         let index = index.ok_or_else(|| unknown(node))?;
         Ok(Endpoint {
-            inside: Some(Arc::new(Rpc {
+            in_process: Some(Arc::new(Rpc {
                 memory: self.clone(),
                 index,
             })),
-            // Nobody is there.
+            // A placeholder address.
             ..SocketAddr::from((Ipv4Addr::LOCALHOST, 1)).into()
         })
     }
@@ -1245,28 +1265,28 @@ impl NodeOps for Memory {
         PathBuf::from(format!("/nonexistent/{node}.{component}.log"))
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), Trouble>> {
+    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
         async { Ok(()) }.boxed()
     }
 }
 
-/// How many of so many packets get through, rounded.
+/// Returns how many of `count` packets are delivered, rounded.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a part of a count that fits"
+    reason = "the result is between 0 and `count`"
 )]
 fn arrived(count: u32, lost: f64) -> u32 {
     (f64::from(count) * (1.0 - lost)).round() as u32
 }
 
-/// The version of a node: that of its only component.
+/// Returns the version of a node's only component.
 fn version(spec: &NodeSpec) -> String {
     let version = spec.components.first().map(|component| component.version.clone());
     version.unwrap_or_default()
 }
 
-/// The height at which a node's configuration has it end, read as a devnode does.
+/// Reads the halt height from a node's configuration, as a devnode does.
 fn last_height(spec: &NodeSpec) -> Option<u64> {
     let mut files = spec.components.first()?.files.iter();
     let config = files.find(|file| file.path.ends_with("config.json"))?;
@@ -1274,8 +1294,8 @@ fn last_height(spec: &NodeSpec) -> Option<u64> {
     config.get("halt_height")?.as_u64()
 }
 
-fn unknown(node: &str) -> Trouble {
-    Trouble {
+fn unknown(node: &str) -> InfraError {
+    InfraError {
         code: "infra/io".to_owned(),
         node: Some(node.to_owned()),
         expected: format!("{node} can be acted on"),
@@ -1295,78 +1315,78 @@ impl fmt::Debug for Rpc {
     }
 }
 
-/// What became of a change of a node's data, once that has taken its time.
-fn touched<'a>(done: Result<(), Trouble>) -> BoxFuture<'a, Result<(), Trouble>> {
+/// Returns the result of a data change after its simulated duration.
+fn after_data_change<'a>(done: Result<(), InfraError>) -> BoxFuture<'a, Result<(), InfraError>> {
     async {
-        tokio::time::sleep(TOUCH.duration()).await;
+        tokio::time::sleep(DATA_CHANGE_TIME.duration()).await;
         done
     }
     .boxed()
 }
 
-fn silent(cause: Silence, detail: &str) -> RpcError {
-    RpcError::Silent {
+fn rpc_failure(cause: RpcFailure, detail: &str) -> RpcError {
+    RpcError::Failed {
         cause,
         detail: detail.to_owned(),
     }
 }
 
-fn refused(words: &str) -> RpcError {
+fn refused(message: &str) -> RpcError {
     RpcError::Refused {
         code: -32601,
-        words: words.to_owned(),
+        message: message.to_owned(),
     }
 }
 
 impl Rpc {
-    /// Waits while the node is paused; then its height.
+    /// Waits while the node is paused, then returns its height.
     async fn height(&self) -> Result<u64, RpcError> {
         let (listens, mut run) = {
             let node = &self.memory.lock().nodes[self.index];
             (node.listens, node.run.subscribe())
         };
         if !listens {
-            return Err(silent(Silence::Refused, "nobody listens"));
+            return Err(rpc_failure(RpcFailure::Refused, "connection refused"));
         }
         let state = run.wait_for(|run| *run != RunState::Paused).await.map(|run| *run);
         if !matches!(state, Ok(RunState::Running)) {
-            return Err(silent(Silence::Broken, "the node has ended"));
+            return Err(rpc_failure(RpcFailure::Broken, "the node has exited"));
         }
-        let (height, wrongs) = {
+        let (height, defects) = {
             let world = self.memory.lock();
             (
                 world.nodes[self.index].height,
-                world.wrongs(self.index).collect::<Vec<_>>(),
+                world.defects(self.index).collect::<Vec<_>>(),
             )
         };
-        if wrongs.contains(&Wrong::Mute) {
+        if defects.contains(&NodeDefect::Hangs) {
             std::future::pending::<()>().await;
         }
-        let back = wrongs.iter().filter_map(|wrong| match wrong {
-            Wrong::Back(blocks) => Some(*blocks),
-            Wrong::Late(until) if height < *until => Some(height),
+        let back = defects.iter().filter_map(|defect| match defect {
+            NodeDefect::HeightRegression(blocks) => Some(*blocks),
+            NodeDefect::Late(until) if height < *until => Some(height),
             _ => None,
         });
         let height = height.saturating_sub(back.sum());
         Ok(if height < self.memory.lock().first { 0 } else { height })
     }
 
-    /// The hash of the block at a height, as this node gives it.
+    /// Returns the block hash that this node reports for a height.
     fn hash(&self, height: u64) -> String {
-        let other = |wrong| matches!(wrong, Wrong::Hashes(from) if from <= height && height > 0);
+        let other = |defect| matches!(defect, NodeDefect::Hashes(from) if from <= height && height > 0);
         self.with(hash(height), other)
     }
 
-    /// The application's state after a height, as this node gives it.
+    /// Returns the application state that this node reports for a height.
     fn state(&self, height: u64) -> String {
         self.with(
             hash(height),
-            |wrong| matches!(wrong, Wrong::States(from) if from <= height),
+            |defect| matches!(defect, NodeDefect::States(from) if from <= height),
         )
     }
 
-    fn with(&self, hash: String, other: impl Fn(Wrong) -> bool) -> String {
-        if self.memory.lock().wrongs(self.index).any(other) {
+    fn with(&self, hash: String, other: impl Fn(NodeDefect) -> bool) -> String {
+        if self.memory.lock().defects(self.index).any(other) {
             hash.replacen('0', "F", 1)
         } else {
             hash
@@ -1374,7 +1394,7 @@ impl Rpc {
     }
 }
 
-/// The hash of the block at a height.
+/// Returns the correct block hash for a height.
 fn hash(height: u64) -> String {
     if height == 0 {
         String::new()
@@ -1383,7 +1403,7 @@ fn hash(height: u64) -> String {
     }
 }
 
-impl Inside for Rpc {
+impl InProcessNode for Rpc {
     fn status(&self) -> BoxFuture<'_, Result<Status, RpcError>> {
         async {
             let height = self.height().await?;
@@ -1448,9 +1468,9 @@ impl Inside for Rpc {
             let height = self.height().await?;
             let world = self.memory.lock();
             if world.keys.is_empty() {
-                return Err(refused("nobody has told the double any keys"));
+                return Err(refused("the double has no validator keys"));
             }
-            // As a devnode: those of the next height are settled too.
+            // As on a devnode, the next height's validators are already known.
             let height = height + 1;
             let powers = world.powers(height);
             let known = world.keys.iter().zip(powers).filter(|(_, power)| *power > 0);
@@ -1470,32 +1490,34 @@ impl Inside for Rpc {
         async {
             let ValidatorSet { height, validators } = self.validators().await?;
             let turn = validators.get(usize::try_from(height).unwrap_or(0) % validators.len().max(1));
-            let address = turn.ok_or_else(|| refused("nobody validates"))?.address.clone();
+            let address = turn.ok_or_else(|| refused("there are no validators"))?.address.clone();
             let round = 0;
             Ok(Leader { height, round, address })
         }
         .boxed()
     }
 
-    /// Does what the order says, as far as the double knows how; what only consensus would notice comes to nothing.
-    fn misbehave<'a>(&'a self, order: &'a str) -> BoxFuture<'a, Result<(), RpcError>> {
+    /// Applies a misbehavior. Those that only consensus would notice have no effect.
+    fn misbehave<'a>(&'a self, command: &'a str) -> BoxFuture<'a, Result<(), RpcError>> {
         async move {
             self.height().await?;
             let mut world = self.memory.lock();
-            let (order, from) = order.split_once('@').unwrap_or((order, ""));
+            let (command, from) = command.split_once('@').unwrap_or((command, ""));
             let from = from.parse().unwrap_or(world.height + 1);
-            let (word, value) = order.split_once('=').unwrap_or((order, ""));
+            let (word, value) = command.split_once('=').unwrap_or((command, ""));
             let node = &mut world.nodes[self.index];
             match word {
-                "wrong-hash" => node.told.push(Wrong::Hashes(from)),
-                "app-hash" => node.told.push(Wrong::States(from)),
-                "go-back" => node.told.push(Wrong::Back(value.parse().unwrap_or(3))),
-                "hang" => node.told.push(Wrong::Mute),
-                "freeze" | "lag" => node.told.push(Wrong::Stands),
-                "forget-txs" => node.told.push(Wrong::Forgets),
-                "crash" => node.end(&self.memory.events, Some(13), false),
+                "wrong-hash" => node.misbehaviors.push(NodeDefect::Hashes(from)),
+                "app-hash" => node.misbehaviors.push(NodeDefect::States(from)),
+                "go-back" => node
+                    .misbehaviors
+                    .push(NodeDefect::HeightRegression(value.parse().unwrap_or(3))),
+                "hang" => node.misbehaviors.push(NodeDefect::Hangs),
+                "freeze" | "lag" => node.misbehaviors.push(NodeDefect::Stalls),
+                "forget-txs" => node.misbehaviors.push(NodeDefect::LosesTxs),
+                "crash" => node.exit(&self.memory.events, Some(13), false),
                 "stall-as-proposer" | "delay-votes" | "bad-block" | "slow-disk" => {}
-                _ => return Err(refused("the double does not know how")),
+                _ => return Err(refused("the double does not support this misbehavior")),
             }
             Ok(())
         }
@@ -1505,13 +1527,13 @@ impl Inside for Rpc {
     fn behave(&self) -> BoxFuture<'_, Result<(), RpcError>> {
         async {
             self.height().await?;
-            self.memory.lock().nodes[self.index].told.clear();
+            self.memory.lock().nodes[self.index].misbehaviors.clear();
             Ok(())
         }
         .boxed()
     }
 
-    /// Takes any transaction; the next block has it.
+    /// Accepts any transaction into the next block.
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>> {
         async move {
             self.height().await?;
@@ -1530,12 +1552,12 @@ impl Inside for Rpc {
         async move {
             let height = self.height().await?;
             let world = self.memory.lock();
-            let forgotten = world.has(self.index, Wrong::Forgets);
+            let forgotten = world.has(self.index, NodeDefect::LosesTxs);
             let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
             Ok(known.map(|at| Committed {
                 height: *at,
                 code: 0,
-                above: 0,
+                confirmations: 0,
             }))
         }
         .boxed()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use trialnet_model::Ms;
 
-/// The limit of a wait that only a failing test reaches.
+/// The timeout for waits that only a failing test reaches.
 pub const HANG_GUARD: Ms = Ms::secs(60);
 
 /// Makes the paused clock advance in small steps, with a poll for I/O between them, until the runtime ends.
@@ -41,7 +41,8 @@ pub fn freeze_clock() -> impl Sized {
     guard
 }
 
-/// A loopback address that refuses connections, and the socket that keeps parallel tests from being assigned its port.
+/// Returns a loopback address that refuses connections, and the socket that keeps parallel tests from being assigned
+/// its port.
 ///
 /// On Linux a listener with `SO_REUSEADDR` can still bind the address explicitly.
 pub fn reserve_port() -> (TcpSocket, SocketAddr) {
@@ -52,7 +53,8 @@ pub fn reserve_port() -> (TcpSocket, SocketAddr) {
     (socket, address)
 }
 
-/// The state directory of the calling test, which replaces the user's. It is removed when the test's thread ends.
+/// Returns the state directory of the calling test, which replaces the user's. It is removed when the test's thread
+/// ends.
 pub fn state_dir() -> PathBuf {
     thread_local! {
         static PARENT: tempfile::TempDir = tempfile::tempdir().unwrap();

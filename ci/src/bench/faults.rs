@@ -1,6 +1,8 @@
-//! `faults`: every fault on both backends, by runs: who does it, what a probe measured, and how long each state of its life took.
+//! `faults`: runs every fault on both backends and reports its mechanism, the probe's evidence and the duration of each
+//! lifecycle phase.
 //!
-//! A probe that says that nothing comes has to watch for a while; that time belongs to the claim, not to trialnet, and stands apart.
+//! A probe that verifies the absence of traffic must wait for an observation window. That time is not trialnet's
+//! overhead, so it is reported separately.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,118 +11,118 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::{LOCAL, Missed, TRIALNET, kubernetes, median, start};
+use super::{LOCAL, MissedTargets, TRIALNET, kubernetes, median, spawn_trialnet};
 
-/// A fault as one would ask for it.
+/// One fault to benchmark.
 struct Case {
-    /// The name of its row.
+    /// The row name in the table.
     name: &'static str,
-    /// The step.
+    /// The step, as TOML.
     step: &'static str,
-    /// How it stands in `trialnet faults`.
+    /// A prefix of its `step` field in `trialnet faults --json`.
     entry: &'static str,
-    /// How it ends.
+    /// How the fault ends.
     end: End,
-    /// At most so many milliseconds may be ours until it is verified: on this machine, in a cluster.
-    reach: Option<(u64, u64)>,
-    needs: Needs,
+    /// The target for trialnet's overhead until verification, in milliseconds: (local, Kubernetes).
+    target_ms: Option<(u64, u64)>,
+    needs: Requirement,
 }
 
-/// In which of the runs it is.
+/// The requirement of a case. Cases with the same requirement share a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Needs {
+enum Requirement {
     Nothing,
-    /// Volumes of memory.
+    /// Memory-backed volumes.
     Memory,
-    /// Machines enough that one may be struck.
-    Machines,
+    /// Enough cluster nodes to target one of them.
+    KubeNodes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// By `heal`.
+    /// A `heal` step ends the fault.
     Heal,
-    /// By itself; the network has to recover.
-    Itself,
+    /// The fault ends on its own, and the network must recover.
+    Automatic,
 }
 
-/// A fault that a step heals.
+/// Creates a case for a fault that a `heal` step ends.
 const fn healed(name: &'static str, entry: &'static str, step: &'static str) -> Case {
     Case {
         name,
         step,
         entry,
         end: End::Heal,
-        reach: None,
-        needs: Needs::Nothing,
+        target_ms: None,
+        needs: Requirement::Nothing,
     }
 }
 
-/// A fault that ends by itself.
-const fn ending(name: &'static str, entry: &'static str, step: &'static str) -> Case {
+/// Creates a case for a fault that ends on its own.
+const fn self_ending(name: &'static str, entry: &'static str, step: &'static str) -> Case {
     Case {
-        end: End::Itself,
+        end: End::Automatic,
         ..healed(name, entry, step)
     }
 }
 
 impl Case {
-    const fn on_machines(self) -> Self {
+    const fn on_kube_nodes(self) -> Self {
         Self {
-            needs: Needs::Machines,
+            needs: Requirement::KubeNodes,
             ..self
         }
     }
 
-    const fn within(self, local: u64, cluster: u64) -> Self {
+    const fn with_target(self, local: u64, cluster: u64) -> Self {
         Self {
-            reach: Some((local, cluster)),
+            target_ms: Some((local, cluster)),
             ..self
         }
     }
 }
 
 const CASES: &[Case] = &[
-    healed("kill", "kill", r#"kill = { nodes = ["validator-3"] }"#).within(30, 150),
-    ending(
-        "kill, brought back by the kubelet",
+    healed("kill", "kill", r#"kill = { nodes = ["validator-3"] }"#).with_target(30, 150),
+    self_ending(
+        "kill, restarted by the kubelet",
         "kill, how",
         r#"kill = { nodes = ["validator-3"], down = "platform" }"#,
     ),
-    ending(
+    self_ending(
         "pod deleted",
         "kill, how",
         r#"kill = { nodes = ["validator-3"], how = "delete" }"#,
     ),
-    ending(
-        "pod deleted by force",
+    self_ending(
+        "pod force-deleted",
         "kill, how",
         r#"kill = { nodes = ["validator-3"], how = "force-delete" }"#,
     ),
-    ending(
+    self_ending(
         "pod evicted",
         "kill, how",
         r#"kill = { nodes = ["validator-3"], how = "evict" }"#,
     ),
     healed(
-        "kill, and all data lost",
+        "kill with data wipe",
         "wipe",
         r#"kill = { nodes = ["validator-3"], wipe = true, unsafe_double_sign = true }"#,
     ),
-    ending(
+    self_ending(
         "killed three times, one every 3 s",
-        "all these",
+        "any of the above",
         r#"kill = { nodes = ["validator-3"], down = "500ms", every = "3s", times = 3 }"#,
     ),
-    healed("pause", "pause", r#"pause = { nodes = ["validator-3"] }"#).within(30, 150),
+    healed("pause", "pause", r#"pause = { nodes = ["validator-3"] }"#).with_target(30, 150),
     healed("stop", "stop", r#"stop = { nodes = ["validator-3"] }"#),
-    ending("restart", "stop", r#"restart = { nodes = ["validator-3"] }"#),
+    self_ending("restart", "stop", r#"restart = { nodes = ["validator-3"] }"#),
     healed(
         "partition 3 from 1",
         "partition, isolate",
         r#"partition = { sides = [["validator-0", "validator-1", "validator-2"], ["validator-3"]] }"#,
     )
-    .within(30, 150),
+    .with_target(30, 150),
     healed(
         "isolate",
         "partition, isolate",
@@ -139,70 +141,81 @@ const CASES: &[Case] = &[
     ),
     healed("loss of 20 %", "loss", r#"loss = { percent = 20 }"#),
     healed(
-        "no more than 1 Mbit/s",
+        "bandwidth limit of 1 Mbit/s",
         "bandwidth",
         r#"bandwidth = { rate = "1mbit" }"#,
     ),
     healed(
-        "stress by a thread and 64 MiB",
+        "stress with 1 thread and 64 MiB",
         "stress",
         r#"stress = { nodes = ["validator-3"], cpu = 1, memory = "64Mi" }"#,
     ),
     healed(
-        "a read-only disk",
+        "read-only disk",
         "read_only",
         r#"read_only = { nodes = ["validator-3"] }"#,
     ),
     Case {
-        needs: Needs::Memory,
+        needs: Requirement::Memory,
         ..healed(
-            "a full disk",
+            "full disk",
             "fill",
             r#"fill = { nodes = ["validator-3"], percent = 100 }"#,
         )
     },
     healed(
-        "misbehaviour: a node hangs",
+        "misbehavior: a node hangs",
         "misbehave",
         r#"misbehave = { nodes = ["validator-3"], how = "hang" }"#,
     ),
     healed(
-        "misbehaviour: a node withholds its votes from another",
+        "misbehavior: a node withholds its votes from a peer",
         "misbehave",
         r#"misbehave = { nodes = ["validator-3"], how = "withhold-votes:validator-0" }"#,
     ),
-    healed("machine cordoned", "cordon", r#"cordon = { nodes = ["validator-3"] }"#).on_machines(),
-    healed("machine drained", "drain", r#"drain = { nodes = ["validator-3"] }"#).on_machines(),
     healed(
-        "machine stopped",
+        "cluster node cordoned",
+        "cordon",
+        r#"cordon = { nodes = ["validator-3"] }"#,
+    )
+    .on_kube_nodes(),
+    healed(
+        "cluster node drained",
+        "drain",
+        r#"drain = { nodes = ["validator-3"] }"#,
+    )
+    .on_kube_nodes(),
+    healed(
+        "cluster node stopped",
         "machine",
         r#"machine = { how = "stop", nodes = ["validator-3"] }"#,
     )
-    .on_machines(),
+    .on_kube_nodes(),
     healed(
-        "machine halted",
+        "cluster node paused",
         "machine",
         r#"machine = { how = "pause", nodes = ["validator-3"] }"#,
     )
-    .on_machines(),
+    .on_kube_nodes(),
 ];
 
-/// One for the node whose machine is struck, one to which its pod may move, one for the others.
-const MACHINES: usize = 3;
+/// One cluster node to target, one for the displaced pod, and one for the other pods.
+const MIN_KUBE_NODES: usize = 3;
 
-/// Prints the tables of both backends, and writes them to a file where one is named. Without a cluster that half is left out.
-pub(super) fn table(repeats: usize, file: Option<&str>, missed: &mut Missed) -> Result<(), String> {
+/// Prints a table per backend, and writes the tables to `file` if given. Skips Kubernetes if no cluster is available.
+pub(super) fn bench_faults(repeats: usize, file: Option<&str>, misses: &mut MissedTargets) -> Result<(), String> {
     let mut text = String::from(
-        "# What a fault does, and how long that takes\n\n\
-         Made by `cargo xtask bench faults --write` from runs of four devnodes on this machine and in a kind cluster. Times are medians in \
-         milliseconds. Steps that are over when they are done have no such times: `corrupt` and `restore` change the data of nodes that are held down, which nobody takes back; \
-         an `api_outage` strikes no node, and ends by itself; an eviction that has to be refused changes nothing. Of a fault that strikes several times each time counts by itself, from the moment at which \
-         it is due. *By trialnet* is what is left of the time to *verified* without the time for which a probe has to watch before it may \
-         say that nothing comes; what the kernel does is part of *asked → injected*. A heal begins with a last look at the fault, which has to watch as long again.\n",
+        "# Fault mechanisms and timings\n\nGenerated by `cargo xtask bench faults --write` from runs of four \
+         devnodes, as local processes and in a kind cluster. Times are medians in milliseconds. Steps without a revert \
+         are not listed: `corrupt` and `restore` permanently change the data of stopped nodes, `api_outage` targets no \
+         node and ends on its own, and a blocked eviction changes nothing. Each occurrence of a repeated fault is \
+         measured separately, from the time it is due. *Overhead* is the total time until *verified*, minus the *probe \
+         window* during which a probe confirms the absence of traffic; kernel time is part of *requested → injected*. \
+         A heal first verifies the fault once more, which takes another probe window.\n",
     );
-    text.push_str(&backend(LOCAL, repeats, missed)?);
-    if kubernetes::reached("faults")? {
-        text.push_str(&backend("kubernetes", repeats, missed)?);
+    text.push_str(&backend_table(LOCAL, repeats, misses)?);
+    if kubernetes::has_cluster("faults")? {
+        text.push_str(&backend_table("kubernetes", repeats, misses)?);
     }
     println!("\n{text}");
     match file {
@@ -211,79 +224,85 @@ pub(super) fn table(repeats: usize, file: Option<&str>, missed: &mut Missed) -> 
     }
 }
 
-/// The table of a backend.
-fn backend(backend: &str, repeats: usize, missed: &mut Missed) -> Result<String, String> {
-    let offers = offers(backend)?;
-    let by = |case: &Case| {
+/// Benchmarks one backend and returns its Markdown table.
+fn backend_table(backend: &str, repeats: usize, misses: &mut MissedTargets) -> Result<String, String> {
+    let offers = list_mechanisms(backend)?;
+    let mechanism = |case: &Case| {
         offers
             .iter()
             .find(|(step, _)| step.starts_with(case.entry))
-            .map(|(_, by)| by.clone())
+            .map(|(_, mechanism)| mechanism.clone())
     };
-    let machines = backend != LOCAL && kubernetes::machines()? >= MACHINES;
-    let offered = |case: &&Case| matches!(by(case), Some(Some(_))) && (machines || case.needs != Needs::Machines);
-    let offered: Vec<&Case> = CASES.iter().filter(offered).collect();
+    let enough_kube_nodes = backend != LOCAL && kubernetes::count_schedulable_nodes()? >= MIN_KUBE_NODES;
+    let supported = |case: &&Case| {
+        matches!(mechanism(case), Some(Some(_))) && (enough_kube_nodes || case.needs != Requirement::KubeNodes)
+    };
+    let supported: Vec<&Case> = CASES.iter().filter(supported).collect();
     let mut lives = Vec::new();
     for (needs, persistence) in [
-        (Needs::Nothing, "volume"),
-        (Needs::Memory, "memory"),
-        (Needs::Machines, "volume"),
+        (Requirement::Nothing, "volume"),
+        (Requirement::Memory, "memory"),
+        (Requirement::KubeNodes, "volume"),
     ] {
-        let cases: Vec<&Case> = offered.iter().copied().filter(|case| case.needs == needs).collect();
+        let cases: Vec<&Case> = supported.iter().copied().filter(|case| case.needs == needs).collect();
         if !cases.is_empty() {
-            lives.extend(self::lives(backend, &cases, persistence, repeats)?);
+            lives.extend(self::run_cases(backend, &cases, persistence, repeats)?);
         }
     }
     let mut text = format!(
-        "\n## On the {backend} backend\n\n\
-         | fault | done by | seen by a probe | asked → injected | → verified | of it watched | by trialnet | heal → reverted | → seen to be gone |\n\
-         |---|---|---|--:|--:|--:|--:|--:|--:|\n"
+        "\n## On the {backend} backend\n\n| fault | mechanism | probe evidence | requested → injected | → verified | \
+         probe window | overhead | heal → reverted | → revert verified |\n|---|---|---|--:|--:|--:|--:|--:|--:|\n"
     );
-    for case in &offered {
-        let by = by(case).flatten().unwrap_or_default();
-        let of = lives.iter().filter(|(name, _)| *name == case.name);
-        let of: Vec<&Life> = of.map(|(_, life)| life).collect();
-        let middle = |value: fn(&Life) -> Option<u64>| {
-            let times: Vec<u64> = of.iter().filter_map(|life| value(life)).collect();
+    for case in &supported {
+        let mechanism = mechanism(case).flatten().unwrap_or_default();
+        let samples = lives.iter().filter(|(name, _)| *name == case.name);
+        let samples: Vec<&FaultTimings> = samples.map(|(_, timing)| timing).collect();
+        let median_of = |value: fn(&FaultTimings) -> Option<u64>| {
+            let times: Vec<u64> = samples.iter().filter_map(|timing| value(timing)).collect();
             (!times.is_empty()).then(|| median(times.into_iter()))
         };
-        let time = |value| middle(value).map_or_else(String::new, |time| time.to_string());
-        let ours = |life: &Life| Some(life.injected + life.verified.saturating_sub(watched(&life.seen)));
-        let reach = case
-            .reach
+        let time = |value| median_of(value).map_or_else(String::new, |time| time.to_string());
+        let overhead = |timing: &FaultTimings| {
+            Some(timing.injected + timing.verified.saturating_sub(probe_window_ms(&timing.evidence)))
+        };
+        let target = case
+            .target_ms
             .map(|(local, cluster)| if backend == LOCAL { local } else { cluster });
-        if let (Some(reach), Some(ours)) = (reach, middle(ours)) {
-            let what = format!("ms of trialnet's own for {} on the {backend} backend", case.name);
-            missed.look(&what, ours as f64, reach as f64);
+        if let (Some(target), Some(overhead)) = (target, median_of(overhead)) {
+            let what = format!("overhead of {} on the {backend} backend (ms)", case.name);
+            misses.check(&what, overhead as f64, target as f64);
         }
-        let reach = reach.map_or_else(String::new, |reach| format!(" (reach {reach})"));
-        let seen = of.first().map_or("", |life| life.seen.as_str());
+        let target = target.map_or_else(String::new, |target| format!(" (target {target})"));
+        let evidence = samples.first().map_or("", |timing| timing.evidence.as_str());
         let _ = writeln!(
             text,
-            "| {} | {by} | {} | {} | {} | {} | {}{reach} | {} | {} |",
+            "| {} | {mechanism} | {} | {} | {} | {} | {}{target} | {} | {} |",
             case.name,
-            seen.replace('|', "/"),
-            time(|life| Some(life.injected)),
-            time(|life| Some(life.verified)),
-            time(|life| Some(watched(&life.seen))),
-            time(ours),
-            time(|life| life.reverted),
-            time(|life| life.gone),
+            evidence.replace('|', "/"),
+            time(|timing| Some(timing.injected)),
+            time(|timing| Some(timing.verified)),
+            time(|timing| Some(probe_window_ms(&timing.evidence))),
+            time(overhead),
+            time(|timing| timing.reverted),
+            time(|timing| timing.revert_verified),
         );
     }
-    let refused = CASES.iter().filter(|case| matches!(by(case), Some(None)));
-    let refused: Vec<_> = refused.map(|case| case.name).collect();
-    if !refused.is_empty() {
-        let _ = writeln!(text, "\nRefused before the start there: {}.", refused.join(", "));
+    let unsupported = CASES.iter().filter(|case| matches!(mechanism(case), Some(None)));
+    let unsupported: Vec<_> = unsupported.map(|case| case.name).collect();
+    if !unsupported.is_empty() {
+        let _ = writeln!(text, "\nNot supported on this backend: {}.", unsupported.join(", "));
     }
-    if backend != LOCAL && !machines {
-        let _ = writeln!(text, "\nWhat strikes machines needs {MACHINES} that take pods.");
+    if backend != LOCAL && !enough_kube_nodes {
+        let _ = writeln!(
+            text,
+            "\nCluster node faults require {MIN_KUBE_NODES} schedulable cluster nodes."
+        );
     }
     Ok(text)
 }
 
-/// What `trialnet faults` says: the step of each fault, and by whom it is done, `None` where it is refused.
-fn offers(backend: &str) -> Result<Vec<(String, Option<String>)>, String> {
+/// Returns each fault's step and mechanism from `trialnet faults`. The mechanism is `None` if the fault is unsupported.
+fn list_mechanisms(backend: &str) -> Result<Vec<(String, Option<String>)>, String> {
     let output = Command::new(TRIALNET)
         .args(["faults", "--json", "--backend", backend])
         .output()
@@ -296,57 +315,54 @@ fn offers(backend: &str) -> Result<Vec<(String, Option<String>)>, String> {
     Ok(entries.iter().filter_map(entry).collect())
 }
 
-/// What became of one fault, in milliseconds.
+/// The lifecycle timings of one fault, in milliseconds.
 #[derive(Debug, PartialEq, Eq)]
-struct Life {
-    /// From the step's beginning.
+struct FaultTimings {
+    /// From the start of the step until injection.
     injected: u64,
-    /// From there.
+    /// From injection until verification.
     verified: u64,
-    /// From the beginning of `heal`.
+    /// From the start of `heal` until the revert. `None` if the fault ends on its own.
     reverted: Option<u64>,
-    /// From there.
-    gone: Option<u64>,
-    /// What the probe saw.
-    seen: String,
+    /// From the revert until its verification.
+    revert_verified: Option<u64>,
+    /// The probe's evidence.
+    evidence: String,
 }
 
-/// Runs all cases in turn, so that each repetition sees the same machine; the lives of their faults, each with the name of its case.
-fn lives(
+/// Runs the cases round-robin, so that host load affects all alike. Returns each fault's case name and timings.
+fn run_cases(
     backend: &str,
     cases: &[&Case],
     persistence: &str,
     repeats: usize,
-) -> Result<Vec<(&'static str, Life)>, String> {
-    let place = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let (mut child, records) = start(&scenario(cases, persistence, repeats), place.path(), backend)?;
+) -> Result<Vec<(&'static str, FaultTimings)>, String> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let (mut child, records) = spawn_trialnet(&scenario(cases, persistence, repeats), dir.path(), backend)?;
     let status = child.wait().map_err(|error| error.to_string())?;
     let text = fs::read_to_string(&records).map_err(|error| format!("{}: {error}", records.display()))?;
     if !status.success() {
-        let told = Command::new(TRIALNET)
-            .arg("judge")
-            .arg(place.path().join("run"))
-            .output();
-        let told = told.map(|told| String::from_utf8_lossy(&told.stdout).into_owned());
+        let judge_output = Command::new(TRIALNET).arg("judge").arg(dir.path().join("run")).output();
+        let judge_output = judge_output.map(|judge_output| String::from_utf8_lossy(&judge_output.stdout).into_owned());
         return Err(format!(
-            "the faults' run ended with {status}: {}",
-            told.unwrap_or_default()
+            "the fault benchmark run failed ({status}): {}",
+            judge_output.unwrap_or_default()
         ));
     }
-    Ok(read(&text, cases))
+    Ok(parse_timings(&text, cases))
 }
 
-/// The steps: each case, its end, and the network as it was.
+/// Returns a scenario that injects each case, heals it if necessary, and waits for recovery.
 fn scenario(cases: &[&Case], persistence: &str, repeats: usize) -> String {
     let mut text = format!(
-        "format = 1\nname = \"bench-faults\"\n[limits]\nrun = \"15m\"\n[network]\nchain = \"devnode\"\nblock_time = \"200ms\"\n\
-         persistence = \"{persistence}\"\n\
-         [network.groups.validator]\nrole = \"validator\"\ncount = 4\nresources = {{ memory_limit = \"512Mi\" }}\n\
-         [[steps]]\nexpect.height = {{ nodes = [\"all\"], at_least = 3, within = \"60s\" }}\n",
+        "format = 1\nname = \"bench-faults\"\n[limits]\nrun = \"15m\"\n[network]\nchain = \"devnode\"\nblock_time = \
+         \"200ms\"\npersistence = \"{persistence}\"\n[network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
+         resources = {{ memory_limit = \"512Mi\" }}\n[[steps]]\nexpect.height = {{ nodes = [\"all\"], at_least = 3, \
+         within = \"60s\" }}\n",
     );
-    for turn in 0..repeats {
+    for round in 0..repeats {
         for (at, case) in cases.iter().enumerate() {
-            let id = format!("f{at}-{turn}");
+            let id = format!("f{at}-{round}");
             let _ = write!(text, "[[steps]]\nid = \"{id}\"\n{}\n", case.step);
             if case.end == End::Heal {
                 let _ = write!(text, "[[steps]]\nheal = [\"{id}\"]\n");
@@ -360,12 +376,12 @@ fn scenario(cases: &[&Case], persistence: &str, repeats: usize) -> String {
     text
 }
 
-/// The lives of the faults of [`scenario`] from the records of its run.
-fn read(records: &str, cases: &[&Case]) -> Vec<(&'static str, Life)> {
+/// Computes the timings of the faults in [`scenario`] from the run's records.
+fn parse_timings(records: &str, cases: &[&Case]) -> Vec<(&'static str, FaultTimings)> {
     let mut began = 0;
-    // When a fault was due that strikes again; no step begins for it.
+    // The due time of each repeated occurrence, which has no step of its own.
     let mut due = BTreeMap::new();
-    // When the step of each state began, when it came, and what it said.
+    // For each (fault ID, state): the start time of its step, the time of the state, and its detail text.
     let mut states: BTreeMap<(String, String), (u64, u64, String)> = BTreeMap::new();
     let mut order = Vec::new();
     for line in records
@@ -389,38 +405,39 @@ fn read(records: &str, cases: &[&Case]) -> Vec<(&'static str, Life)> {
             states.insert((id.to_owned(), state.to_owned()), (began, at, detail));
         }
     }
-    let life = |id: &String| {
+    let timing = |id: &String| {
         let index: usize = id.strip_prefix('f')?.split('-').next()?.parse().ok()?;
         let state = |state: &str| states.get(&(id.clone(), state.to_owned()));
-        let (asked, injected, _) = state("injected")?;
-        let (_, verified, seen) = state("verified")?;
+        let (requested, injected, _) = state("injected")?;
+        let (_, verified, evidence) = state("verified")?;
         let case = cases.get(index)?;
         let healed = case.end == End::Heal;
         let reverted = state("reverted").filter(|_| healed);
         let gone = state("revert-verified").filter(|_| healed);
-        let life = Life {
-            injected: injected - asked,
+        let timing = FaultTimings {
+            injected: injected - requested,
             verified: verified.saturating_sub(*injected),
-            reverted: reverted.map(|(asked, at, _)| at - asked),
-            gone: reverted
+            reverted: reverted.map(|(requested, at, _)| at - requested),
+            revert_verified: reverted
                 .zip(gone)
                 .map(|((_, before, _), (_, at, _))| at.saturating_sub(*before)),
-            seen: seen.clone(),
+            evidence: evidence.clone(),
         };
-        Some((case.name, life))
+        Some((case.name, timing))
     };
-    order.iter().filter_map(life).collect()
+    order.iter().filter_map(timing).collect()
 }
 
-/// How long the probe had to watch, by its own words: "no byte … in 250ms" is two looks of that time, one after the other; "silent for 400ms" one.
-fn watched(seen: &str) -> u64 {
-    let after = |words: &str| {
-        let rest = seen.split_once(words)?.1;
+/// Returns the probe window in milliseconds, parsed from the evidence. "no bytes … in 250ms" means two consecutive
+/// windows of that length; "no RPC response for 400ms" means one.
+fn probe_window_ms(evidence: &str) -> u64 {
+    let after = |prefix: &str| {
+        let rest = evidence.split_once(prefix)?.1;
         rest.split_once("ms")?.0.parse::<u64>().ok()
     };
-    let silent = after("silent for ").unwrap_or(0);
+    let no_response = after("no RPC response for ").unwrap_or(0);
     let no_byte = after("open connections in ").unwrap_or(0);
-    silent + 2 * no_byte
+    no_response + 2 * no_byte
 }
 
 #[cfg(test)]
@@ -428,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_time_of_a_repeated_fault_has_a_life() {
+    fn each_occurrence_of_a_repeated_fault_is_timed() {
         let records = r#"
             {"at":100,"record":{"step":{"step":1,"state":"began"}}}
             {"at":101,"record":{"fault":{"id":"f0-0","state":"planned","targets":[],"detail":"kill"}}}
@@ -437,14 +454,17 @@ mod tests {
             {"at":3110,"record":{"fault":{"id":"f0-0.2","state":"planned","targets":[],"detail":"kill"}}}
             {"at":3112,"record":{"fault":{"id":"f0-0.2","state":"injected","targets":[],"detail":""}}}
             {"at":3120,"record":{"fault":{"id":"f0-0.2","state":"verified","targets":[],"detail":"pid 8 gone"}}}"#;
-        let again = CASES.iter().find(|case| case.name.starts_with("killed")).unwrap();
-        let lives = read(records, &[again]);
-        let times: Vec<_> = lives.iter().map(|(_, life)| (life.injected, life.verified)).collect();
+        let repeated = CASES.iter().find(|case| case.name.starts_with("killed")).unwrap();
+        let lives = parse_timings(records, &[repeated]);
+        let times: Vec<_> = lives
+            .iter()
+            .map(|(_, timing)| (timing.injected, timing.verified))
+            .collect();
         assert_eq!(times, [(10, 10), (2, 8)]);
     }
 
     #[test]
-    fn lives_are_read_from_records() {
+    fn timings_are_parsed_from_records() {
         let records = r#"
             {"at":100,"record":{"step":{"step":1,"state":"began"}}}
             {"at":110,"record":{"fault":{"id":"f0-0","state":"planned","targets":[],"detail":"partition"}}}
@@ -454,15 +474,15 @@ mod tests {
             {"at":720,"record":{"fault":{"id":"f0-0","state":"reverted","targets":[],"detail":""}}}
             {"at":750,"record":{"fault":{"id":"f0-0","state":"revert-verified","targets":[],"detail":"bytes"}}}"#;
         let cut = CASES.iter().find(|case| case.name.starts_with("partition")).unwrap();
-        let lives = read(records, &[cut]);
-        let [(name, life)] = lives.as_slice() else {
+        let lives = parse_timings(records, &[cut]);
+        let [(name, timing)] = lives.as_slice() else {
             panic!("{lives:?}")
         };
         assert_eq!(*name, cut.name);
-        assert_eq!((life.injected, life.verified), (20, 520));
-        assert_eq!((life.reverted, life.gone), (Some(20), Some(30)));
-        assert_eq!(watched(&life.seen), 500);
-        assert_eq!(watched("pid 7 halted, RPC silent for 400ms"), 400);
-        assert_eq!(watched("pid 7 gone, RPC port closed"), 0);
+        assert_eq!((timing.injected, timing.verified), (20, 520));
+        assert_eq!((timing.reverted, timing.revert_verified), (Some(20), Some(30)));
+        assert_eq!(probe_window_ms(&timing.evidence), 500);
+        assert_eq!(probe_window_ms("pid 7 paused, no RPC response for 400ms"), 400);
+        assert_eq!(probe_window_ms("pid 7 gone, RPC port closed"), 0);
     }
 }

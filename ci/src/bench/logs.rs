@@ -4,14 +4,14 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use super::{LOCAL, Missed, memory, start};
+use super::{LOCAL, MissedTargets, memory_kb, spawn_trialnet};
 
 /// The size of each log.
 const MEGABYTES: u32 = 1000;
-/// The least throughput in MB/s.
+/// The target throughput in MB/s.
 const TARGET: f64 = 100.0;
-/// The most memory that trialnet may use, in MB.
-const MEMORY: u32 = 100;
+/// The memory limit for trialnet, in MB.
+const MAX_MEMORY: u32 = 100;
 
 const SCENARIO: &str = r#"
 format = 1
@@ -24,8 +24,8 @@ expect.log = { contains = "the last line", within = "5m" }
 "#;
 
 /// Prints how fast a running trialnet finds the last line of a large log.
-pub(super) fn throughput(missed: &mut Missed) -> Result<(), String> {
-    println!("\nlogs ({MEGABYTES} MB each; target: {TARGET} MB/s in {MEMORY} MB of memory)");
+pub(super) fn bench_throughput(misses: &mut MissedTargets) -> Result<(), String> {
+    println!("\nlogs ({MEGABYTES} MB each; target: {TARGET} MB/s in {MAX_MEMORY} MB of memory)");
     for (name, line) in [
         (
             "plain lines",
@@ -40,22 +40,23 @@ pub(super) fn throughput(missed: &mut Missed) -> Result<(), String> {
         let (time, peak) = measure(line).map_err(|error| format!("logs, {name}: {error}"))?;
         let rate = f64::from(MEGABYTES) / time.as_secs_f64();
         println!("{name:<34} {rate:>7.0} MB/s {peak:>6} MB");
-        missed.look(&format!("ms per MB of {name}"), 1000.0 / rate, 1000.0 / TARGET);
-        if peak > MEMORY.into() {
+        misses.check(&format!("ms per MB of {name}"), 1000.0 / rate, 1000.0 / TARGET);
+        if peak > MAX_MEMORY.into() {
             return Err(format!("searching {name} took {peak} MB of memory"));
         }
     }
     Ok(())
 }
 
-/// Appends copies of `line` to a node's log. Returns the time from the first byte to the match, and the peak memory in MB.
+/// Appends copies of `line` to a node's log. Returns the time from the first byte to the match, and the peak memory in
+/// MB.
 fn measure(line: &str) -> Result<(Duration, u64), Box<dyn std::error::Error>> {
-    let place = tempfile::tempdir()?;
-    let (mut child, records) = start(SCENARIO, place.path(), LOCAL)?;
+    let dir = tempfile::tempdir()?;
+    let (mut child, records) = spawn_trialnet(SCENARIO, dir.path(), LOCAL)?;
     let pid = child.id();
     let mut peak = 0;
     let mut wait_for = |text: &str| loop {
-        peak = peak.max(memory(pid, "VmHWM:") >> 10);
+        peak = peak.max(memory_kb(pid, "VmHWM:") >> 10);
         let exited = child.try_wait()?;
         if fs::read_to_string(&records).unwrap_or_default().contains(text) {
             return Ok(());

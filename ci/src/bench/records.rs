@@ -1,4 +1,4 @@
-//! Judging and drawing an hour of a large network from its records alone.
+//! Benchmarks `judge` and `report` on one hour of synthetic records from a large network.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -6,15 +6,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{TRIALNET, memory};
+use super::{TRIALNET, memory_kb};
 
-/// Ten validators, and so many nodes in all.
+/// The total number of nodes, of which ten are validators.
 const NODES: u64 = 100;
-/// One hour of blocks every 600 ms: each node is asked five times a second, and three times in a block.
+/// One hour of 600 ms blocks. Each node is polled five times per second, or three times per block.
 const HEIGHTS: u64 = 6000;
-const BLOCK: u64 = 600;
-/// When the network is ready, in milliseconds.
-const READY: u64 = 1500;
+const BLOCK_MS: u64 = 600;
+/// The time at which the network is ready, in milliseconds.
+const READY_MS: u64 = 1500;
 
 const SCENARIO: &str = r#"
 format = 1
@@ -34,53 +34,53 @@ run = "2h"
 wait = "1h"
 "#;
 
-/// Prints the tables of what is wanted of `judge` and `report`. Times are only printed: they are the machine's too.
+/// Prints the measurements and targets for `judge` and `report`. Times depend on the host, so they are not enforced.
 ///
 /// # Errors
-/// When one takes more memory than it may, or the page is larger: that differs from one machine to another by next to nothing.
-pub(super) fn hour(judge: bool, report: bool) -> Result<(), String> {
-    let place = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let folder = place.path().join("run");
-    let (records, bytes) = write(place.path(), &folder)?;
+/// If memory use or the report size exceeds its target; these barely vary between hosts.
+pub(super) fn bench_one_hour(judge: bool, report: bool) -> Result<(), String> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let run_dir = dir.path().join("run");
+    let (records, bytes) = write_run_dir(dir.path(), &run_dir)?;
     println!(
-        "\njudge, report: an hour of {NODES} nodes, asked at 5 Hz: {records} records, {} MB",
+        "\njudge, report: one hour of {NODES} nodes polled at 5 Hz: {records} records, {} MB",
         bytes >> 20
     );
-    println!("{:<20} {:>10} {:>10}", "", "measured", "reach");
+    println!("{:<20} {:>10} {:>10}", "", "measured", "target");
     let mut over = Vec::new();
-    let mut bounded = |what: &str, measured: u64, unit: &str, reach: u64| {
-        row(what, measured, unit, reach);
-        if measured > reach {
+    let mut bounded = |what: &str, measured: u64, unit: &str, target: u64| {
+        print_row(what, measured, unit, target);
+        if measured > target {
             over.push(format!(
-                "{what}: {measured} {unit}, and at most {reach} {unit} are allowed"
+                "{what}: {measured} {unit} exceeds the limit of {target} {unit}"
             ));
         }
     };
     if judge {
-        let (time, peak) = measured("judge", &folder)?;
-        row("judge", time, "ms", 2000);
+        let (time, peak) = measure_command("judge", &run_dir)?;
+        print_row("judge", time, "ms", 2000);
         bounded("judge, memory", peak, "MB", 300);
     }
     if report {
-        let (time, peak) = measured("report", &folder)?;
-        let page = fs::metadata(folder.join("report.html")).map_err(|error| error.to_string())?;
-        row("report", time, "ms", 3000);
+        let (time, peak) = measure_command("report", &run_dir)?;
+        let page = fs::metadata(run_dir.join("report.html")).map_err(|error| error.to_string())?;
+        print_row("report", time, "ms", 3000);
         bounded("report, memory", peak, "MB", 300);
         bounded("report.html", page.len() >> 10, "KB", 5 << 10);
     }
     if over.is_empty() { Ok(()) } else { Err(over.join("; ")) }
 }
 
-fn row(what: &str, measured: u64, unit: &str, reach: u64) {
-    println!("{what:<20} {measured:>7} {unit} {reach:>7} {unit}");
+fn print_row(what: &str, measured: u64, unit: &str, target: u64) {
+    println!("{what:<20} {measured:>7} {unit} {target:>7} {unit}");
 }
 
-/// Milliseconds and megabytes that a command takes on the folder.
-fn measured(command: &str, folder: &Path) -> Result<(u64, u64), String> {
-    let begun = Instant::now();
+/// Runs a subcommand on the run directory. Returns its duration in milliseconds and its peak memory in MB.
+fn measure_command(command: &str, run_dir: &Path) -> Result<(u64, u64), String> {
+    let started_at = Instant::now();
     let mut child = Command::new(TRIALNET)
         .arg(command)
-        .arg(folder)
+        .arg(run_dir)
         .stdout(Stdio::null())
         .spawn()
         .map_err(|error| format!("start {TRIALNET}: {error}"))?;
@@ -89,23 +89,24 @@ fn measured(command: &str, folder: &Path) -> Result<(u64, u64), String> {
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
             break status;
         }
-        // The system's own mark of the most, so that nothing between two looks is missed but the very end.
-        peak = peak.max(memory(child.id(), "VmHWM:"));
+        // `VmHWM` is the kernel's high-water mark, so only a peak after the last poll can be missed.
+        peak = peak.max(memory_kb(child.id(), "VmHWM:"));
         std::thread::sleep(Duration::from_millis(2));
     };
-    let time = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-    // The records are those of a run that passed: anything else was read wrongly.
+    let time = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    // The records describe a passing run, so any other result means that they were misread.
     if !status.success() {
-        return Err(format!("trialnet {command} ended with {status}"));
+        return Err(format!("trialnet {command} failed ({status})"));
     }
     Ok((time, peak >> 10))
 }
 
-/// Writes the folder of a run that passed, as the observer would have recorded it; how many records, and how many bytes.
-fn write(place: &Path, folder: &Path) -> Result<(u64, u64), String> {
-    let words = |error: std::io::Error| error.to_string();
-    let file = place.join("hour.toml");
-    fs::write(&file, SCENARIO).map_err(words)?;
+/// Writes the run directory of a passing run, as the observer would record it. Returns the number of records and their
+/// size in bytes.
+fn write_run_dir(dir: &Path, run_dir: &Path) -> Result<(u64, u64), String> {
+    let to_message = |error: std::io::Error| error.to_string();
+    let file = dir.join("hour.toml");
+    fs::write(&file, SCENARIO).map_err(to_message)?;
     let plan = Command::new(TRIALNET)
         .args(["plan", "--json", "--seed", "1"])
         .arg(&file)
@@ -114,57 +115,57 @@ fn write(place: &Path, folder: &Path) -> Result<(u64, u64), String> {
     if !plan.status.success() {
         return Err(String::from_utf8_lossy(&plan.stderr).into_owned());
     }
-    fs::create_dir(folder).map_err(words)?;
-    fs::write(folder.join("plan.json"), plan.stdout).map_err(words)?;
-    let path = folder.join("records.jsonl");
-    let mut records = Records {
-        file: BufWriter::new(File::create(&path).map_err(words)?),
+    fs::create_dir(run_dir).map_err(to_message)?;
+    fs::write(run_dir.join("plan.json"), plan.stdout).map_err(to_message)?;
+    let path = run_dir.join("records.jsonl");
+    let mut records = RecordWriter {
+        file: BufWriter::new(File::create(&path).map_err(to_message)?),
         count: 0,
     };
-    records.run().map_err(words)?;
-    Ok((records.count, fs::metadata(&path).map_err(words)?.len()))
+    records.write_run().map_err(to_message)?;
+    Ok((records.count, fs::metadata(&path).map_err(to_message)?.len()))
 }
 
-struct Records {
+struct RecordWriter {
     file: BufWriter<File>,
     count: u64,
 }
 
-impl Records {
-    fn line(&mut self, at: u64, record: std::fmt::Arguments<'_>) -> std::io::Result<()> {
+impl RecordWriter {
+    fn write_record(&mut self, at: u64, record: std::fmt::Arguments<'_>) -> std::io::Result<()> {
         self.count += 1;
         writeln!(self.file, "{{\"at\":{at},\"record\":{record}}}")
     }
 
-    fn run(&mut self) -> std::io::Result<()> {
-        self.line(
+    fn write_run(&mut self) -> std::io::Result<()> {
+        self.write_record(
             0,
             format_args!(
                 r#"{{"begin":{{"format":1,"trialnet":"0.1.0","run":"hour","scenario":"hour","seed":1,"backend":"local","wall":1795000000000}}}}"#
             ),
         )?;
-        self.line(1, format_args!(r#"{{"phase":"starting"}}"#))?;
-        self.height(1, READY - BLOCK)?;
-        self.line(READY, format_args!(r#""ready""#))?;
-        self.line(READY, format_args!(r#"{{"phase":"running"}}"#))?;
-        self.line(READY, format_args!(r#"{{"step":{{"step":0,"state":"began"}}}}"#))?;
+        self.write_record(1, format_args!(r#"{{"phase":"starting"}}"#))?;
+        self.write_block(1, READY_MS - BLOCK_MS)?;
+        self.write_record(READY_MS, format_args!(r#""ready""#))?;
+        self.write_record(READY_MS, format_args!(r#"{{"phase":"running"}}"#))?;
+        self.write_record(READY_MS, format_args!(r#"{{"step":{{"step":0,"state":"began"}}}}"#))?;
         for height in 2..=HEIGHTS {
-            self.height(height, READY + (height - 2) * BLOCK)?;
+            self.write_block(height, READY_MS + (height - 2) * BLOCK_MS)?;
         }
-        let end = READY + HEIGHTS * BLOCK;
-        self.line(end, format_args!(r#"{{"step":{{"step":0,"state":"ended"}}}}"#))?;
-        self.line(end, format_args!(r#"{{"phase":"settling"}}"#))?;
+        let end = READY_MS + HEIGHTS * BLOCK_MS;
+        self.write_record(end, format_args!(r#"{{"step":{{"step":0,"state":"ended"}}}}"#))?;
+        self.write_record(end, format_args!(r#"{{"phase":"settling"}}"#))?;
         for height in 1..=4 {
-            self.height(HEIGHTS + height, end + height * BLOCK)?;
+            self.write_block(HEIGHTS + height, end + height * BLOCK_MS)?;
         }
-        let end = end + 5 * BLOCK;
-        self.line(end, format_args!(r#"{{"phase":"tearing-down"}}"#))?;
-        self.line(end, format_args!(r#""end""#))?;
+        let end = end + 5 * BLOCK_MS;
+        self.write_record(end, format_args!(r#"{{"phase":"tearing-down"}}"#))?;
+        self.write_record(end, format_args!(r#""end""#))?;
         self.file.flush()
     }
 
-    /// What all nodes say of a new block: its height, its header, and the state after it.
-    fn height(&mut self, height: u64, from: u64) -> std::io::Result<()> {
+    /// Writes every node's records for a new block: its height, header and application state.
+    fn write_block(&mut self, height: u64, from: u64) -> std::io::Result<()> {
         let name = |node: u64| match node {
             0..10 => format!("validator-{node}"),
             _ => format!("full-{}", node - 10),
@@ -178,7 +179,7 @@ impl Records {
         let (block, parent) = (hash(height), if height > 1 { hash(height - 1) } else { String::new() });
         for node in 0..NODES {
             let (name, at) = (name(node), from + 2 * node);
-            self.line(
+            self.write_record(
                 at + 1,
                 format_args!(
                     r#"{{"sample":{{"node":"{name}","sent":{at},"took":1,"height":{height},"hash":"{block}","catching_up":false,"version":"0.1.0","chain":"trialnet-hour"}}}}"#
@@ -187,7 +188,7 @@ impl Records {
         }
         for node in 0..NODES {
             let (name, at) = (name(node), from + 200 + 2 * node);
-            self.line(
+            self.write_record(
                 at + 1,
                 format_args!(
                     r#"{{"headers":{{"node":"{name}","sent":{at},"headers":[{{"height":{height},"hash":"{block}","parent":"{parent}","time":"2026-11-18T11:06:40.000000000Z"}}]}}}}"#
@@ -196,7 +197,7 @@ impl Records {
         }
         for node in 0..NODES {
             let (name, at) = (name(node), from + 400 + node);
-            self.line(
+            self.write_record(
                 at + 1,
                 format_args!(r#"{{"app-state":{{"node":"{name}","sent":{at},"height":{height},"hash":"{parent}0"}}}}"#),
             )?;

@@ -1,27 +1,29 @@
-//! The files of a component, and those of trialnet itself, in a container.
+//! Writes a component's files and installs trialnet's own files in a container.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use fs_err::os::unix::fs::OpenOptionsExt;
-use trialnet_model::error::{Trouble, node_trouble};
-use trialnet_model::spec::Write;
+use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::spec::WritePolicy;
 
 use super::protocol::{Spec, SpecFile};
 use crate::snapshots;
 
-/// Makes the component's home and writes those of its files that are due. What is in a volume that is `locked` stays as it is.
+/// Creates the component's home directory and writes its files according to their write policy. With `locked`, skips
+/// files on a read-only volume.
 ///
 /// # Errors
-/// `infra/home` names the path and the system's reason.
-pub(super) fn write(spec: &Spec, locked: bool) -> Result<(), Trouble> {
-    let failed = |what: String, error: &io::Error| node_trouble("infra/home", &spec.node, what, error.to_string());
-    fs_err::create_dir_all(&spec.home).map_err(|error| failed("the component's home made".to_owned(), &error))?;
+/// `infra/home`, with the path and the OS error.
+pub(super) fn write(spec: &Spec, locked: bool) -> Result<(), InfraError> {
+    let failed = |what: String, error: &io::Error| node_infra_error("infra/home", &spec.node, what, error.to_string());
+    fs_err::create_dir_all(&spec.home)
+        .map_err(|error| failed("the component's home directory to be created".to_owned(), &error))?;
     for file in &spec.files {
         match copy(file) {
             Err(error) if locked && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
-            done => done.map_err(|error| failed(format!("{} written", file.to.display()), &error))?,
+            done => done.map_err(|error| failed(format!("{} to be written", file.to.display()), &error))?,
         }
     }
     Ok(())
@@ -36,9 +38,9 @@ fn copy(
     }: &SpecFile,
 ) -> io::Result<()> {
     match write {
-        Write::Once if to.try_exists()? => return Ok(()),
-        Write::Once | Write::Always => {}
-        Write::Absent => {
+        WritePolicy::Once if to.try_exists()? => return Ok(()),
+        WritePolicy::Once | WritePolicy::Always => {}
+        WritePolicy::Absent => {
             return match fs_err::remove_file(to) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
@@ -49,11 +51,11 @@ fn copy(
     if let Some(parent) = to.parent() {
         fs_err::create_dir_all(parent)?;
     }
-    put(to, &content, if *secret { 0o600 } else { 0o644 })
+    write_atomically(to, &content, if *secret { 0o600 } else { 0o644 })
 }
 
-/// Writes a file beside its place and moves it there: whole or not at all, and also over one that cannot be written.
-fn put(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+/// Writes a file atomically through a temporary file, which also replaces a read-only file.
+fn write_atomically(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut name = to.file_name().unwrap_or_default().to_owned();
     name.push(".trialnet-next");
     let next = to.with_file_name(name);
@@ -65,43 +67,43 @@ fn put(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut options = fs_err::OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(mode).open(&next)?;
     io::Write::write_all(&mut file, content)?;
-    // Whatever the umask says.
+    // Override the umask.
     file.set_permissions(std::fs::Permissions::from_mode(mode))?;
     fs_err::rename(next, to)
 }
 
-/// Empties the volumes; they themselves stay, being mounted.
+/// Removes the data from the volumes, keeping the mount points.
 ///
 /// # Errors
-/// `infra/home` names the path and the system's reason.
-pub(super) fn wipe(node: &str, volumes: &[PathBuf]) -> Result<(), Trouble> {
+/// `infra/home`, with the path and the OS error.
+pub(super) fn wipe(node: &str, volumes: &[PathBuf]) -> Result<(), InfraError> {
     volumes.iter().try_for_each(|volume| {
-        snapshots::empty(volume).map_err(|error| {
-            node_trouble(
+        snapshots::wipe_data(volume).map_err(|error| {
+            node_infra_error(
                 "infra/home",
                 node,
-                format!("{} emptied", volume.display()),
+                format!("{} to be wiped", volume.display()),
                 error.to_string(),
             )
         })
     })
 }
 
-/// Copies everything below a folder to another one, each file whole or not at all, with its mode.
+/// Copies a directory tree, writing each file atomically with its mode.
 ///
 /// # Errors
-/// The system's reason, with the path.
+/// The OS error, with the path.
 pub(super) fn install(from: &Path, to: &Path) -> io::Result<()> {
     fs_err::create_dir_all(to)?;
     for entry in fs_err::read_dir(from)? {
         let entry = entry?;
         let (source, target) = (entry.path(), to.join(entry.file_name()));
-        // Also through links, which may lead out of the folder.
-        let about = fs_err::metadata(&source)?;
-        if about.is_dir() {
+        // Follow symlinks, which may point outside the directory.
+        let metadata = fs_err::metadata(&source)?;
+        if metadata.is_dir() {
             install(&source, &target)?;
         } else {
-            put(&target, &fs_err::read(&source)?, about.permissions().mode() & 0o777)?;
+            write_atomically(&target, &fs_err::read(&source)?, metadata.permissions().mode() & 0o777)?;
         }
     }
     Ok(())
@@ -128,17 +130,17 @@ mod tests {
             write,
         };
         fs::write(&from, "one").unwrap();
-        copy(&file(true, Write::Once)).unwrap();
+        copy(&file(true, WritePolicy::Once)).unwrap();
         assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("one", 0o600));
         fs::write(&from, "two").unwrap();
-        copy(&file(true, Write::Once)).unwrap();
+        copy(&file(true, WritePolicy::Once)).unwrap();
         assert_eq!(fs::read_to_string(&to).unwrap(), "one");
         fs::set_permissions(&to, fs::Permissions::from_mode(0o400)).unwrap();
-        copy(&file(false, Write::Always)).unwrap();
+        copy(&file(false, WritePolicy::Always)).unwrap();
         assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("two", 0o644));
         assert_eq!(fs::read_dir(to.parent().unwrap()).unwrap().count(), 1);
-        copy(&file(false, Write::Absent)).unwrap();
-        copy(&file(false, Write::Absent)).unwrap();
+        copy(&file(false, WritePolicy::Absent)).unwrap();
+        copy(&file(false, WritePolicy::Absent)).unwrap();
         assert!(!to.exists());
     }
 
@@ -158,15 +160,12 @@ mod tests {
             .collect();
         assert_eq!(left, ["lost+found"]);
         assert!(fs::metadata("/").is_ok());
-        let trouble = wipe("n", &[dir.path().join("none")]).unwrap_err();
-        assert!(
-            trouble.code == "infra/home" && trouble.seen.contains("none"),
-            "{trouble}"
-        );
+        let error = wipe("n", &[dir.path().join("none")]).unwrap_err();
+        assert!(error.code == "infra/home" && error.seen.contains("none"), "{error}");
     }
 
     #[test]
-    fn an_installation_is_whole_and_can_be_repeated() {
+    fn install_is_complete_and_repeatable() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("bin"), dir.path().join("install"));
         fs::create_dir_all(from.join("lib")).unwrap();

@@ -1,4 +1,4 @@
-//! The way of a program's output: through the supervisor to its own standard output, which is the container's log.
+//! Forwards the process's output to the supervisor's standard output, which is the container's log.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -13,49 +13,49 @@ use trialnet_model::sync::lock;
 
 use super::protocol::CONTINUED;
 
-/// How long the last words of a program that ended may take to come.
-const DRAIN_LIMIT: Duration = Duration::from_millis(500);
+/// How long to wait for remaining output after the process exits.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An unfinished line is flushed to the container's log after this many milliseconds without output.
 const FLUSH_AFTER_MS: u16 = 250;
 
 /// The container's log.
 #[derive(Clone, Debug)]
-pub(super) struct Log(Arc<Mutex<Out>>);
+pub(super) struct Log(Arc<Mutex<LogWriter>>);
 
 #[derive(Debug)]
-struct Out {
+struct LogWriter {
     to: File,
     /// Whether the next byte begins a line.
-    fresh: bool,
-    /// After how many milliseconds an unfinished line is flushed; `None`: never.
+    at_line_start: bool,
+    /// The idle time in milliseconds after which an unfinished line is flushed; `None` for never.
     flush_after: Option<u16>,
 }
 
 impl Log {
-    /// This process's standard output.
+    /// Creates a log that writes to standard output.
     ///
     /// # Errors
-    /// When it is closed.
+    /// If standard output is closed.
     pub(super) fn stdout() -> io::Result<Self> {
         let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         Ok(Self::to(file, Some(FLUSH_AFTER_MS)))
     }
 
     fn to(file: File, flush_after: Option<u16>) -> Self {
-        Self(Arc::new(Mutex::new(Out {
+        Self(Arc::new(Mutex::new(LogWriter {
             to: file,
-            fresh: true,
+            at_line_start: true,
             flush_after,
         })))
     }
 
-    /// Writes bytes as they are. That nobody takes them is no reason to stop: the program must not notice.
-    fn pass(&self, bytes: &[u8]) {
+    /// Writes bytes unchanged. Ignores errors, so that they do not affect the process.
+    fn write_bytes(&self, bytes: &[u8]) {
         let mut out = lock(&self.0);
         if let Some(last) = bytes.last() {
             drop(out.to.write_all(bytes));
-            out.fresh = *last == b'\n';
+            out.at_line_start = *last == b'\n';
         }
     }
 
@@ -63,19 +63,19 @@ impl Log {
     fn flush_if_idle(&self, pipe: &PipeReader) {
         let wait = {
             let out = lock(&self.0);
-            out.flush_after.filter(|_| !out.fresh)
+            out.flush_after.filter(|_| !out.at_line_start)
         };
         if wait.is_some() && poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], wait) == Ok(0) {
             drop(lock(&self.0).to.write_all(CONTINUED));
         }
     }
 
-    /// Writes a line that is one whatever was before it.
-    fn line(&self, line: &str) {
+    /// Writes `line` on its own line, ending any unfinished one first.
+    fn write_line(&self, line: &str) {
         let mut out = lock(&self.0);
-        let newline = if out.fresh { "" } else { "\n" };
+        let newline = if out.at_line_start { "" } else { "\n" };
         drop(out.to.write_all(format!("{newline}{line}\n").as_bytes()));
-        out.fresh = true;
+        out.at_line_start = true;
     }
 }
 
@@ -87,33 +87,33 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Opens a pipe for a program. Its bytes go to `log` after a line of their own; a thread carries them, so that a log that nobody
-    /// takes holds up nothing but the program, as it would without us.
+    /// Opens a pipe for a process and starts a thread that writes `marker` and then the output to `log`. A blocked log
+    /// thus blocks only the process, as it would without the supervisor.
     ///
     /// # Errors
-    /// When the system has no more pipes or threads.
+    /// If the pipe or the thread cannot be created.
     pub(super) fn open(log: &Log, marker: String) -> io::Result<(PipeWriter, Self)> {
         let (reader, writer) = io::pipe()?;
         let last = Arc::new(Mutex::new(ExitLog::default()));
-        let (tell, ended) = oneshot::channel();
+        let (done_tx, ended) = oneshot::channel();
         let (log, keep) = (log.clone(), last.clone());
         std::thread::Builder::new().name("output".to_owned()).spawn(move || {
-            log.line(&marker);
-            carry(reader, &log, &keep);
-            // Nobody may wait for it.
-            let _: Result<(), ()> = tell.send(());
+            log.write_line(&marker);
+            forward_output(reader, &log, &keep);
+            // The receiver may have been dropped.
+            let _: Result<(), ()> = done_tx.send(());
         })?;
         Ok((writer, Self { last, ended }))
     }
 
-    /// The end of the output, once all processes that hold the pipe have ended, or after a moment.
+    /// Returns the tail of the output, once all writers have closed the pipe or after a short timeout.
     pub(super) async fn finish(self) -> ExitLog {
-        drop(tokio::time::timeout(DRAIN_LIMIT, self.ended).await);
+        drop(tokio::time::timeout(DRAIN_TIMEOUT, self.ended).await);
         lock(&self.last).clone()
     }
 }
 
-fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<ExitLog>) {
+fn forward_output(mut from: PipeReader, log: &Log, keep: &Mutex<ExitLog>) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         let count = match from.read(&mut buffer) {
@@ -124,7 +124,7 @@ fn carry(mut from: PipeReader, log: &Log, keep: &Mutex<ExitLog>) {
         };
         let bytes = &buffer[..count];
         lock(keep).push(bytes);
-        log.pass(bytes);
+        log.write_bytes(bytes);
         log.flush_if_idle(&from);
     }
 }
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_pass_as_they_are_and_markers_have_lines_of_their_own() {
+    async fn output_is_unchanged_and_markers_get_their_own_lines() {
         let _frozen = freeze_clock();
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = Log::to(file.reopen().unwrap(), None);
@@ -162,7 +162,7 @@ mod tests {
         let log = Log::to(file.reopen().unwrap(), Some(0));
         let (idle, _writer) = io::pipe().unwrap();
         for output in ["line\n", "unfinished"] {
-            log.pass(output.as_bytes());
+            log.write_bytes(output.as_bytes());
             log.flush_if_idle(&idle);
         }
         assert_eq!(
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pipe_that_somebody_holds_does_not_hold_up_the_tail() {
+    async fn open_pipe_does_not_block_the_tail() {
         let log = Log::to(tempfile::tempfile().unwrap(), None);
         let (mut writer, output) = Output::open(&log, "=== one ===".to_owned()).unwrap();
         writer.write_all(b"words\n").unwrap();

@@ -1,5 +1,5 @@
-//! The prober: a child process of the supervisor that looks at the program and at its links, so that what is said of a fault comes
-//! from another process than the one that carries it out.
+//! The prober: a child process of the supervisor that inspects the node's process and links, so that a fault is
+//! verified by a different process than the one that injects it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -16,182 +16,186 @@ use tokio::net::unix::pipe;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
 use trialnet_model::Ms;
-use trialnet_model::error::{Trouble, trouble};
-use trialnet_model::link::{LinkEvidence, PROBER, Volley};
-use trialnet_model::process::{RunState, Stressed};
+use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::link::{LinkEvidence, PROBER, ProbeBurst};
+use trialnet_model::process::{RunState, StressUsage};
 use trialnet_model::record::json_line;
 use trialnet_model::sync::lock;
 use trialnet_model::volume::{Digest, Writable};
 
 use super::protocol::{SocketReport, SpecLink};
 use super::usage;
-use crate::datagrams::Ears;
-use crate::reach::Way;
-use crate::table::Proc;
-use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, damage, datagrams, ownership, reach};
+use crate::link_probe::LinkProbe;
+use crate::process_table::ProcessId;
+use crate::udp_probe::ProbeListeners;
+use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, corrupt, link_probe, ownership, udp_probe};
 
-/// Where the prober's own connections come from: no node has this address, and no link.
+/// The source address of the prober's connections. No node or link uses it.
 const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 255, 255));
-/// How long a prober that is not asked anything lives.
+/// The idle time after which the prober exits.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// A question, as a line of the prober's standard input.
+/// A request line on the prober's standard input.
 #[derive(Debug, Serialize, Deserialize)]
 struct Call {
     id: u64,
-    question: Question,
+    question: ProberRequest,
 }
 
-/// An answer, as a line of its standard output.
+/// A response line on the prober's standard output.
 #[derive(Debug, Serialize, Deserialize)]
-struct Said {
+struct ResponseLine {
     id: u64,
-    answer: Result<Answer, Trouble>,
+    answer: Result<ProberResponse, InfraError>,
 }
 
-/// What a prober can look at.
+/// A request to the prober.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Question {
-    /// What this process does.
-    State(Proc),
-    /// What can be seen of links.
+pub(super) enum ProberRequest {
+    /// Reads the state of a process.
+    State(ProcessId),
+    /// Probes links.
     Links {
-        /// Which ones.
-        links: Vec<Way>,
-        /// How long a new connection may take to bring its first byte.
+        /// The links to probe.
+        links: Vec<LinkProbe>,
+        /// The timeout for the first byte on a new connection.
         limit: Ms,
     },
-    /// Which sockets the program has.
+    /// Lists the component's sockets.
     Sockets {
-        /// Its first process, if it runs.
+        /// The PID of its main process, if it is running.
         program: Option<u32>,
         /// The links that it may dial.
         links: Vec<SpecLink>,
     },
-    /// What stands in files.
+    /// Hashes files.
     Files {
-        /// Whose.
+        /// The node name, for errors.
         node: String,
-        /// Below which folder.
+        /// The root directory.
         root: PathBuf,
-        /// Which ones.
+        /// The glob pattern.
         pattern: String,
     },
-    /// Whether this folder can be written to.
+    /// Checks whether this directory is writable.
     Volume(PathBuf),
-    /// What this process uses.
-    Stressed(Proc),
-    /// Count datagrams from now on.
+    /// Measures the resource usage of a stressor.
+    Stressed(ProcessId),
+    /// Opens a UDP probe listener.
     Listen,
-    /// Send datagrams.
+    /// Sends a probe burst.
     Send {
-        /// Where to.
+        /// The destinations.
         to: Vec<SocketAddr>,
-        /// Who sends.
+        /// The sender ID in each datagram.
         sender: u16,
-        /// How many to each, and how.
-        volley: Volley,
+        /// The burst sent to each destination.
+        volley: ProbeBurst,
     },
-    /// What came to a port that listens.
+    /// Closes a UDP probe listener and reads its counts.
     Heard {
-        /// Which.
+        /// The listener's port.
         port: u16,
     },
 }
 
-/// What it saw.
+/// A successful response from the prober.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Answer {
-    /// What the process does.
+pub(super) enum ProberResponse {
+    /// The state of the process.
     State(RunState),
-    /// In the order of the question.
+    /// The evidence for each link, in request order.
     Links(Vec<LinkEvidence>),
-    /// The program's sockets, if the kernel lists them.
+    /// The component's sockets, if the kernel lists them.
     Sockets(Option<SocketReport>),
-    /// What stands in files.
+    /// The digests of the matching files.
     Files(Vec<Digest>),
-    /// Whether the folder can be written to.
+    /// Whether the directory is writable.
     Volume(Writable),
-    /// What the process uses, if it is there.
-    Stressed(Option<Stressed>),
-    /// Where datagrams are counted.
+    /// The stressor's usage; `None` if it is not running.
+    Stressed(Option<StressUsage>),
+    /// A UDP probe listener was opened.
     Listens {
-        /// The port.
+        /// The listener's port.
         port: u16,
     },
-    /// All have left.
+    /// The probe burst was sent.
     Sent {
-        /// How long that took.
+        /// The time taken to send it.
         took: Ms,
     },
-    /// What came.
+    /// The counts of a UDP probe listener.
     Heard {
-        /// By sender.
+        /// The number of datagrams, by sender ID.
         counts: BTreeMap<u16, u32>,
-        /// More than could be taken.
+        /// The number of datagrams dropped because the receive buffer was full.
         overrun: u64,
     },
 }
 
-/// Runs as a prober until the standard input ends, which it does with the supervisor at the latest.
+/// Runs the prober until standard input closes, at the latest when the supervisor exits.
 #[must_use]
 pub fn run() -> ExitCode {
     let runtime = Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|runtime| runtime.block_on(answer_all())) {
+    match runtime.and_then(|runtime| runtime.block_on(serve_requests())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
 }
 
-async fn answer_all() -> io::Result<()> {
-    let mut questions = lines(io::stdin().as_fd().try_clone_to_owned()?)?;
-    let mut answers = pipe::Sender::from_owned_fd(io::stdout().as_fd().try_clone_to_owned()?)?;
-    let (say, mut sayings) = mpsc::unbounded_channel();
-    let ears = Ears::default();
+async fn serve_requests() -> io::Result<()> {
+    let mut requests = lines(io::stdin().as_fd().try_clone_to_owned()?)?;
+    let mut responses = pipe::Sender::from_owned_fd(io::stdout().as_fd().try_clone_to_owned()?)?;
+    let (sender, mut outgoing) = mpsc::unbounded_channel();
+    let listeners = ProbeListeners::default();
     loop {
         tokio::select! {
-            line = questions.next_line() => {
+            line = requests.next_line() => {
                 let Some(line) = line? else { return Ok(()) };
-                let Call { id, question } = serde_json::from_str(&line)?;
-                let (say, ears) = (say.clone(), ears.clone());
-                tokio::spawn(async move { drop(say.send(Said { id, answer: answer(question, &ears).await })) });
+                let Call { id, question: request } = serde_json::from_str(&line)?;
+                let (sender, listeners) = (sender.clone(), listeners.clone());
+                tokio::spawn(async move { drop(sender.send(ResponseLine { id, answer: handle_request(request, &listeners).await })) });
             }
-            Some(said) = sayings.recv() => {
-                let said: Said = said;
-                answers.write_all(&json_line(&said)?).await?;
+            Some(message) = outgoing.recv() => {
+                let message: ResponseLine = message;
+                responses.write_all(&json_line(&message)?).await?;
             }
         }
     }
 }
 
-async fn answer(question: Question, ears: &Ears) -> Result<Answer, Trouble> {
-    let failed = |error: io::Error| trouble(PROBER, "datagrams counted", error.to_string());
-    match question {
-        Question::Listen => {
-            let port = datagrams::socket()
-                .and_then(|socket| ears.listen(socket))
+async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> Result<ProberResponse, InfraError> {
+    let failed = |error: io::Error| infra_error(PROBER, "a successful UDP probe", error.to_string());
+    match request {
+        ProberRequest::Listen => {
+            let port = udp_probe::socket()
+                .and_then(|socket| listeners.listen(socket))
                 .map_err(failed)?;
-            Ok(Answer::Listens { port })
+            Ok(ProberResponse::Listens { port })
         }
-        Question::Send { to, sender, volley } => {
+        ProberRequest::Send { to, sender, volley } => {
             let begun = Instant::now();
-            let sockets = datagrams::sockets(volley).map_err(failed)?;
-            datagrams::send(sockets, &to, sender, volley).await.map_err(failed)?;
+            let sockets = udp_probe::sockets(volley).map_err(failed)?;
+            udp_probe::send(sockets, &to, sender, volley).await.map_err(failed)?;
             let took = begun.elapsed().into();
-            Ok(Answer::Sent { took })
+            Ok(ProberResponse::Sent { took })
         }
-        Question::Heard { port } => {
-            let (counts, overrun) = ears.heard(port).map_err(failed)?;
-            Ok(Answer::Heard { counts, overrun })
+        ProberRequest::Heard { port } => {
+            let (counts, overrun) = listeners.take_counts(port).map_err(failed)?;
+            Ok(ProberResponse::Heard { counts, overrun })
         }
-        Question::Sockets { program, links } => Ok(Answer::Sockets(socket_report(program, links))),
-        Question::State(proc) => Ok(Answer::State(proc.state())),
-        Question::Stressed(proc) => Ok(Answer::Stressed(usage::look(proc).await)),
-        Question::Volume(root) => usage::writable(&root)
-            .map(Answer::Volume)
-            .map_err(|error| trouble(PROBER, "a look at a volume", error.to_string())),
-        Question::Files { node, root, pattern } => damage::digests(&node, &root, &pattern).map(Answer::Files),
-        Question::Links { links, limit } => reach::links(links, source, limit).await.map(Answer::Links),
+        ProberRequest::Sockets { program, links } => Ok(ProberResponse::Sockets(socket_report(program, links))),
+        ProberRequest::State(proc) => Ok(ProberResponse::State(proc.state())),
+        ProberRequest::Stressed(proc) => Ok(ProberResponse::Stressed(usage::measure(proc).await)),
+        ProberRequest::Volume(root) => usage::check_writable(&root)
+            .map(ProberResponse::Volume)
+            .map_err(|error| infra_error(PROBER, "a successful volume probe", error.to_string())),
+        ProberRequest::Files { node, root, pattern } => {
+            corrupt::digests(&node, &root, &pattern).map(ProberResponse::Files)
+        }
+        ProberRequest::Links { links, limit } => link_probe::probe_links(links, source, limit)
+            .await
+            .map(ProberResponse::Links),
     }
 }
 
@@ -210,57 +214,58 @@ fn socket_report(program: Option<u32>, links: Vec<SpecLink>) -> Option<SocketRep
 }
 
 fn source(link: SocketAddr) -> Option<IpAddr> {
-    // The way past the injector leaves the pod.
+    // The path that bypasses the injector leaves the pod, so it cannot use a loopback source address.
     (link.is_ipv4() && link.ip().is_loopback()).then_some(SOURCE)
 }
 
-/// The supervisor's end of the conversation. A prober is there while it is needed.
+/// The supervisor's handle to the prober, which is started on demand.
 #[derive(Clone, Debug)]
 pub(super) struct Prober {
-    questions: mpsc::UnboundedSender<(Question, oneshot::Sender<Result<Answer, Trouble>>)>,
+    requests: mpsc::UnboundedSender<(ProberRequest, oneshot::Sender<Result<ProberResponse, InfraError>>)>,
     pids: Arc<Mutex<BTreeSet<u32>>>,
 }
 
 impl Prober {
-    /// `own` is the command that runs trialnet. Probers are started from the thread of the runtime that this is called on, which must
-    /// have but one, the one that reaps.
+    /// Creates the handle. `own` is the command that runs trialnet. Must be called on the single-threaded runtime that
+    /// reaps children, because probers are spawned from it.
     pub(super) fn new(own: Vec<String>) -> Self {
-        let (questions, asked) = mpsc::unbounded_channel();
+        let (requests, incoming) = mpsc::unbounded_channel();
         let pids = Arc::<Mutex<BTreeSet<u32>>>::default();
-        tokio::spawn(talk(own, pids.clone(), asked));
-        Self { questions, pids }
+        tokio::spawn(manage_prober(own, pids.clone(), incoming));
+        Self { requests, pids }
     }
 
-    /// Asks a prober. Takes as long as the question says, but not much longer.
-    pub(super) async fn ask(&self, question: Question) -> Result<Answer, Trouble> {
-        let (answer, answered) = oneshot::channel();
-        let ended = || failed("it ended before");
-        self.questions.send((question, answer)).map_err(|_| ended())?;
-        answered.await.unwrap_or_else(|_| Err(ended()))
+    /// Sends a request to the prober. Takes little longer than the request's own timeout.
+    pub(super) async fn request(&self, request: ProberRequest) -> Result<ProberResponse, InfraError> {
+        let (answer, receiver) = oneshot::channel();
+        let ended = || failed("the prober exited before responding");
+        self.requests.send((request, answer)).map_err(|_| ended())?;
+        receiver.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// The process ids of probers that were not reaped yet: children of the supervisor that do not belong to the program.
+    /// Returns the PIDs of probers that are not reaped yet. They are children of the supervisor but not part of the
+    /// component.
     pub(super) fn pids(&self) -> BTreeSet<u32> {
         lock(&self.pids).clone()
     }
 
-    /// A child of the supervisor was reaped: its id may soon be another's.
+    /// Forgets a reaped child, whose PID may be reused.
     pub(super) fn reaped(&self, pid: u32) {
         lock(&self.pids).remove(&pid);
     }
 }
 
-fn failed(seen: impl ToString) -> Trouble {
-    trouble(PROBER, "an answer of the prober", seen.to_string())
+fn failed(observed: impl ToString) -> InfraError {
+    infra_error(PROBER, "a response from the prober", observed.to_string())
 }
 
-type Asked = mpsc::UnboundedReceiver<(Question, oneshot::Sender<Result<Answer, Trouble>>)>;
+type RequestReceiver = mpsc::UnboundedReceiver<(ProberRequest, oneshot::Sender<Result<ProberResponse, InfraError>>)>;
 
-/// Starts a prober when there is a question and lets it go when there has been none for a while.
-async fn talk(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut asked: Asked) {
+/// Starts a prober when a request arrives, and lets it exit when idle.
+async fn manage_prober(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut incoming: RequestReceiver) {
     let mut next = 0;
-    while let Some((first, answer)) = asked.recv().await {
-        let (questions, answers) = match spawn(&own, &pids) {
+    while let Some((first, answer)) = incoming.recv().await {
+        let (requests, responses) = match spawn(&own, &pids) {
             Ok(pipes) => pipes,
             Err(error) => {
                 drop(answer.send(Err(failed(error))));
@@ -268,25 +273,25 @@ async fn talk(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut asked: Aske
             }
         };
         let mut waiting = HashMap::from([(next, answer)]);
-        let (mut questions, mut answers) = (questions, answers);
-        if send(&mut questions, next, first).await.is_err() {
+        let (mut requests, mut responses) = (requests, responses);
+        if send(&mut requests, next, first).await.is_err() {
             continue;
         }
         loop {
             tokio::select! {
-                line = answers.next_line() => {
-                    let said = line.ok().flatten().and_then(|line| serde_json::from_str(&line).ok());
-                    // Those who wait learn of its end by their closed channel.
-                    let Some(Said { id, answer }) = said else { break };
+                line = responses.next_line() => {
+                    let message = line.ok().flatten().and_then(|line| serde_json::from_str(&line).ok());
+                    // Pending callers detect the prober's exit when their channels close.
+                    let Some(ResponseLine { id, answer }) = message else { break };
                     if let Some(waits) = waiting.remove(&id) {
                         drop(waits.send(answer));
                     }
                 }
-                question = asked.recv() => {
-                    let Some((question, answer)) = question else { return };
+                request = incoming.recv() => {
+                    let Some((request, answer)) = request else { return };
                     next += 1;
                     waiting.insert(next, answer);
-                    if send(&mut questions, next, question).await.is_err() {
+                    if send(&mut requests, next, request).await.is_err() {
                         break;
                     }
                 }
@@ -296,7 +301,7 @@ async fn talk(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut asked: Aske
     }
 }
 
-/// Starts a prober. Not as tokio's child: the supervisor reaps.
+/// Spawns a prober with `std::process`, because the supervisor reaps it, not tokio.
 fn spawn(own: &[String], pids: &Mutex<BTreeSet<u32>>) -> io::Result<(pipe::Sender, Lines<BufReader<pipe::Receiver>>)> {
     let (program, args) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut child = Command::new(program)
@@ -315,8 +320,8 @@ fn spawn(own: &[String], pids: &Mutex<BTreeSet<u32>>) -> io::Result<(pipe::Sende
     Ok((pipe::Sender::from_owned_fd(stdin.into())?, lines(stdout.into())?))
 }
 
-async fn send(to: &mut pipe::Sender, id: u64, question: Question) -> io::Result<()> {
-    to.write_all(&json_line(&Call { id, question })?).await
+async fn send(to: &mut pipe::Sender, id: u64, request: ProberRequest) -> io::Result<()> {
+    to.write_all(&json_line(&Call { id, question: request })?).await
 }
 
 fn lines(fd: OwnedFd) -> io::Result<Lines<BufReader<pipe::Receiver>>> {
@@ -328,21 +333,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_prober_that_cannot_be_started_is_an_answer() {
+    async fn failure_to_start_the_prober_is_reported() {
         let prober = Prober::new(vec!["/no/such/program".to_owned()]);
-        let question = Question::State(Proc { pid: 2, start: 0 });
+        let request = ProberRequest::State(ProcessId { pid: 2, start: 0 });
         for _ in 0..2 {
-            let trouble = prober.ask(question.clone()).await.unwrap_err();
-            assert_eq!(trouble.code, "infra/prober");
-            assert!(trouble.seen.contains("No such file"), "{trouble}");
+            let error = prober.request(request.clone()).await.unwrap_err();
+            assert_eq!(error.code, "infra/prober");
+            assert!(error.seen.contains("No such file"), "{error}");
         }
         assert!(prober.pids().is_empty());
     }
 
     #[tokio::test]
-    async fn a_process_is_looked_up() {
-        let me = Proc::now(std::process::id()).unwrap();
-        let seen = answer(Question::State(me), &Ears::default()).await.unwrap();
-        assert_eq!(seen, Answer::State(RunState::Running));
+    async fn prober_reports_process_state() {
+        let me = ProcessId::from_pid(std::process::id()).unwrap();
+        let observed = handle_request(ProberRequest::State(me), &ProbeListeners::default())
+            .await
+            .unwrap();
+        assert_eq!(observed, ProberResponse::State(RunState::Running));
     }
 }

@@ -1,8 +1,8 @@
-//! What a supervisor is told to run, and what it and trialnet say to each other: one JSON value on each line of a TCP connection.
+//! The supervisor's spec, and its protocol with trialnet: newline-delimited JSON over TCP.
 //!
-//! The supervisor listens at a loopback port of its pod, which only the pod's own containers and a port-forward reach. Any number of
-//! connections may be open at once; each is told of all events. The node under test shares that loopback, so a
-//! connection must begin with the run's token, of which the pod contains only the digest.
+//! The supervisor listens on a loopback port, which only the pod's own containers and a port-forward can reach. Any
+//! number of connections may be open, and each receives all events. The node under test shares that loopback, so a
+//! connection must begin with the run's token; the pod contains only its digest.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,16 +10,16 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use trialnet_model::error::Trouble;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkLook, LinkShape, Volley};
-use trialnet_model::process::{RunState, Stressed};
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, ProbeBurst};
+use trialnet_model::process::{RunState, StressUsage};
 use trialnet_model::record::NodeEvent;
-use trialnet_model::spec::Write;
+use trialnet_model::spec::WritePolicy;
 use trialnet_model::traffic::Socket;
-use trialnet_model::volume::{Copying, Damage, Digest, Writable};
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, Writable};
 use trialnet_model::{Ms, NodeName, Stress};
 
-/// The version of the spec and of what is said.
+/// The version of the spec and the protocol.
 pub const PROTOCOL: u32 = 5;
 /// The longest request line, in bytes. A longer one closes the connection.
 pub const MAX_REQUEST: usize = 1 << 20;
@@ -30,16 +30,16 @@ pub fn token_digest(token: &str) -> String {
     hex::encode(<Sha256 as sha2::Digest>::digest(token))
 }
 
-/// The supervisor appends these bytes to an unfinished line when the program's output pauses, because the container
-/// runtime logs only complete lines. The reader of the container's log removes them.
+/// The supervisor appends these bytes to an unfinished line when the process's output pauses, because the container
+/// runtime logs only complete lines. The log reader removes them.
 pub const CONTINUED: &[u8] = b"\x1f\n";
 
-/// What a supervisor runs: the file that `trialnet supervise --spec FILE` is given.
+/// A supervisor's configuration: the file passed to `trialnet supervise --spec FILE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spec {
     /// [`PROTOCOL`].
     pub protocol: u32,
-    /// The id of the run.
+    /// The run ID.
     pub run: String,
     /// The node.
     pub node: NodeName,
@@ -47,39 +47,40 @@ pub struct Spec {
     pub component: String,
     /// Its version, for records.
     pub version: String,
-    /// The command that runs trialnet itself in this container, up to its arguments.
+    /// The command that runs trialnet in this container, without a subcommand.
     pub own: Vec<String>,
-    /// The program's path or name in the container; `None`: trialnet itself.
+    /// The binary's path or name in the container; `None` for trialnet itself.
     pub program: Option<PathBuf>,
     /// Its arguments.
     pub args: Vec<String>,
-    /// Its environment over that of the container.
+    /// Environment variables that are added to the container's.
     pub env: BTreeMap<String, String>,
-    /// Prefixes of the container's variables that the program does not inherit.
+    /// Prefixes of the container's variables that the process does not inherit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unset_env: Vec<String>,
-    /// The table of the scenario that names the program, for error messages.
+    /// The scenario table that names the binary, for error messages.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub table: String,
-    /// Where it starts; made if it is not there.
+    /// The working directory, created if missing.
     pub home: PathBuf,
-    /// The volumes that a wipe empties, as this container sees them.
+    /// The container paths of the volumes that a wipe empties.
     pub volumes: Vec<PathBuf>,
     /// Files that are copied before each start.
     pub files: Vec<SpecFile>,
-    /// The links that this component dials. They have a proxy each, in the supervisor.
+    /// The links that this component dials. The supervisor runs a proxy for each.
     pub links: Vec<SpecLink>,
-    /// Where the supervisor listens, at 127.0.0.1.
+    /// The supervisor's control port on 127.0.0.1.
     pub control: u16,
     /// The [`token_digest`] of the token that a connection must present. If empty, every connection is refused.
     pub token_digest: String,
-    /// A folder that outlives the container but not the pod: generations, events, and whether the process is held down.
+    /// A directory that outlives the container but not the pod. Stores generations, events, and whether the process is
+    /// held down.
     pub state: PathBuf,
-    /// Whether the process starts by itself in a new pod.
+    /// Whether the process starts automatically in a new pod.
     pub started: bool,
-    /// How long faults stay without a renewal.
+    /// How long faults stay active without a lease renewal.
     pub lease: Ms,
-    /// What its links suffer in a new pod until it is told, under a lease that begins with it: what was cut before stays so.
+    /// The initial link faults in a new pod, under a new lease, so that cut links stay cut.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shapes: Vec<LinkShape>,
 }
@@ -87,24 +88,24 @@ pub struct Spec {
 /// A file that is copied before each start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecFile {
-    /// Where it is mounted.
+    /// The mounted source path.
     pub from: PathBuf,
-    /// Where the program wants it.
+    /// The destination path.
     pub to: PathBuf,
-    /// A key: mode 0600.
+    /// Whether it is secret and gets mode 0600.
     pub secret: bool,
     /// When it is written.
-    pub write: Write,
+    pub write: WritePolicy,
 }
 
 /// A link that the component dials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecLink {
-    /// Which link.
+    /// The link ID.
     pub link: LinkId,
-    /// Where the component reaches it: a loopback address of the pod.
+    /// The proxy's loopback address, which the component connects to.
     pub listen: SocketAddr,
-    /// The host name of the dialled node (its Service), or an address.
+    /// The dialed node's Service name or address.
     pub host: String,
     /// Its port.
     pub port: u16,
@@ -115,131 +116,134 @@ pub struct SpecLink {
 pub struct SocketReport {
     /// The links whose proxy has a connection, open or recently closed, that is not a probe.
     pub proxied: Vec<LinkId>,
-    /// The sockets of the program's processes, except those on loopback addresses.
+    /// The sockets of the component's processes, except those on loopback addresses.
     pub external: Vec<Socket>,
 }
 
-/// Trialnet asks.
+/// A request with its ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Call {
-    /// Given back with the reply; unique on its connection.
+    /// Echoed in the response; unique per connection.
     pub id: u64,
-    /// What is asked.
-    pub ask: Ask,
+    /// The request.
+    pub ask: SupervisorRequest,
 }
 
-/// What can be asked of a supervisor.
+/// A request to a supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Ask {
-    /// The first question on each connection: who is there, and all events after the one of this number (0: all). Answered with
-    /// [`Reply::Hello`]; troubles that nobody has heeded and the events follow.
+pub enum SupervisorRequest {
+    /// Authenticates; must be the first request on a connection. Returns [`Reply::Hello`], followed by the
+    /// unacknowledged errors and the events since `after`.
     Hello {
-        /// The number of the last event that the asker has of this pod. One that is yet to come is of another pod, and counts as 0.
+        /// The number of the last event that the client has from this pod, or 0 for all. A future number is from
+        /// another pod and counts as 0.
         after: u64,
-        /// The run's token. A wrong one is answered with `infra/supervisor-refused`, and the connection is closed.
+        /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
         token: String,
     },
     /// Starts the process if it is down.
     Start,
-    /// SIGKILL, and holds it down under the lease. Answered when all its processes are gone.
+    /// Sends SIGKILL and holds the process down under the lease. Responds when all its processes have exited.
     Kill,
-    /// Another component of the node is held down, under the lease: should this process end by itself meanwhile, it starts again with that one.
+    /// Declares, under the lease, that another component of the node is held down. If this process exits meanwhile, it
+    /// restarts with that component.
     Attend,
-    /// SIGKILL, and then the supervisor itself ends with code 137, so that the platform starts the container again. Answered before that.
+    /// Sends SIGKILL, responds, and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
-    /// SIGTERM, SIGKILL after the grace, and holds it down under the lease. Answered when all its processes are gone.
+    /// Sends SIGTERM, then SIGKILL after the grace period, and holds the process down under the lease. Responds when
+    /// all its processes have exited.
     Stop(Ms),
-    /// SIGSTOP, under the lease.
+    /// Sends SIGSTOP, under the lease.
     Pause,
-    /// SIGCONT.
+    /// Sends SIGCONT.
     Resume,
-    /// Sets the state of all links of this component, under the lease: those not named are clear.
+    /// Sets the state of all of this component's links, under the lease. Links not listed are cleared.
     Shape(Vec<LinkShape>),
-    /// Sets what is used beside the program, by the ids of faults, under the lease: what is not named ends.
+    /// Sets the stressors by fault ID, under the lease. Stressors not listed are stopped.
     Stress(BTreeMap<String, Stress>),
-    /// What the kernel says of what is used for this fault: looked up by a process of its own. Answered with [`Reply::Stressed`].
+    /// Has the prober measure this fault's stressor. Returns [`Reply::Stressed`].
     Stressed(String),
-    /// This trouble was heard, and need not be said again.
+    /// Acknowledges the error with this ID, so that it is not repeated.
     Heed(u64),
-    /// Keeps the lease alive.
+    /// Renews the lease.
     Renew,
     /// Empties the volumes; the process must be down.
     Wipe,
-    /// Damages files in the first volume; the process must be down.
+    /// Corrupts files in the first volume; the process must be down.
     Corrupt(Vec<Damage>),
-    /// Copies the data in the first volume, or puts a copy in their place; the process must be down.
-    Copy(Copying),
-    /// A small file in the first volume. Answered with [`Reply::Text`].
+    /// Creates or restores a snapshot, or writes a file, in the first volume; the process must be down.
+    Copy(SnapshotOp),
+    /// Reads a small file in the first volume. Returns [`Reply::Text`].
     Read(String),
-    /// The files in the first volume that a pattern names: read by a process of its own. Answered with [`Reply::Digests`].
+    /// Has the prober hash the matching files in the first volume. Returns [`Reply::Digests`].
     Digests(String),
-    /// The first volume is about to be read-only for a fault, under the lease: should that run out, the container ends, since only a new one has it as it
-    /// was. Or it is no longer.
+    /// Declares whether a fault makes the first volume read-only. If the lease expires meanwhile, the container exits,
+    /// because only a new container gets the original mount.
     Lock(bool),
-    /// Whether the first volume can be written to: tried by a process of its own. Answered with [`Reply::Volume`].
+    /// Has the prober check whether the first volume is writable. Returns [`Reply::Volume`].
     Volume,
-    /// What the kernel says of the process: looked up by a process of its own. Answered with [`Reply::State`].
+    /// Has the prober read the process state. Returns [`Reply::State`].
     State,
-    /// What can be seen of links of this component: looked at by a process of its own. Answered with [`Reply::Links`].
+    /// Has the prober probe links of this component. Returns [`Reply::Links`].
     Probe {
-        /// Which.
+        /// The links to probe.
         links: Vec<LinkId>,
-        /// How.
-        look: LinkLook,
+        /// The probe options.
+        look: LinkProbeOptions,
     },
-    /// Lists the program's sockets and the links that it uses. Answered with [`Reply::Sockets`].
+    /// Lists the component's sockets and the links that it uses. Returns [`Reply::Sockets`].
     Sockets,
-    /// Counts the datagrams that come to a new port of the pod, for a short while. A process of its own does. Answered with
-    /// [`Reply::Listens`].
+    /// Has the prober open a short-lived UDP probe listener. Returns [`Reply::Listens`].
     Listen,
-    /// Sends datagrams to ports that listen. A process of its own does. Answered with [`Reply::Sent`] when all have left.
+    /// Has the prober send a probe burst. Returns [`Reply::Sent`] when it is complete.
     Send {
-        /// Where to.
+        /// The destinations.
         to: Vec<SocketAddr>,
-        /// Who sends, for the one who counts.
+        /// The sender ID in each datagram.
         sender: u16,
-        /// How many to each, and how.
-        volley: Volley,
+        /// The burst sent to each destination.
+        volley: ProbeBurst,
     },
-    /// What came to a port that listens, which it no longer does then. Answered with [`Reply::Heard`].
+    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Heard`].
     Heard {
-        /// Which.
+        /// The listener's port.
         port: u16,
     },
 }
 
-/// The supervisor speaks.
+/// A message from a supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Said {
-    /// The answer to a question of this connection.
+pub enum SupervisorMessage {
+    /// The response to a request on this connection.
     Answer {
-        /// Which question.
+        /// The request ID.
         id: u64,
-        /// The answer.
-        result: Result<Reply, Trouble>,
+        /// The result.
+        result: Result<Reply, InfraError>,
     },
-    /// Something happened.
+    /// A process event.
     Event {
-        /// From 1, counted over all containers of this pod.
+        /// The sequence number, from 1, across all containers of this pod.
         number: u64,
-        /// What; the generation in it is counted over this pod.
+        /// The event. Its generation is counted per pod.
         event: NodeEvent,
     },
-    /// Something outside the chain failed, for example a lease that ran out. Said to all, and again on each new connection until somebody has heeded it.
+    /// An infrastructure error, such as an expired lease. Sent to all connections, and repeated on new ones until
+    /// acknowledged.
     Trouble {
-        /// Another one for each trouble of a pod; 0: it is not said again.
+        /// Unique within the pod; 0 for an error that is not repeated.
         id: u64,
-        /// What.
-        trouble: Trouble,
+        /// The error.
+        trouble: InfraError,
     },
 }
 
-/// The supervisor's answers.
+/// A successful response from a supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// Who is there.
+    /// The supervisor's identity.
     Hello {
         /// [`PROTOCOL`].
         protocol: u32,
@@ -249,46 +253,46 @@ pub enum Reply {
         component: String,
         /// The number of the last event so far.
         last: u64,
-        /// Which container of this pod it is, from 1.
+        /// The ordinal of this container in its pod, from 1.
         #[serde(default)]
         container: u32,
     },
-    /// What the kernel says of the process.
+    /// The process state according to the kernel.
     State {
-        /// The process id of the last generation, in the container's own count.
+        /// The latest generation's PID, in the container's PID namespace.
         pid: Option<u32>,
-        /// The last generation, counted over this pod.
+        /// The latest generation, counted per pod.
         generation: u32,
-        /// What the process does.
+        /// The run state.
         run: RunState,
     },
-    /// What was seen of the links, in the order of the question.
+    /// The evidence for each link, in request order.
     Links(Vec<LinkEvidence>),
-    /// The program's sockets; `None` if the kernel does not list them.
+    /// The component's sockets; `None` if the kernel does not list them.
     Sockets(Option<SocketReport>),
-    /// What stands in a file.
+    /// The content of a file.
     Text(String),
-    /// What files are like.
+    /// The digests of the matching files.
     Digests(Vec<Digest>),
-    /// Whether the first volume can be written to.
+    /// Whether the first volume is writable.
     Volume(Writable),
-    /// What the kernel says of what is used beside the program; `None`: nothing is.
-    Stressed(Option<Stressed>),
-    /// All datagrams have left.
+    /// The stressor's usage; `None` if it is not running.
+    Stressed(Option<StressUsage>),
+    /// The probe burst was sent.
     Sent {
-        /// How long that took.
+        /// The time taken to send it.
         took: Ms,
     },
-    /// Datagrams are counted at this port.
+    /// A UDP probe listener was opened.
     Listens {
-        /// Which.
+        /// The listener's port.
         port: u16,
     },
-    /// What came.
+    /// The counts of a UDP probe listener.
     Heard {
-        /// How many datagrams of each sender.
+        /// The number of datagrams, by sender ID.
         counts: BTreeMap<u16, u32>,
-        /// How many more the system received and could not hand over in time: whose, nobody knows.
+        /// The number of datagrams, from unknown senders, dropped because the receive buffer was full.
         overrun: u64,
     },
 }

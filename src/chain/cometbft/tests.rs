@@ -18,7 +18,7 @@ fn config(spec: &NodeSpec) -> toml::Table {
 }
 
 #[test]
-fn versions() {
+fn recognizes_supported_versions() {
     let known = Cometbft.version("0.38.17").unwrap();
     assert_eq!(known.binary.as_deref(), Some("cometbft-0.38.17"));
     assert_eq!(known.image.as_deref(), Some("cometbft/cometbft:v0.38.17"));
@@ -32,7 +32,7 @@ fn versions() {
 }
 
 #[test]
-fn files_of_a_node() {
+fn renders_node_files() {
     let plan = plan(ChainKind::Cometbft, 4, 1);
     let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
     let spec = &rendered.nodes[1];
@@ -59,12 +59,12 @@ fn files_of_a_node() {
     let key = parsed(spec, "config/priv_validator_key.json");
     assert_eq!(genesis["validators"][1]["pub_key"], key["pub_key"]);
     assert_eq!(genesis["validators"][1]["address"], key["address"]);
-    assert_eq!(file(spec, "data/priv_validator_state.json").write, Write::Once);
+    assert_eq!(file(spec, "data/priv_validator_state.json").write, WritePolicy::Once);
     assert_eq!(parsed(spec, "data/priv_validator_state.json")["height"], "0");
 }
 
 #[test]
-fn the_scenario_overrules_and_the_node_overrules_the_scenario() {
+fn node_config_overrides_network_config_and_defaults() {
     let mut plan = plan(ChainKind::Cometbft, 2, 0);
     plan.network.block_time = Ms(500);
     plan.network.config = BTreeMap::from([
@@ -84,7 +84,7 @@ fn the_scenario_overrules_and_the_node_overrules_the_scenario() {
 }
 
 #[test]
-fn keys_of_deeper_sections() {
+fn renders_keys_in_nested_sections() {
     let mut plan = plan(ChainKind::Cometbft, 1, 0);
     for version in ["1.0.1", "mine"] {
         plan.network.nodes[0].version = version.into();
@@ -124,7 +124,7 @@ fn pairs_dial_from_both_sides() {
 }
 
 #[test]
-fn invariants_follow_the_time_outs() {
+fn default_invariants_depend_on_timeouts() {
     let mut plan = plan(ChainKind::Cometbft, 4, 1);
     assert_eq!(
         Cometbft.default_invariants(&plan.network),

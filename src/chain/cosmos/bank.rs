@@ -1,28 +1,30 @@
-//! The bank: how much there is of what is staked, and who holds it.
+//! Queries to the bank module for the supply and the holders of the staking token.
 
-use super::proto::{Message, Value, each, field};
+use super::proto::{Message, Value, field, repeated_field};
 use super::tx::STAKE;
 use crate::balances::Balances;
 use crate::rpc::{Rpc, RpcError};
 
-/// Holders on a page.
+/// The number of holders per page.
 const PAGE: u64 = 500;
 
-/// What all accounts hold after the block of a height, those of modules included, and the supply of which the bank knows.
+/// Returns the sum of all balances, including module accounts, and the bank's supply after the block at `height`.
 pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
-    let asked = Message::default().bytes(1, STAKE);
+    let request = Message::default().bytes(1, STAKE);
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
-    let answer = rpc.query(path, asked.as_ref(), Some(height)).await?;
-    let supply = coin(&answer, 1).ok_or_else(|| unreadable("the supply"))?;
+    let response = rpc.query(path, request.as_ref(), Some(height)).await?;
+    let supply = coin(&response, 1).ok_or_else(|| unreadable("the supply"))?;
     let mut sum: u128 = 0;
     let mut next = Vec::new();
     loop {
         let page = Message::default().bytes(1, &next).number(3, PAGE);
-        let asked = Message::default().bytes(1, STAKE).bytes(2, page);
+        let request = Message::default().bytes(1, STAKE).bytes(2, page);
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";
-        let answer = rpc.query(path, asked.as_ref(), Some(height)).await?;
-        let (held, after) = holders(&answer).ok_or_else(|| unreadable("a page of holders"))?;
-        sum = sum.checked_add(held).ok_or_else(|| unreadable("a sum"))?;
+        let response = rpc.query(path, request.as_ref(), Some(height)).await?;
+        let (page_sum, after) = parse_holders_page(&response).ok_or_else(|| unreadable("a page of holders"))?;
+        sum = sum
+            .checked_add(page_sum)
+            .ok_or_else(|| unreadable("balances whose sum overflows"))?;
         if after.is_empty() {
             return Ok(Balances { sum, supply });
         }
@@ -31,25 +33,25 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
 }
 
 fn unreadable(what: &str) -> RpcError {
-    RpcError::garbage(format!("{what} that is not as the bank writes it"))
+    RpcError::invalid_response(format!("an invalid response from the bank module: {what}"))
 }
 
-/// What the holders on a page have together, and where the next page begins; it is empty after the last.
-fn holders(answer: &[u8]) -> Option<(u128, Vec<u8>)> {
+/// Returns the sum of the balances on a page, and the key of the next page, which is empty after the last.
+fn parse_holders_page(response: &[u8]) -> Option<(u128, Vec<u8>)> {
     let mut sum: u128 = 0;
-    for holder in each(answer, 1)? {
+    for holder in repeated_field(response, 1)? {
         sum = sum.checked_add(coin(holder, 2)?)?;
     }
-    let next = match field(answer, 2) {
-        Some(Value::Bytes(page)) => each(page, 1)?.first().map(|next| next.to_vec()),
+    let next = match field(response, 2) {
+        Some(Value::Bytes(page)) => repeated_field(page, 1)?.first().map(|next| next.to_vec()),
         _ => None,
     };
     Some((sum, next.unwrap_or_default()))
 }
 
-/// The amount of the `Coin` in a field.
-fn coin(message: &[u8], wanted: u64) -> Option<u128> {
-    let Some(Value::Bytes(coin)) = field(message, wanted) else {
+/// Returns the amount of the `Coin` in a field.
+fn coin(message: &[u8], field_number: u64) -> Option<u128> {
+    let Some(Value::Bytes(coin)) = field(message, field_number) else {
         return None;
     };
     match field(coin, 2) {
@@ -71,19 +73,19 @@ mod tests {
     use crate::cosmos::tx::coins;
     use crate::rpc::Client;
 
-    /// A node that tells what there is after the block 7: this supply, and two pages with the holders of these amounts.
+    /// Serves a mock node that reports this supply and two pages of holders at height 7.
     async fn bank(supply: u128, pages: [&'static [u128]; 2]) -> Rpc {
         let handler = move |uri: Uri| async move {
-            let asked = uri.to_string();
-            assert!(asked.contains("height=7"), "{asked}");
+            let request = uri.to_string();
+            assert!(request.contains("height=7"), "{request}");
             let holders = |page: &[u128]| {
                 let holder = |amount: &u128| Message::default().bytes(1, "somebody").bytes(2, coins(*amount));
                 let all = page.iter().map(holder);
                 all.fold(Message::default(), |message, holder| message.bytes(1, holder))
             };
-            // The second page is asked for by the key that the first one gives.
-            let second = asked.contains(&hex::encode("next"));
-            let value = match asked.contains("SupplyOf") {
+            // The second page is requested with the key from the first.
+            let second = request.contains(&hex::encode("next"));
+            let value = match request.contains("SupplyOf") {
                 true => Message::default().bytes(1, coins(supply)),
                 false if second => holders(pages[1]).bytes(2, Message::default().number(2, 9)),
                 false => holders(pages[0]).bytes(2, Message::default().bytes(1, "next")),
@@ -97,19 +99,19 @@ mod tests {
 
     #[tokio::test]
     async fn all_holders_are_added_up() {
-        let told = balances(&bank(70, [&[10, 20], &[40]]).await, 7).await;
-        assert_eq!(told, Ok(Balances { sum: 70, supply: 70 }));
-        let told = balances(&bank(70, [&[10, 20], &[41]]).await, 7).await;
-        assert_eq!(told, Ok(Balances { sum: 71, supply: 70 }));
+        let result = balances(&bank(70, [&[10, 20], &[40]]).await, 7).await;
+        assert_eq!(result, Ok(Balances { sum: 70, supply: 70 }));
+        let result = balances(&bank(70, [&[10, 20], &[41]]).await, 7).await;
+        assert_eq!(result, Ok(Balances { sum: 71, supply: 70 }));
     }
 
     #[test]
-    fn what_is_no_page_adds_up_to_nothing() {
+    fn malformed_page_is_rejected() {
         let holder = Message::default().bytes(1, "somebody").bytes(2, coins(5));
         let page = Message::default().bytes(1, holder);
-        assert_eq!(holders(page.as_ref()), Some((5, Vec::new())));
-        assert_eq!(holders(&page.as_ref()[..8]), None);
-        let nobody = Message::default().bytes(1, Message::default().bytes(1, "somebody"));
-        assert_eq!(holders(nobody.as_ref()), None);
+        assert_eq!(parse_holders_page(page.as_ref()), Some((5, Vec::new())));
+        assert_eq!(parse_holders_page(&page.as_ref()[..8]), None);
+        let without_balance = Message::default().bytes(1, Message::default().bytes(1, "somebody"));
+        assert_eq!(parse_holders_page(without_balance.as_ref()), None);
     }
 }

@@ -1,28 +1,29 @@
-//! The genesis: what the chain's own program has for every module, with the accounts and validators of the plan, and what suits a test network.
+//! Builds the genesis from the binary's default module state, the plan's accounts and validators, and test network
+//! overrides.
 
 use serde_json::{Value, json};
 use trialnet_model::spec::JobOutput;
 use trialnet_model::{Node, Plan};
 
-use super::governance::VOTING;
-use super::tx::{Account, Candidate, OF_POWER, STAKE};
+use super::governance::VOTING_PERIOD;
+use super::tx::{Account, Candidate, STAKE, TOKENS_PER_POWER};
 use super::{GENESIS, accounts, bech32_prefix, operator};
 use crate::{ChainError, GENESIS_TIME, PathError, chain_id, genesis, genesis_validators, path, validator_key};
 
-/// Of so many blocks a validator has to sign some, or it is jailed.
+/// The path of the window, in blocks, in which a validator must sign enough blocks to avoid jail.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
 
-/// What each account has over what it stakes, and may have to.
+/// The balance of each account in addition to its current and future stakes.
 const BALANCE: u128 = 1_000_000_000_000;
 
-/// The `genesis.json` of a plan, from what the chain's program printed of itself.
+/// Builds the `genesis.json` of a plan from the output of the binary's `init` command.
 pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
     let mut state = app_state(&printed.stdout).ok_or_else(|| ChainError {
         what: "the genesis".into(),
-        why: "the chain's program printed none: `init` of Cosmos SDK programs ends with it, as `app_message`".into(),
+        why: "the output of the binary's `init` command has no `app_message`".into(),
     })?;
     let placeholder = state == placeholder_state();
-    own(plan, &mut state)?;
+    add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);
     errors
         .into_iter()
@@ -30,7 +31,7 @@ pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainE
         .map_or(Ok(document), |error| Err(error.into()))
 }
 
-/// Stands in for the application state until the chain's binary has printed it.
+/// Returns a placeholder for the application state, used until the chain's binary has printed it.
 pub(super) fn placeholder_state() -> Value {
     json!({ "auth": {}, "bank": {}, "genutil": {} })
 }
@@ -58,7 +59,7 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
         "chain_id": chain_id(plan),
         "initial_height": "1",
         "consensus_params": {
-            // The least time between two blocks as the chain counts it: it would run ahead of a fast one.
+            // The minimum increment of block time. With the default, a fast chain's time would run ahead of the clock.
             "block": { "max_bytes": "4194304", "max_gas": "-1", "time_iota_ms": "1" },
             "evidence": { "max_age_num_blocks": "100000", "max_age_duration": "172800000000000", "max_bytes": "1048576" },
             "validator": { "pub_key_types": ["ed25519"] },
@@ -67,11 +68,11 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
         "app_hash": "",
         "app_state": state,
     });
-    for (at, value) in suited(plan) {
+    for (at, value) in test_network_overrides(plan) {
         if (placeholder || path::get(&document, at).is_some())
-            && let Ok(place) = path::entry(&mut document, "", at)
+            && let Ok(slot) = path::entry(&mut document, "", at)
         {
-            *place = value;
+            *slot = value;
         }
     }
     // Only some versions of the SDK have these.
@@ -86,7 +87,7 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
     (document, errors)
 }
 
-/// The state of an application before its first block in what `init` has printed, among whatever else.
+/// Extracts the initial application state from the output of `init`, ignoring any surrounding text.
 fn app_state(printed: &[u8]) -> Option<Value> {
     let starts = (0..printed.len()).filter(|at| printed[*at] == b'{' && (*at == 0 || printed[at - 1] == b'\n'));
     starts.into_iter().find_map(|at| {
@@ -96,19 +97,19 @@ fn app_state(printed: &[u8]) -> Option<Value> {
     })
 }
 
-/// Accounts, balances and validators.
-fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
+/// Adds the plan's accounts, balances and validators to the application state.
+fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
     let prefix = bech32_prefix(plan);
     let stake = |name: &String| {
         let staked = |node: &&Node| operator(&node.name) == *name;
         genesis_validators(plan)
             .find(staked)
-            .map_or(0, |node| u128::from(node.power) * OF_POWER)
+            .map_or(0, |node| u128::from(node.power) * TOKENS_PER_POWER)
     };
-    // What was staked once does not come back in time to be staked again, and a key may move to another node than its operator's.
+    // Undelegated tokens do not unbond in time to be staked again, and a key may move away from its operator's node.
     let later: u128 = plan
         .power_changes()
-        .map(|(_, _, power)| u128::from(power) * OF_POWER)
+        .map(|(_, _, power)| u128::from(power) * TOKENS_PER_POWER)
         .sum();
     let mut known = Vec::new();
     let mut balances = Vec::new();
@@ -127,8 +128,8 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
     let chain = chain_id(plan);
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);
-    let joins = genesis_validators(plan).map(|node| {
-        let key = validator_key(plan, &crate::ForeignKeys::new(), &node.name)?;
+    let gen_txs = genesis_validators(plan).map(|node| {
+        let key = validator_key(plan, &crate::ExternalKeys::new(), &node.name)?;
         let candidate = Candidate {
             moniker: &node.name,
             key: &key.public,
@@ -140,45 +141,44 @@ fn own(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
         } else {
             0
         };
-        Some(candidate.in_genesis(
+        Some(candidate.genesis_tx(
             &Account::derive(plan.seed, &operator(&node.name), prefix),
             number,
             &chain,
         ))
     });
-    let joins: Vec<Value> = joins.flatten().collect();
+    let gen_txs: Vec<Value> = gen_txs.flatten().collect();
     for (module, key, value) in [
         ("auth", "accounts", Value::from(known)),
         ("bank", "balances", balances.into()),
-        ("genutil", "gen_txs", joins.into()),
+        ("genutil", "gen_txs", gen_txs.into()),
     ] {
         let of_module = state.get_mut(module).and_then(Value::as_object_mut);
         let of_module = of_module.ok_or_else(|| ChainError {
             what: "the genesis".into(),
-            why: format!(
-                "the chain's program has no module `{module}`, without which there are no accounts or validators"
-            ),
+            why: format!("the chain has no module `{module}`, which is required for accounts and validators"),
         })?;
         of_module.insert(key.to_owned(), value);
     }
     Ok(())
 }
 
-/// What the SDK has for chains that live for years, and a test network has to have otherwise.
-fn suited(plan: &Plan) -> Vec<(&'static str, Value)> {
+/// Returns overrides for the SDK defaults that suit long-lived chains but not a test network.
+fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
     let validators = plan.network.nodes.len().max(100);
     vec![
         ("app_state.staking.params.max_validators", validators.into()),
-        // A validator's stake may be made less as often as one likes.
+        // Allow practically unlimited undelegations.
         ("app_state.staking.params.max_entries", 10_000.into()),
-        // Nobody loses its power for a fault that the scenario makes, unless the file says after how many blocks; and who did can have all of it back at once.
+        // Injected faults do not jail a validator unless the scenario sets the window. A jailed validator can regain
+        // its full power at once.
         (SIGNED_WINDOW, "100000".into()),
         ("app_state.slashing.params.downtime_jail_duration", "1s".into()),
         (
             "app_state.slashing.params.slash_fraction_downtime",
             "0.000000000000000000".into(),
         ),
-        // What there is at first is all there ever is, so that a sum of balances can be kept.
+        // Without inflation the supply is constant, so it can be compared with the sum of balances.
         ("app_state.mint.minter.inflation", "0.000000000000000000".into()),
         (
             "app_state.mint.params.inflation_rate_change",
@@ -186,19 +186,22 @@ fn suited(plan: &Plan) -> Vec<(&'static str, Value)> {
         ),
         ("app_state.mint.params.inflation_max", "0.000000000000000000".into()),
         ("app_state.mint.params.inflation_min", "0.000000000000000000".into()),
-        // Proposals are decided while people wait.
-        ("app_state.gov.voting_params.voting_period", VOTING.to_string().into()),
+        // Proposals must be decided within a run.
+        (
+            "app_state.gov.voting_params.voting_period",
+            VOTING_PERIOD.to_string().into(),
+        ),
         (
             "app_state.gov.deposit_params.min_deposit",
             json!([{ "denom": STAKE, "amount": "1" }]),
         ),
-        ("app_state.gov.params.voting_period", VOTING.to_string().into()),
+        ("app_state.gov.params.voting_period", VOTING_PERIOD.to_string().into()),
         ("app_state.gov.params.expedited_voting_period", "5s".into()),
         (
             "app_state.gov.params.min_deposit",
             json!([{ "denom": STAKE, "amount": "1" }]),
         ),
-        // A load of large transactions carries its size in the memo.
+        // Load transactions are padded to their size with the memo.
         ("app_state.auth.params.max_memo_characters", "70000".into()),
     ]
 }
@@ -208,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_among_other_words() {
+    fn extracts_app_state_from_mixed_output() {
         let printed = b"I[2026-01-01|00:00:00] starting\n{\"app_message\":{\"bank\":{}},\"chain_id\":\"x\"}\nbye {\n";
         assert_eq!(app_state(printed), Some(json!({ "bank": {} })));
         assert_eq!(

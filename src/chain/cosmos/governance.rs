@@ -1,21 +1,21 @@
-//! Governance: the plans of `x/upgrade`, from their proposal to the decision.
+//! Submits, votes on and tracks `x/upgrade` proposals.
 //!
-//! The messages are those that every SDK since 0.40 reads (`cosmos.gov.v1beta1`).
+//! Uses the `cosmos.gov.v1beta1` messages, which every SDK since 0.40 accepts.
 
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
 use super::proto::{Message, Value, any, field};
 use super::tx::{Account, coins};
-use super::{GENESIS, bech32_prefix, in_turn, operator, sign};
+use super::{GENESIS, bech32_prefix, operator, send_with_sequence, sign};
 use crate::rpc::{Rpc, RpcError};
-use crate::{Answer, Governance, Stage};
+use crate::{Governance, ProposalStatus, RpcFuture};
 
-/// What is put down for a proposal: as much as the SDK asks for where a genesis does not say otherwise.
+/// The deposit for a proposal, equal to the SDK's default minimum.
 const DEPOSIT: u128 = 10_000_000;
-/// For how long is voted where the file does not say otherwise; the genesis says the same.
-pub(super) const VOTING: Ms = Ms::secs(10);
-/// Where a genesis has it, before SDK 0.47 and since.
+/// The default voting period, which is also written to the genesis.
+pub(super) const VOTING_PERIOD: Ms = Ms::secs(10);
+/// The genesis paths of the voting period, before and since SDK 0.47.
 const VOTING_KEYS: [&str; 2] = [
     "app_state.gov.voting_params.voting_period",
     "app_state.gov.params.voting_period",
@@ -23,93 +23,95 @@ const VOTING_KEYS: [&str; 2] = [
 /// `VOTE_OPTION_YES`.
 const YES: u64 = 1;
 
-/// The module `gov`.
+/// The SDK's `gov` module.
 pub(super) struct Gov;
 
 impl Governance for Gov {
-    fn voting(&self, network: &Network) -> Ms {
-        voting(network)
+    fn voting_period(&self, network: &Network) -> Ms {
+        voting_period(network)
     }
 
-    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> Answer<'a, ()> {
+    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
         Box::pin(propose(plan, step, proposal, rpc))
     }
 
-    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> Answer<'a, ()> {
+    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()> {
         Box::pin(vote(plan, step, rpc))
     }
 
-    fn stage<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> Answer<'a, Stage> {
-        Box::pin(stage(plan, step, rpc))
+    fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus> {
+        Box::pin(query_status(plan, step, rpc))
     }
 }
 
-fn voting(network: &Network) -> Ms {
+fn voting_period(network: &Network) -> Ms {
     let given = VOTING_KEYS.iter().find_map(|key| {
         let value = network.config.get(&format!("{GENESIS}{key}"))?;
         trialnet_model::duration::parse(value.as_str()?).ok()
     });
-    given.map_or(VOTING, Ms::from)
+    given.map_or(VOTING_PERIOD, Ms::from)
 }
 
-/// By an account that only this step has.
+/// Submits the proposal from the step's own account.
 async fn propose(plan: &Plan, step: &str, proposal: &Proposal, rpc: &Rpc) -> Result<(), RpcError> {
     let account = Account::derive(plan.seed, step, bech32_prefix(plan));
     let upgrade = Message::default().bytes(1, &proposal.plan).number(3, proposal.height);
     let content = Message::default()
         .bytes(1, &proposal.plan)
-        .bytes(2, "proposed by a rehearsal")
+        .bytes(2, "proposed by trialnet")
         .bytes(3, upgrade);
     let submit = Message::default()
         .bytes(1, any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &content))
         .bytes(2, coins(DEPOSIT))
         .bytes(3, account.address());
     let message = any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit);
-    let sent = in_turn(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
+    let sent = send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
     sent.map(drop)
 }
 
-/// Those without a stake have no weight.
+/// Votes yes with every operator. Votes of operators without a stake have no weight.
 async fn vote(plan: &Plan, step: &str, rpc: &Rpc) -> Result<(), RpcError> {
     for node in &plan.network.nodes {
         let name = operator(&node.name);
         let account = Account::derive(plan.seed, &name, bech32_prefix(plan));
         let ballot = Message::default()
-            .number(1, number(plan, step))
+            .number(1, proposal_id(plan, step))
             .bytes(2, account.address())
             .number(3, YES);
         let message = any("/cosmos.gov.v1beta1.MsgVote", &ballot);
-        // Who is in the genesis has signed that.
-        in_turn(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
+        // Genesis validators have used sequence 0 for their genesis transaction.
+        send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
     }
     Ok(())
 }
 
-async fn stage(plan: &Plan, step: &str, rpc: &Rpc) -> Result<Stage, RpcError> {
-    let asked = Message::default().number(1, number(plan, step));
+async fn query_status(plan: &Plan, step: &str, rpc: &Rpc) -> Result<ProposalStatus, RpcError> {
+    let request = Message::default().number(1, proposal_id(plan, step));
     let path = "/cosmos.gov.v1beta1.Query/Proposal";
-    let answer = rpc.query(path, asked.as_ref(), None).await?;
-    Ok(stage_of(&answer))
+    let response = rpc.query(path, request.as_ref(), None).await?;
+    Ok(parse_status(&response))
 }
 
-/// Chains number proposals from 1, and nobody else proposes anything on this one.
-fn number(plan: &Plan, step: &str) -> u64 {
+/// Returns the proposal ID of a step. IDs start at 1, and only trialnet submits proposals on this chain.
+fn proposal_id(plan: &Plan, step: &str) -> u64 {
     plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64 + 1
 }
 
-/// The status (field 3) of the proposal (field 1) in a `QueryProposalResponse`.
-fn stage_of(answer: &[u8]) -> Stage {
-    let status = match field(answer, 1) {
+/// Parses the status (field 3) of the proposal (field 1) in a `QueryProposalResponse`.
+fn parse_status(response: &[u8]) -> ProposalStatus {
+    let status = match field(response, 1) {
         Some(Value::Bytes(proposal)) => field(proposal, 3),
         _ => None,
     };
     match status {
-        Some(Value::Number(1)) => Stage::Lost("it waits for a larger deposit"),
-        Some(Value::Number(2)) => Stage::Open,
-        Some(Value::Number(3)) => Stage::Passed,
-        Some(Value::Number(4)) => Stage::Lost("it was rejected"),
-        Some(Value::Number(5)) => Stage::Lost("it was accepted and could not be carried out: its height was over"),
-        _ => Stage::Lost("its status is unknown"),
+        Some(Value::Number(1)) => ProposalStatus::Failed("it is waiting for a larger deposit"),
+        Some(Value::Number(2)) => ProposalStatus::Open,
+        Some(Value::Number(3)) => ProposalStatus::Passed,
+        Some(Value::Number(4)) => ProposalStatus::Failed("it was rejected"),
+        Some(Value::Number(5)) => {
+            ProposalStatus::Failed("it passed but could not be executed, because the chain was already past its height")
+        }
+        _ => ProposalStatus::Failed("its status is unknown"),
     }
 }
 
@@ -121,24 +123,24 @@ mod tests {
     use crate::sample::plan;
 
     #[test]
-    fn a_status_is_read_from_among_the_rest() {
+    fn parses_status_among_other_fields() {
         let of = |status| {
             let content = any("/x", &Message::default().bytes(1, "title"));
             let proposal = Message::default().number(1, 7).bytes(2, content).number(3, status);
-            stage_of(Message::default().bytes(1, proposal).as_ref())
+            parse_status(Message::default().bytes(1, proposal).as_ref())
         };
-        assert_eq!(of(2), Stage::Open);
-        assert_eq!(of(3), Stage::Passed);
-        assert!(matches!(of(4), Stage::Lost(why) if why.contains("rejected")));
-        assert!(matches!(stage_of(b""), Stage::Lost(_)));
+        assert_eq!(of(2), ProposalStatus::Open);
+        assert_eq!(of(3), ProposalStatus::Passed);
+        assert!(matches!(of(4), ProposalStatus::Failed(why) if why.contains("rejected")));
+        assert!(matches!(parse_status(b""), ProposalStatus::Failed(_)));
     }
 
     #[test]
-    fn the_time_of_a_vote_is_that_of_the_genesis() {
+    fn voting_period_follows_the_genesis() {
         let mut network = plan(ChainKind::CosmosSdk, 4, 0).network;
-        assert_eq!(voting(&network), VOTING);
+        assert_eq!(voting_period(&network), VOTING_PERIOD);
         let key = format!("{GENESIS}{}", VOTING_KEYS[0]);
         network.config.insert(key, "15s".into());
-        assert_eq!(voting(&network), Ms::secs(15));
+        assert_eq!(voting_period(&network), Ms::secs(15));
     }
 }

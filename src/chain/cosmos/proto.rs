@@ -1,13 +1,13 @@
-//! Protocol Buffers, as much of their wire format as transactions of the Cosmos SDK need.
+//! The subset of the Protocol Buffers wire format that Cosmos SDK transactions need.
 //!
-//! Fields have to be written in the order of their numbers, and none that has its default: so the SDK writes them, and it signs what it writes.
+//! Fields must be written in field number order, with defaults omitted, because the SDK signs that canonical encoding.
 
-/// A message that is being written.
+/// A message builder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Message(Vec<u8>);
 
 impl Message {
-    /// A text, bytes, or a message within this one.
+    /// Appends a string, bytes or embedded message field.
     pub(super) fn bytes(mut self, field: u32, value: impl AsRef<[u8]>) -> Self {
         let value = value.as_ref();
         if !value.is_empty() {
@@ -18,7 +18,7 @@ impl Message {
         self
     }
 
-    /// A number that is not negative.
+    /// Appends an unsigned integer field.
     pub(super) fn number(mut self, field: u32, value: u64) -> Self {
         if value != 0 {
             self.varint(u64::from(field << 3));
@@ -42,44 +42,44 @@ impl AsRef<[u8]> for Message {
     }
 }
 
-/// A message with its name (`google.protobuf.Any`).
+/// Wraps a message in a `google.protobuf.Any`.
 pub(super) fn any(name: &str, message: &Message) -> Message {
     Message::default().bytes(1, name).bytes(2, message)
 }
 
-/// A value of a message that somebody else has written.
+/// A decoded field value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Value<'a> {
-    /// A whole number.
+    /// An integer.
     Number(u64),
-    /// A text, bytes, or a message.
+    /// A string, bytes or an embedded message.
     Bytes(&'a [u8]),
 }
 
-/// The first value of a field; `None`: it has none, or these bytes are no message.
-pub(super) fn field(mut message: &[u8], wanted: u64) -> Option<Value<'_>> {
+/// Returns the first value of a field, or `None` if the field is absent or the message is malformed.
+pub(super) fn field(mut message: &[u8], field_number: u64) -> Option<Value<'_>> {
     while !message.is_empty() {
         let (number, value) = read_field(&mut message)?;
-        if number == wanted {
+        if number == field_number {
             return Some(value);
         }
     }
     None
 }
 
-/// All texts, bytes or messages of a field that may come several times; `None`: these bytes are no message.
-pub(super) fn each(mut message: &[u8], wanted: u64) -> Option<Vec<&[u8]>> {
+/// Returns all length-delimited values of a repeated field, or `None` if the message is malformed.
+pub(super) fn repeated_field(mut message: &[u8], field_number: u64) -> Option<Vec<&[u8]>> {
     let mut all = Vec::new();
     while !message.is_empty() {
         match read_field(&mut message)? {
-            (number, Value::Bytes(value)) if number == wanted => all.push(value),
+            (number, Value::Bytes(value)) if number == field_number => all.push(value),
             _ => {}
         }
     }
     Some(all)
 }
 
-/// The next field's number and value.
+/// Reads the next field's number and value.
 fn read_field<'a>(message: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
     let key = read_varint(message)?;
     let value = match key & 7 {
@@ -103,9 +103,9 @@ fn read<'a>(message: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
 
 fn read_varint(message: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
-    for place in 0..10 {
+    for index in 0..10 {
         let byte = read(message, 1)?[0];
-        value |= u64::from(byte & 0x7f) << (7 * place);
+        value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             return Some(value);
         }
@@ -117,9 +117,9 @@ fn read_varint(message: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The examples of the encoding's documentation.
+    /// Uses the examples from the Protocol Buffers encoding guide.
     #[test]
-    fn as_it_is_specified() {
+    fn encoding_matches_the_specification() {
         let message = Message::default().number(1, 150);
         assert_eq!(message.as_ref(), [0x08, 0x96, 0x01]);
         let text = Message::default().bytes(2, "testing");
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn fields_round_trip() {
         let inner = Message::default().number(1, 300).bytes(2, "text").number(3, u64::MAX);
         let message = Message::default().bytes(1, &inner).number(7, 1);
         let Some(Value::Bytes(read)) = field(message.as_ref(), 1) else {
@@ -149,10 +149,14 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_comes_again() {
+    fn reads_repeated_fields() {
         let message = Message::default().bytes(1, "a").number(2, 7).bytes(1, "b");
-        assert_eq!(each(message.as_ref(), 1), Some(vec![b"a".as_slice(), b"b"]));
-        assert_eq!(each(message.as_ref(), 3), Some(vec![]));
-        assert_eq!(each(&message.as_ref()[..7], 1), None, "the rest may hold more");
+        assert_eq!(repeated_field(message.as_ref(), 1), Some(vec![b"a".as_slice(), b"b"]));
+        assert_eq!(repeated_field(message.as_ref(), 3), Some(vec![]));
+        assert_eq!(
+            repeated_field(&message.as_ref()[..7], 1),
+            None,
+            "a truncated message may have more values"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions of the Cosmos SDK: messages in Protocol Buffers, each signed by the account that it is of.
+//! Builds and signs Cosmos SDK transactions.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -11,15 +11,15 @@ use super::proto::{Message, any};
 use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
 
-/// The token that is staked, as the SDK's own programs call it.
+/// The denomination of the staking token in the SDK's own binaries.
 pub(super) const STAKE: &str = "stake";
-/// Of it as many are one voting power (`DefaultPowerReduction`).
-pub(super) const OF_POWER: u128 = 1_000_000;
+/// The number of tokens per unit of voting power (`DefaultPowerReduction`).
+pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
 
-/// What any of the transactions here may use, and what each byte costs besides.
+/// The base gas limit of a transaction, and the extra gas per memo byte.
 const GAS: u64 = 500_000;
-const GAS_OF_BYTE: u64 = 10;
-/// `SIGN_MODE_DIRECT`: what is signed is what is sent.
+const GAS_PER_BYTE: u64 = 10;
+/// `SIGN_MODE_DIRECT`: the signature covers the bytes as they are sent.
 const DIRECT: u64 = 1;
 
 /// An account.
@@ -29,7 +29,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// That of a name, on a chain whose addresses begin so.
+    /// Derives the named account for a chain with this address prefix.
     pub(super) fn derive(seed: u64, name: &str, prefix: &str) -> Self {
         Self {
             key: Key::derive(seed, Purpose::Account, name),
@@ -37,24 +37,24 @@ impl Account {
         }
     }
 
-    /// Its address.
+    /// Returns the account address.
     pub(super) fn address(&self) -> String {
         self.bech32(&self.prefix)
     }
 
-    /// The same account as a validator's operator.
+    /// Returns the account's validator operator address.
     pub(super) fn operator(&self) -> String {
         self.bech32(&format!("{}valoper", self.prefix))
     }
 
-    /// BIP-173 around the RIPEMD-160 of the SHA-256 of the public key.
+    /// Encodes the RIPEMD-160 of the SHA-256 of the public key as Bech32 (BIP-173).
     fn bech32(&self, prefix: &str) -> String {
         let hash = Ripemd160::digest(Sha256::digest(self.public()));
         let prefix = Hrp::parse(prefix).unwrap_or(Hrp::parse_unchecked("cosmos"));
         bech32::encode::<Bech32>(prefix, &hash).expect("20 bytes are short enough")
     }
 
-    /// The public key in its short form: whether y is odd, and x.
+    /// Returns the compressed public key: the parity of y, followed by x.
     fn public(&self) -> [u8; 33] {
         let point = self.key.point();
         let mut short = [2 + (point[63] & 1); 33];
@@ -63,51 +63,59 @@ impl Account {
     }
 }
 
-/// What a transaction is signed for.
+/// The chain and account state that a signature covers.
 #[derive(Clone, Debug)]
-pub(super) struct For<'a> {
+pub(super) struct SignerData<'a> {
     pub(super) chain_id: &'a str,
-    /// The account's number on that chain; 0 in the genesis.
+    /// The account number, which is 0 for genesis transactions at height 0.
     pub(super) number: u64,
-    /// How many transactions the account has made before.
+    /// The number of transactions that the account has already sent.
     pub(super) sequence: u64,
 }
 
-/// A transaction of one message.
-pub(super) fn signed(message: &Message, memo: &str, account: &Account, of: &For<'_>) -> Vec<u8> {
-    let (body, auth, signature) = parts(message, memo, account, of);
+/// Builds a signed transaction with one message.
+pub(super) fn signed_tx(message: &Message, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
+    let (body, auth, signature) = parts(message, memo, account, signer_data);
     let raw = Message::default().bytes(1, &body).bytes(2, &auth).bytes(3, signature);
     raw.as_ref().to_vec()
 }
 
-fn parts(message: &Message, memo: &str, account: &Account, of: &For<'_>) -> (Message, Message, Vec<u8>) {
+fn parts(
+    message: &Message,
+    memo: &str,
+    account: &Account,
+    signer_data: &SignerData<'_>,
+) -> (Message, Message, Vec<u8>) {
     let body = Message::default().bytes(1, message).bytes(2, memo);
     let key = any(
         "/cosmos.crypto.secp256k1.PubKey",
         &Message::default().bytes(1, account.public()),
     );
     let mode = Message::default().bytes(1, Message::default().number(1, DIRECT));
-    let signer = Message::default().bytes(1, key).bytes(2, mode).number(3, of.sequence);
+    let signer = Message::default()
+        .bytes(1, key)
+        .bytes(2, mode)
+        .number(3, signer_data.sequence);
     let fee = Message::default().number(2, gas(memo));
     let auth = Message::default().bytes(1, signer).bytes(2, fee);
     let document = Message::default()
         .bytes(1, &body)
         .bytes(2, &auth)
-        .bytes(3, of.chain_id)
-        .number(4, of.number);
+        .bytes(3, signer_data.chain_id)
+        .number(4, signer_data.number);
     let (r, s, _) = account.key.sign(&Sha256::digest(&document).into());
     (body, auth, [r, s].concat())
 }
 
 fn gas(memo: &str) -> u64 {
-    GAS + GAS_OF_BYTE * memo.len() as u64
+    GAS + GAS_PER_BYTE * memo.len() as u64
 }
 
 pub(super) fn coins(amount: u128) -> Message {
     Message::default().bytes(1, STAKE).bytes(2, amount.to_string())
 }
 
-/// Moves one token.
+/// Builds a message that transfers one token.
 pub(super) fn send(from: &Account, to: &Account) -> Message {
     let send = Message::default()
         .bytes(1, from.address())
@@ -116,7 +124,7 @@ pub(super) fn send(from: &Account, to: &Account) -> Message {
     any("/cosmos.bank.v1beta1.MsgSend", &send)
 }
 
-/// A validator as its operator makes it: what it is called, its consensus key (ed25519, in base64) and its power.
+/// A validator to create: its moniker, its consensus key (ed25519, in base64) and its voting power.
 pub(super) struct Candidate<'a> {
     pub(super) moniker: &'a str,
     pub(super) key: &'a str,
@@ -124,16 +132,16 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Rates of commission, which nobody here lives on: now, at most, and the most that a day may change.
+    /// The commission rate, maximum rate and maximum daily change. The values are arbitrary.
     const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
 
     fn stake(&self) -> u128 {
         stake_of(self.power)
     }
 
-    /// The message that makes it a validator.
+    /// Builds the `MsgCreateValidator`.
     pub(super) fn message(&self, account: &Account) -> Message {
-        // Decimals are written as whole numbers of 10^-18.
+        // Decimals are encoded as integer multiples of 10^-18.
         let rate = |at: usize| Self::RATES[at].replace('.', "").trim_start_matches('0').to_owned();
         let rates = Message::default().bytes(1, rate(0)).bytes(2, rate(1)).bytes(3, rate(2));
         let key = Message::default().bytes(1, BASE64.decode(self.key).unwrap_or_default());
@@ -148,15 +156,15 @@ impl Candidate<'_> {
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
     }
 
-    /// The same, signed, as it stands in a genesis: in JSON, of which the chain makes the bytes again that were signed.
-    /// `number` is the account number that the signature covers.
-    pub(super) fn in_genesis(&self, account: &Account, number: u64, chain_id: &str) -> Value {
-        let of = For {
+    /// Builds the signed genesis transaction as JSON, from which the chain reconstructs the signed bytes. `number` is
+    /// the account number that the signature covers.
+    pub(super) fn genesis_tx(&self, account: &Account, number: u64, chain_id: &str) -> Value {
+        let signer_data = SignerData {
             chain_id,
             number,
             sequence: 0,
         };
-        let (_, _, signature) = parts(&self.message(account), "", account, &of);
+        let (_, _, signature) = parts(&self.message(account), "", account, &signer_data);
         let [rate, most, change] = Self::RATES;
         json!({
             "body": {
@@ -190,12 +198,13 @@ impl Candidate<'_> {
     }
 }
 
-/// What is staked for a voting power. For none a single token stays: without it the chain would jail the validator, and want more than a stake to have it back.
+/// Returns the stake for a voting power. Power 0 keeps one token, because with none the chain would jail the validator,
+/// and a delegation alone would not restore it.
 fn stake_of(power: u64) -> u128 {
-    (u128::from(power) * OF_POWER).max(1)
+    (u128::from(power) * TOKENS_PER_POWER).max(1)
 }
 
-/// Stakes so much more with a validator, or takes so much back, that it comes from one voting power to another.
+/// Builds the delegation or undelegation that changes a validator's power from `before` to `after`.
 pub(super) fn restake(account: &Account, before: u64, after: u64) -> Message {
     let name = if after > before { "MsgDelegate" } else { "MsgUndelegate" };
     let stake = Message::default()
@@ -205,7 +214,7 @@ pub(super) fn restake(account: &Account, before: u64, after: u64) -> Message {
     any(&format!("/cosmos.staking.v1beta1.{name}"), &stake)
 }
 
-/// Asks for a jailed validator to be let out.
+/// Builds the message that unjails a validator.
 pub(super) fn unjail(account: &Account) -> Message {
     any(
         "/cosmos.slashing.v1beta1.MsgUnjail",
@@ -217,12 +226,12 @@ pub(super) fn unjail(account: &Account) -> Message {
 mod tests {
     use super::*;
 
-    /// The first of the vectors with which the SDK tests its keys (`crypto/hd/testdata/test.json`).
+    /// Uses the first of the SDK's key test vectors (`crypto/hd/testdata/test.json`).
     #[test]
-    fn a_known_account() {
+    fn account_matches_sdk_test_vector() {
         let key = "91bba8805845210665d7a9c5aff63ef69f7604fbeddb485706d31f04458f572c";
         let account = Account {
-            key: crate::ethereum::keys::of_private(hex::decode(key).unwrap().try_into().unwrap()),
+            key: crate::ethereum::keys::from_private(hex::decode(key).unwrap().try_into().unwrap()),
             prefix: "cosmos".to_owned(),
         };
         assert_eq!(
@@ -237,25 +246,28 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_signed_in_both_forms() {
+    fn json_and_protobuf_forms_have_the_same_signature() {
         let account = Account::derive(7, "operator", "cosmos");
         let candidate = Candidate {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
             power: 10,
         };
-        let genesis = candidate.in_genesis(&account, 0, "a-chain");
-        let of = For {
+        let genesis = candidate.genesis_tx(&account, 0, "a-chain");
+        let signer_data = SignerData {
             chain_id: "a-chain",
             number: 0,
             sequence: 0,
         };
-        let sent = signed(&candidate.message(&account), "", &account, &of);
+        let sent = signed_tx(&candidate.message(&account), "", &account, &signer_data);
         let signature = BASE64.decode(genesis["signatures"][0].as_str().unwrap()).unwrap();
         assert_eq!(signature.len(), 64);
         assert!(sent.ends_with(&signature));
         assert_eq!(genesis["body"]["messages"][0]["value"]["amount"], "10000000");
-        let other = For { sequence: 1, ..of };
-        assert_ne!(sent, signed(&candidate.message(&account), "", &account, &other));
+        let other = SignerData {
+            sequence: 1,
+            ..signer_data
+        };
+        assert_ne!(sent, signed_tx(&candidate.message(&account), "", &account, &other));
     }
 }

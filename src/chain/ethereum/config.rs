@@ -1,130 +1,126 @@
-//! The keys of geth's `config.toml` that a scenario may set, from what `geth dumpconfig` writes (1.12.2, 1.13.15).
+//! The keys of geth's `config.toml` that a scenario may set, based on the output of `geth dumpconfig` (1.12.2,
+//! 1.13.15).
 
 use serde_json::Value;
 
 use crate::ConfigProblem;
 
-/// How much a node writes to its log, from 0 to 5. It is no key of the file, but a flag.
+/// The key for the log level, from 0 to 5. It is passed as a flag instead of in the file.
 pub(super) const VERBOSITY: &str = "verbosity";
 
-/// What a key takes.
+/// The type of a key's value.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum ValueKind {
     /// `true` or `false`.
     Flag,
-    /// A whole number in this range.
-    Whole(i64, i64),
-    /// A number, not negative.
+    /// An integer in this inclusive range.
+    Integer(i64, i64),
+    /// A non-negative number.
     Number,
     /// A height, or `false` for never.
     Height,
-    /// Set by trialnet, for this reason.
-    Ours(&'static str),
+    /// Set by trialnet, for the given reason.
+    Managed(&'static str),
 }
 
-use Kind::{Flag, Height, Number, Ours, Whole};
+use ValueKind::{Flag, Height, Integer, Managed, Number};
 
-/// The greatest number that TOML can say.
-const MOST: i64 = i64::MAX;
+/// The largest TOML integer.
+const MAX_INTEGER: i64 = i64::MAX;
 
-const GENESIS: &str = "it is in the genesis, which trialnet makes";
-const KEPT: &str = "a killed node would come back many blocks behind itself";
-const LISTENS: &str = "it listens at the addresses that the backend reserved";
-const PEERS: &str = "who dials whom is the network's topology";
+const GENESIS: &str = "it is part of the genesis, which trialnet generates";
+const NO_PRUNING: &str = "with pruning, a killed node would restart many blocks behind";
+const LISTENS: &str = "the node listens on addresses that the backend reserves";
+const PEERS: &str = "peers are determined by the network's topology";
 const FILES: &str = "trialnet writes the node's files";
 
-/// Every key and what it takes.
-const KEYS: &[(&str, Kind)] = &[
-    (VERBOSITY, Whole(0, 5)),
-    ("Eth.NetworkId", Ours(GENESIS)),
-    ("Eth.SyncMode", Ours("each node executes every block")),
-    ("Eth.NoPruning", Ours(KEPT)),
+/// Every key, with its type.
+const KEYS: &[(&str, ValueKind)] = &[
+    (VERBOSITY, Integer(0, 5)),
+    ("Eth.NetworkId", Managed(GENESIS)),
+    ("Eth.SyncMode", Managed("each node executes every block")),
+    ("Eth.NoPruning", Managed(NO_PRUNING)),
     ("Eth.NoPrefetch", Flag),
-    ("Eth.DatabaseCache", Whole(16, 1 << 20)),
-    ("Eth.TrieCleanCache", Whole(0, 1 << 20)),
-    ("Eth.TrieDirtyCache", Whole(0, 1 << 20)),
-    ("Eth.SnapshotCache", Whole(0, 1 << 20)),
-    ("Eth.RPCGasCap", Whole(0, MOST)),
+    ("Eth.DatabaseCache", Integer(16, 1 << 20)),
+    ("Eth.TrieCleanCache", Integer(0, 1 << 20)),
+    ("Eth.TrieDirtyCache", Integer(0, 1 << 20)),
+    ("Eth.SnapshotCache", Integer(0, 1 << 20)),
+    ("Eth.RPCGasCap", Integer(0, MAX_INTEGER)),
     ("Eth.RPCTxFeeCap", Number),
-    ("Eth.Genesis.Timestamp", Ours(GENESIS)),
-    ("Eth.Genesis.Difficulty", Ours(GENESIS)),
-    ("Eth.Genesis.ExtraData", Ours(GENESIS)),
-    ("Eth.Genesis.GasLimit", Whole(5_000, MOST)),
-    ("Eth.Genesis.Config.ChainID", Ours(GENESIS)),
+    ("Eth.Genesis.Timestamp", Managed(GENESIS)),
+    ("Eth.Genesis.Difficulty", Managed(GENESIS)),
+    ("Eth.Genesis.ExtraData", Managed(GENESIS)),
+    ("Eth.Genesis.GasLimit", Integer(5_000, MAX_INTEGER)),
+    ("Eth.Genesis.Config.ChainID", Managed(GENESIS)),
     (
         "Eth.Genesis.Config.Clique.Period",
-        Ours("the interval between blocks is `block_time`"),
+        Managed("the block interval is set by `block_time`"),
     ),
-    ("Eth.Genesis.Config.Clique.Epoch", Whole(1, MOST)),
+    ("Eth.Genesis.Config.Clique.Epoch", Integer(1, MAX_INTEGER)),
     ("Eth.Genesis.Config.BerlinBlock", Height),
     ("Eth.Genesis.Config.LondonBlock", Height),
-    ("Eth.Miner.Etherbase", Ours("each sealer has its own account")),
-    ("Eth.Miner.GasCeil", Whole(5_000, MOST)),
-    ("Eth.Miner.GasPrice", Whole(0, MOST)),
-    ("Eth.TxPool.PriceLimit", Whole(1, MOST)),
-    ("Eth.TxPool.PriceBump", Whole(1, 10_000)),
-    ("Eth.TxPool.AccountSlots", Whole(1, MOST)),
-    ("Eth.TxPool.GlobalSlots", Whole(1, MOST)),
-    ("Eth.TxPool.AccountQueue", Whole(1, MOST)),
-    ("Eth.TxPool.GlobalQueue", Whole(1, MOST)),
-    ("Node.DataDir", Ours(FILES)),
-    ("Node.UserIdent", Ours("it is the node's name")),
-    ("Node.IPCPath", Ours(LISTENS)),
-    ("Node.HTTPHost", Ours(LISTENS)),
-    ("Node.HTTPPort", Ours(LISTENS)),
-    ("Node.HTTPVirtualHosts", Ours(LISTENS)),
-    ("Node.HTTPModules", Ours("trialnet asks for all that it needs")),
+    ("Eth.Miner.Etherbase", Managed("each sealer has its own account")),
+    ("Eth.Miner.GasCeil", Integer(5_000, MAX_INTEGER)),
+    ("Eth.Miner.GasPrice", Integer(0, MAX_INTEGER)),
+    ("Eth.TxPool.PriceLimit", Integer(1, MAX_INTEGER)),
+    ("Eth.TxPool.PriceBump", Integer(1, 10_000)),
+    ("Eth.TxPool.AccountSlots", Integer(1, MAX_INTEGER)),
+    ("Eth.TxPool.GlobalSlots", Integer(1, MAX_INTEGER)),
+    ("Eth.TxPool.AccountQueue", Integer(1, MAX_INTEGER)),
+    ("Eth.TxPool.GlobalQueue", Integer(1, MAX_INTEGER)),
+    ("Node.DataDir", Managed(FILES)),
+    ("Node.UserIdent", Managed("it is the node's name")),
+    ("Node.IPCPath", Managed(LISTENS)),
+    ("Node.HTTPHost", Managed(LISTENS)),
+    ("Node.HTTPPort", Managed(LISTENS)),
+    ("Node.HTTPVirtualHosts", Managed(LISTENS)),
     (
-        "Node.WSHost",
-        Ours("it would need a port of its own, and none is reserved"),
+        "Node.HTTPModules",
+        Managed("trialnet enables the modules that it needs"),
     ),
-    (
-        "Node.WSPort",
-        Ours("it would need a port of its own, and none is reserved"),
-    ),
-    ("Node.AuthAddr", Ours(LISTENS)),
-    ("Node.AuthPort", Ours(LISTENS)),
-    ("Node.P2P.ListenAddr", Ours(LISTENS)),
-    ("Node.P2P.NoDiscovery", Ours(PEERS)),
-    ("Node.P2P.MaxPeers", Ours(PEERS)),
-    ("Node.P2P.DialRatio", Ours(PEERS)),
-    ("Node.P2P.BootstrapNodes", Ours(PEERS)),
-    ("Node.P2P.StaticNodes", Ours(PEERS)),
-    ("Node.P2P.TrustedNodes", Ours(PEERS)),
-    ("Node.P2P.NetRestrict", Ours(PEERS)),
+    ("Node.WSHost", Managed("it needs an extra port, and none is reserved")),
+    ("Node.WSPort", Managed("it needs an extra port, and none is reserved")),
+    ("Node.AuthAddr", Managed(LISTENS)),
+    ("Node.AuthPort", Managed(LISTENS)),
+    ("Node.P2P.ListenAddr", Managed(LISTENS)),
+    ("Node.P2P.NoDiscovery", Managed(PEERS)),
+    ("Node.P2P.MaxPeers", Managed(PEERS)),
+    ("Node.P2P.DialRatio", Managed(PEERS)),
+    ("Node.P2P.BootstrapNodes", Managed(PEERS)),
+    ("Node.P2P.StaticNodes", Managed(PEERS)),
+    ("Node.P2P.TrustedNodes", Managed(PEERS)),
+    ("Node.P2P.NetRestrict", Managed(PEERS)),
 ];
 
-/// Checks a key and its value; the value as the file takes it.
+/// Validates a key and its value, and returns the value as TOML.
 pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
     let known = KEYS.iter().find(|(known, _)| *known == key);
-    let (_, kind) = known.ok_or_else(|| unknown(key))?;
+    let (_, kind) = known.ok_or_else(|| unknown_key(key))?;
     let wrong = |what: String| ConfigProblem {
         message: format!("`{key}` takes {what}, not {value}"),
         help: None,
         key: false,
     };
     match *kind {
-        Ours(why) => Err(ConfigProblem {
+        Managed(why) => Err(ConfigProblem {
             message: format!("`{key}` is set by trialnet: {why}"),
-            help: Some("leave it out".into()),
+            help: Some("remove the key".into()),
             key: true,
         }),
         Flag => {
             let flag = value.as_bool().ok_or_else(|| wrong("true or false".into()))?;
             Ok(flag.into())
         }
-        Whole(least, most) => {
+        Integer(least, most) => {
             let number = value.as_i64().filter(|number| (least..=most).contains(number));
             let range = || {
-                if most == MOST {
+                if most == MAX_INTEGER {
                     format!("{least} or more")
                 } else {
                     format!("{least} to {most}")
                 }
             };
-            Ok(number
-                .ok_or_else(|| wrong(format!("a whole number, {}", range())))?
-                .into())
+            Ok(number.ok_or_else(|| wrong(format!("an integer, {}", range())))?.into())
         }
         Height => match value.as_i64() {
             Some(height @ 0..) => Ok(height.into()),
@@ -133,20 +129,18 @@ pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProbl
         },
         Number => {
             let number = value.as_f64().filter(|number| *number >= 0.0);
-            Ok(number
-                .ok_or_else(|| wrong("a number that is not negative".into()))?
-                .into())
+            Ok(number.ok_or_else(|| wrong("a non-negative number".into()))?.into())
         }
     }
 }
 
-fn unknown(key: &str) -> ConfigProblem {
+fn unknown_key(key: &str) -> ConfigProblem {
     let known: Vec<&str> = KEYS
         .iter()
-        .filter(|(_, kind)| !matches!(kind, Ours(_)))
+        .filter(|(_, kind)| !matches!(kind, Managed(_)))
         .map(|(known, _)| *known)
         .collect();
-    // A section that was forgotten is the likeliest mistake, then a slip of the pen.
+    // The most likely mistake is a missing section, followed by a typo.
     let same_end = known.iter().find(|known| known.rsplit('.').next() == Some(key));
     let near = known
         .iter()
@@ -155,11 +149,12 @@ fn unknown(key: &str) -> ConfigProblem {
         .filter(|(distance, _)| *distance <= 1 + key.len() / 5);
     let guess = same_end.copied().or(near.map(|(_, known)| known));
     ConfigProblem {
-        message: format!("geth has no configuration key `{key}` that trialnet knows"),
+        message: format!("`{key}` is not a supported geth configuration key"),
         help: Some(match guess {
             Some(guess) => format!("did you mean `{guess}`?"),
             None => {
-                "keys are written as in geth's config.toml, for example `Eth.TxPool.GlobalSlots`; there are ".to_owned()
+                "keys are written as in geth's config.toml, for example `Eth.TxPool.GlobalSlots`; supported keys: "
+                    .to_owned()
                     + &known.join(", ")
             }
         }),
@@ -174,15 +169,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_the_right_kind() {
+    fn values_must_have_the_right_type() {
         let good = [
             ("Eth.TxPool.GlobalSlots", json!(4096), toml::Value::from(4096)),
             ("Eth.NoPrefetch", json!(true), true.into()),
             ("Eth.RPCTxFeeCap", json!(0), 0.0.into()),
             ("verbosity", json!(5), 5.into()),
         ];
-        for (key, value, wanted) in good {
-            assert_eq!(check(key, &value), Ok(wanted), "{key}");
+        for (key, value, expected) in good {
+            assert_eq!(check(key, &value), Ok(expected), "{key}");
         }
         let bad = [
             ("Eth.TxPool.GlobalSlots", json!(0)),
@@ -198,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_and_those_of_trialnet() {
+    fn unknown_and_managed_keys_are_rejected() {
         let help = |key: &str| check(key, &json!(1)).unwrap_err().help.unwrap();
         assert_eq!(help("GlobalSlots"), "did you mean `Eth.TxPool.GlobalSlots`?");
         assert_eq!(help("Eth.TxPool.GlobalSlot"), "did you mean `Eth.TxPool.GlobalSlots`?");
@@ -209,8 +204,8 @@ mod tests {
 
     #[test]
     fn keys_are_unique() {
-        for (place, (key, _)) in KEYS.iter().enumerate() {
-            assert!(KEYS[place + 1..].iter().all(|(other, _)| other != key), "{key}");
+        for (position, (key, _)) in KEYS.iter().enumerate() {
+            assert!(KEYS[position + 1..].iter().all(|(other, _)| other != key), "{key}");
         }
     }
 }

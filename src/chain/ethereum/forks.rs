@@ -1,7 +1,8 @@
-//! Hard forks: the part of a genesis that a running chain can be given anew.
+//! Hard fork heights: the part of the genesis that can change on a running chain.
 //!
-//! At each start geth takes the heights of the forks from its genesis, as long as the first block stays the same (`core/genesis.go`,
-//! `SetupGenesisBlockWithOverride`). A node that is beyond a height which has changed throws away its blocks from there on.
+//! At each start, geth reads the fork heights from its genesis, provided that the genesis block is unchanged
+//! (`core/genesis.go`, `SetupGenesisBlockWithOverride`). A node that is past a changed height discards its blocks from
+//! that height on.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::ConfigProblem;
 
 type Config = BTreeMap<String, Value>;
 
-/// In force from the first block on: the transactions that trialnet sends, and the receipts that it reads, are those of the last.
+/// The forks that are active from genesis. Trialnet's transactions and receipt parsing assume the last of them.
 const ALWAYS: [&str; 8] = [
     "Homestead",
     "EIP150",
@@ -23,13 +24,14 @@ const ALWAYS: [&str; 8] = [
     "Petersburg",
     "Istanbul",
 ];
-/// Those that a file may put at a height, in their order. Clique knows no later one that changes anything.
+/// The forks whose height a scenario may set, in order. No later fork has any effect with Clique.
 const SCHEDULED: [&str; 2] = ["Berlin", "London"];
 
-/// Below this height a fork belongs to how the chain begins: London at 0 makes another first block, and geth takes a change at 1 without a look at the blocks that it has.
-const CHANGEABLE: i64 = 2;
+/// The lowest fork height that can be changed. London at 0 changes the genesis block, and geth accepts a change at 1
+/// without checking its existing blocks.
+const MIN_CHANGEABLE_HEIGHT: i64 = 2;
 
-/// The configuration keys of the forks that come, with their heights, for a node with `own` keys over those of the network.
+/// Returns the configuration key and height of each enabled fork, for a node with the overrides `own`.
 pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)> {
     let always = ALWAYS.map(|fork| (fork, Some(0)));
     let all = always.into_iter().chain(heights(network, own));
@@ -37,7 +39,7 @@ pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)>
         .collect()
 }
 
-/// Whether geth would start with these forks, on the chain that the network's keys begin.
+/// Checks that geth would start with these forks on the chain that the network's configuration creates.
 pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem> {
     let problem = |message, help| ConfigProblem {
         message,
@@ -46,11 +48,17 @@ pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem>
     };
     let now = heights(network, own);
     for ((fork, first), (_, height)) in heights(network, &Config::new()).into_iter().zip(now) {
-        if first != height && first.into_iter().chain(height).any(|height| height < CHANGEABLE) {
+        if first != height
+            && first
+                .into_iter()
+                .chain(height)
+                .any(|height| height < MIN_CHANGEABLE_HEIGHT)
+        {
             return Err(problem(
-                format!("whether the chain begins with {fork} is the same for all nodes, and for good"),
+                format!("whether {fork} is active from genesis must be the same for all nodes and cannot change later"),
                 format!(
-                    "begin without it, by `\"{}\" = false` in `[network.config]`, and give it a height of {CHANGEABLE} or more here",
+                    "start without it by setting `\"{}\" = false` in `[network.config]`, and set a height of \
+                     {MIN_CHANGEABLE_HEIGHT} or more here",
                     key(fork)
                 ),
             ));
@@ -59,14 +67,15 @@ pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem>
     let [(earlier, from), (later, height)] = now;
     if height.is_some_and(|height| from.is_none_or(|from| from > height)) {
         return Err(problem(
-            format!("{later} cannot come before {earlier}"),
-            format!("give `{}` the same height or a lower one", key(earlier)),
+            format!("{later} cannot activate before {earlier}"),
+            format!("set `{}` to the same height or a lower one", key(earlier)),
         ));
     }
     Ok(())
 }
 
-/// `false` is never; a fork of which nothing is said comes with the one before it.
+/// Returns the height of each schedulable fork. `false` disables a fork, and an unset fork activates with the previous
+/// one.
 fn heights(network: &Config, own: &Config) -> [(&'static str, Option<i64>); 2] {
     let mut height = Some(0);
     SCHEDULED.map(|fork| {
@@ -76,26 +85,26 @@ fn heights(network: &Config, own: &Config) -> [(&'static str, Option<i64>); 2] {
     })
 }
 
-/// Whether a configuration key is the height of a fork that a file may set.
+/// Returns whether a configuration key is the height of a fork that a scenario may set.
 pub(super) fn is_scheduled(name: &str) -> bool {
     SCHEDULED.into_iter().any(|fork| key(fork) == name)
 }
 
-/// The forks in the files of a node, in words.
-pub(super) fn given(spec: &NodeSpec) -> Option<String> {
+/// Describes the fork heights in a node's rendered files.
+pub(super) fn describe_configured(spec: &NodeSpec) -> Option<String> {
     let mut files = spec.components.iter().flat_map(|component| &component.files);
     let file = files.find(|file| file.path.as_os_str() == super::CONFIG)?;
     let document: toml::Table = toml::from_slice(&file.content).ok()?;
     let config = document.get("Eth")?.get("Genesis")?.get("Config")?;
-    Some(words(|fork| config.get(format!("{fork}Block"))?.as_integer()))
+    Some(describe(|fork| config.get(format!("{fork}Block"))?.as_integer()))
 }
 
-/// The forks in the chain's configuration as a node tells it, in the same words.
-pub(super) fn told(config: &Value) -> String {
-    words(|fork| config[format!("{}Block", fork.to_lowercase())].as_i64())
+/// Describes the fork heights that a node reports, in the same format as [`describe_configured`].
+pub(super) fn describe_reported(config: &Value) -> String {
+    describe(|fork| config[format!("{}Block", fork.to_lowercase())].as_i64())
 }
 
-fn words(height: impl Fn(&str) -> Option<i64>) -> String {
+fn describe(height: impl Fn(&str) -> Option<i64>) -> String {
     let one = |fork| match height(fork) {
         Some(height) => format!("{fork} at height {height}"),
         None => format!("no {fork}"),

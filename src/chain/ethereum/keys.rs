@@ -1,4 +1,4 @@
-//! Keys as Ethereum uses them: secp256k1, named by Keccak-256 of the public half.
+//! Ethereum keys: secp256k1, with addresses derived from the Keccak-256 of the public key.
 
 use aes::Aes128;
 use ctr::cipher::{KeyIvInit as _, StreamCipher as _};
@@ -10,20 +10,24 @@ use sha3::Keccak256;
 
 use crate::keys::{Purpose, secret};
 
-/// The password of every key file. It stands beside the key, in a network that holds nothing: so it is known.
+/// The password of every keystore file. It is not secret: it is stored next to the key, and the network holds nothing
+/// of value.
 pub(super) const PASSWORD: &str = "trialnet";
 
-/// How often the password is hashed in a key file: unlocking costs no time.
+/// The PBKDF2 iteration count of a keystore file, chosen so that unlocking is instant.
 const ROUNDS: u32 = 1;
-/// The same of the sealer whose turn the first block is: about a second. Each sealer begins with a first block of its own, and only that one is worth more
-/// than the others. Geth sends it once, and takes none before it seals itself ("Syncing, discarded propagated block"): who misses it can seal no second
-/// one, and the chain stands still at height 1 for good. Geth dials its peers, unlocks its key, and seals then.
-const PATIENT_ROUNDS: u32 = 2_000_000;
+/// The iteration count for the sealer that is in turn for the first block, which delays it by about a second.
+///
+/// Every sealer seals its own first block, and the in-turn one has the highest difficulty. Geth broadcasts it once, and
+/// discards blocks until it starts sealing itself ("Syncing, discarded propagated block"). A sealer that misses it
+/// cannot seal a second block, and the chain halts at height 1 permanently. Geth dials its peers, then unlocks its key,
+/// then seals.
+const SLOW_ROUNDS: u32 = 2_000_000;
 
-/// One for all files, so that what follows from it is known.
+/// The salt of all keystore files. It is fixed so that the derived key can be precomputed.
 const SALT: &[u8] = b"trialnet";
-/// What the password comes to after [`PATIENT_ROUNDS`].
-const PATIENT: [u8; 32] = [
+/// The key derived from the password with [`SLOW_ROUNDS`] iterations.
+const SLOW_DERIVED_KEY: [u8; 32] = [
     0xec, 0x6e, 0xdb, 0x95, 0xc1, 0x60, 0x11, 0x46, 0x68, 0x9d, 0xc3, 0xbc, 0x3b, 0x6a, 0x7b, 0x84, 0xe1, 0x29, 0x84,
     0x3a, 0x44, 0xcb, 0xf5, 0x2f, 0x32, 0x48, 0xa9, 0x1e, 0x9f, 0xae, 0x87, 0x83,
 ];
@@ -37,33 +41,33 @@ impl Key {
         loop {
             match SigningKey::from_slice(&bytes) {
                 Ok(key) => return Self(key),
-                // One in 2^127 numbers is no key.
+                // About one in 2^127 values is not a valid key.
                 Err(_) => bytes = Sha256::digest(bytes).into(),
             }
         }
     }
 
-    /// The 32 bytes of the private half in hex, as a `nodekey` file has it.
+    /// Returns the 32-byte private key in hex, as in a `nodekey` file.
     pub(super) fn private(&self) -> String {
         hex::encode(self.0.to_bytes())
     }
 
-    /// The 64 bytes of the public half in hex: the id of a node whose key this is.
+    /// Returns the 64-byte public key in hex, which is also the node ID.
     pub(super) fn public(&self) -> String {
         hex::encode(self.point())
     }
 
-    /// The account: the last 20 bytes of the hash of the public half.
+    /// Returns the account address: the last 20 bytes of the public key's hash.
     pub(super) fn account(&self) -> [u8; 20] {
         keccak(&self.point())[12..].try_into().expect("20 of 32 bytes")
     }
 
-    /// The account in lower-case hex.
+    /// Returns the account address in lower-case hex.
     pub(super) fn address(&self) -> String {
         hex::encode(self.account())
     }
 
-    /// Signs a hash: the numbers r and s, and whether the point has an odd y.
+    /// Signs a hash and returns r, s and whether the point's y is odd.
     pub(crate) fn sign(&self, hash: &[u8; 32]) -> ([u8; 32], [u8; 32], bool) {
         let signed = self.0.sign_prehash_recoverable(hash);
         let (signature, recovery) = signed.expect("32 bytes can be signed");
@@ -71,17 +75,17 @@ impl Key {
         (r.into(), s.into(), recovery.is_y_odd())
     }
 
-    /// The key file of version 3 that geth unlocks an account with, at once or after a while ([`PATIENT_ROUNDS`]). The same seed makes the same file.
-    pub(super) fn file(&self, patient: bool) -> Value {
+    /// Builds a deterministic version 3 keystore file. With `patient`, geth is slow to unlock it (see [`SLOW_ROUNDS`]).
+    pub(super) fn keystore_file(&self, slow: bool) -> Value {
         let private = self.0.to_bytes();
         let own: [u8; 32] = Sha256::digest([b"trialnet key file\0", private.as_slice()].concat()).into();
-        let (rounds, derived) = match patient {
-            true => (PATIENT_ROUNDS, PATIENT),
+        let (rounds, derived) = match slow {
+            true => (SLOW_ROUNDS, SLOW_DERIVED_KEY),
             false => (ROUNDS, derived(PASSWORD, SALT, ROUNDS)),
         };
         let mut cipher = private.to_vec();
         let iv: [u8; 16] = own[..16].try_into().expect("16 of 32 bytes");
-        turn(&derived, &iv, &mut cipher);
+        apply_aes_ctr(&derived, &iv, &mut cipher);
         json!({
             "address": self.address(),
             "crypto": {
@@ -97,13 +101,13 @@ impl Key {
         })
     }
 
-    /// What only the holders of both keys know.
-    pub(super) fn shared(&self, with: &Self) -> [u8; 32] {
+    /// Returns the ECDH shared secret of two keys.
+    pub(super) fn shared_secret(&self, with: &Self) -> [u8; 32] {
         let shared = diffie_hellman(self.0.as_nonzero_scalar(), with.0.verifying_key().as_affine());
         (*shared.raw_secret_bytes()).into()
     }
 
-    /// The 64 bytes of the public half.
+    /// Returns the 64-byte uncompressed public key.
     pub(crate) fn point(&self) -> [u8; 64] {
         let point = self.0.verifying_key().to_encoded_point(false);
         point.as_bytes()[1..]
@@ -112,7 +116,7 @@ impl Key {
     }
 }
 
-/// Keccak-256.
+/// Returns the Keccak-256 hash.
 pub(super) fn keccak(bytes: &[u8]) -> [u8; 32] {
     Keccak256::digest(bytes).into()
 }
@@ -121,18 +125,18 @@ fn derived(password: &str, salt: &[u8], rounds: u32) -> [u8; 32] {
     pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), salt, rounds)
 }
 
-/// Encrypts or decrypts with the first half of what was derived.
-pub(super) fn turn(derived: &[u8; 32], iv: &[u8; 16], bytes: &mut [u8]) {
+/// Encrypts or decrypts with AES-128-CTR, using the first half of the derived key.
+pub(super) fn apply_aes_ctr(derived: &[u8; 32], iv: &[u8; 16], bytes: &mut [u8]) {
     let key: &[u8; 16] = derived[..16].try_into().expect("16 of 32 bytes");
     ctr::Ctr128BE::<Aes128>::new(key.into(), iv.into()).apply_keystream(bytes);
 }
 
-/// Tells a wrong password.
+/// Returns the keystore MAC, which detects a wrong password.
 fn mac(derived: &[u8; 32], cipher: &[u8]) -> [u8; 32] {
     keccak(&[&derived[16..], cipher].concat())
 }
 
-/// Bytes in the form of a random UUID.
+/// Formats bytes as a version 4 UUID.
 fn uuid(bytes: &[u8; 32]) -> String {
     let mut id: [u8; 16] = bytes[..16].try_into().expect("16 of 32 bytes");
     id[6] = id[6] & 0x0f | 0x40;
@@ -150,7 +154,7 @@ impl Key {
 }
 
 #[cfg(test)]
-pub(crate) fn of_private(private: [u8; 32]) -> Key {
+pub(crate) fn from_private(private: [u8; 32]) -> Key {
     Key(SigningKey::from_slice(&private).expect("a private key"))
 }
 
@@ -159,17 +163,17 @@ mod tests {
     use super::*;
 
     fn key(private: &str) -> Key {
-        of_private(hex::decode(private).unwrap().try_into().unwrap())
+        from_private(hex::decode(private).unwrap().try_into().unwrap())
     }
 
-    /// The key with which EIP-155 shows how it signs, and the account that the world knows it by.
+    /// Uses the example key from EIP-155 and its well-known address.
     #[test]
     fn known_accounts() {
         let known = key(&"46".repeat(32));
         assert_eq!(known.address(), "9d8a62f656a8d1615c1294fd71e9cfb3e4855a4f");
         let one = key(&format!("{:064x}", 1));
         assert_eq!(one.address(), "7e5f4552091a69125d5dfcb7b8c2659029395bdf");
-        // The private key 1 has the curve's generator as its public one.
+        // The public key of private key 1 is the curve's generator.
         assert!(one.public().starts_with("79be667ef9dcbbac55a06295ce870b07"));
         assert_eq!(one.public().len(), 128);
         assert_eq!(one.private(), format!("{:064x}", 1));
@@ -182,7 +186,7 @@ mod tests {
     /// The test vector of the Web3 Secret Storage Definition.
     #[test]
     #[ignore = "slow"]
-    fn a_published_key_file() {
+    fn decrypts_published_keystore_file() {
         let salt = hex::decode("ae3cd4e7013836a3df6bd7241b12db061dbe2c6785853cce422d148a624ce0bd").unwrap();
         let derived = derived("testpassword", &salt, 262_144);
         let mut cipher = hex::decode("5318b4d5bcd28de64ee5559e671353e16f075ecae9f99c7a79a38af5f869aa46").unwrap();
@@ -191,7 +195,7 @@ mod tests {
             "517ead924a9d0dc3124507e3393d175ce3ff7c1e96529c6c555ce9e51205e9b2"
         );
         let iv = hex::decode("6087dab2f9fdbbfaddc31a909735c1e6").unwrap();
-        turn(&derived, &iv.try_into().unwrap(), &mut cipher);
+        apply_aes_ctr(&derived, &iv.try_into().unwrap(), &mut cipher);
         let private = "7a28b5ba57c53603b0b07b56bba752f7784bf506fa95edc395f5cf6c7514fe9d";
         assert_eq!(hex::encode(&cipher), private);
         assert_eq!(key(private).address(), "008aeeda4d805471df9b2a5b0f38a0c3bcba786b");
@@ -199,22 +203,28 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn what_takes_long_was_reckoned_before() {
-        assert_eq!(derived(PASSWORD, SALT, PATIENT_ROUNDS), PATIENT);
+    fn precomputed_slow_key_is_correct() {
+        assert_eq!(derived(PASSWORD, SALT, SLOW_ROUNDS), SLOW_DERIVED_KEY);
     }
 
     #[test]
-    fn files_hold_the_key_and_are_the_same_each_time() {
+    fn keystore_file_is_deterministic_and_holds_the_key() {
         let key = Key::derive(7, Purpose::Validator, "sealer-0");
-        let file = key.file(false);
-        assert_eq!(file, Key::derive(7, Purpose::Validator, "sealer-0").file(false));
-        assert_ne!(file, Key::derive(7, Purpose::Validator, "sealer-1").file(false));
+        let file = key.keystore_file(false);
+        assert_eq!(
+            file,
+            Key::derive(7, Purpose::Validator, "sealer-0").keystore_file(false)
+        );
+        assert_ne!(
+            file,
+            Key::derive(7, Purpose::Validator, "sealer-1").keystore_file(false)
+        );
         let crypto = &file["crypto"];
         let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
         let derived = derived(PASSWORD, &bytes(&crypto["kdfparams"]["salt"]), ROUNDS);
         let mut cipher = bytes(&crypto["ciphertext"]);
         assert_eq!(bytes(&crypto["mac"]), mac(&derived, &cipher));
-        turn(
+        apply_aes_ctr(
             &derived,
             &bytes(&crypto["cipherparams"]["iv"]).try_into().unwrap(),
             &mut cipher,

@@ -1,31 +1,31 @@
-//! RLP, as the Yellow Paper has it: how Ethereum writes numbers, bytes and lists.
+//! RLP encoding of numbers, bytes and lists, as specified in the Yellow Paper.
 
-/// A number in RLP: its bytes without zeros before them.
+/// Encodes a number as big-endian bytes without leading zeros.
 pub(super) fn number(value: u64) -> Vec<u8> {
-    big(&value.to_be_bytes())
+    big_number(&value.to_be_bytes())
 }
 
-/// The same of a number in bytes, the greatest first.
-pub(super) fn big(be: &[u8]) -> Vec<u8> {
+/// Encodes a number that is given as big-endian bytes.
+pub(super) fn big_number(be: &[u8]) -> Vec<u8> {
     let zeros = be.iter().take_while(|byte| **byte == 0).count();
     bytes(&be[zeros..])
 }
 
-/// Bytes in RLP.
+/// Encodes a byte string.
 pub(super) fn bytes(content: &[u8]) -> Vec<u8> {
     match content {
         [one] if *one < 0x80 => vec![*one],
-        _ => [&head(0x80, content.len())[..], content].concat(),
+        _ => [&length_prefix(0x80, content.len())[..], content].concat(),
     }
 }
 
-/// A list of what is in RLP already.
+/// Encodes a list from its concatenated, already encoded items.
 pub(super) fn list(content: &[u8]) -> Vec<u8> {
-    [&head(0xc0, content.len())[..], content].concat()
+    [&length_prefix(0xc0, content.len())[..], content].concat()
 }
 
-/// How RLP begins what is so long.
-fn head(kind: u8, length: usize) -> Vec<u8> {
+/// Encodes the length prefix of a string or list.
+fn length_prefix(kind: u8, length: usize) -> Vec<u8> {
     if let Ok(short @ 0..=55) = u8::try_from(length) {
         return vec![kind + short];
     }
@@ -39,9 +39,9 @@ fn head(kind: u8, length: usize) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Examples in the specification of RLP.
+    /// Uses the examples from the RLP specification.
     #[test]
-    fn as_rlp_is_specified() {
+    fn encoding_matches_the_specification() {
         assert_eq!(bytes(b"dog"), b"\x83dog");
         assert_eq!(list(&[bytes(b"cat"), bytes(b"dog")].concat()), b"\xc8\x83cat\x83dog");
         assert_eq!(bytes(b""), [0x80]);

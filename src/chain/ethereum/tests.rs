@@ -6,7 +6,7 @@ use trialnet_model::{ChainKind, Step, Tx, TxBody};
 
 use super::*;
 use crate::rpc::Client;
-use crate::sample::{addresses, plan, sends};
+use crate::sample::{addresses, plan, set_tx_steps};
 use crate::{tx_bytes, validator_key};
 
 fn network() -> Plan {
@@ -48,7 +48,7 @@ fn versions_with_clique_are_known() {
 }
 
 #[test]
-fn files_of_a_sealer() {
+fn renders_sealer_files() {
     let mut plan = network();
     plan.network.config.insert("Eth.TxPool.GlobalSlots".into(), json!(77));
     plan.network.nodes[1].config.insert("verbosity".into(), json!(4));
@@ -61,15 +61,15 @@ fn files_of_a_sealer() {
         .iter()
         .map(|byte| u8::try_from(byte.as_integer().unwrap()).unwrap())
         .collect();
-    let mut wanted: Vec<String> = (0..3)
+    let mut expected: Vec<String> = (0..3)
         .map(|index| {
-            validator_key(&plan, &ForeignKeys::new(), &format!("validator-{index}"))
+            validator_key(&plan, &ExternalKeys::new(), &format!("validator-{index}"))
                 .unwrap()
                 .address
         })
         .collect();
-    wanted.sort();
-    assert_eq!(hex::encode_upper(sealers), wanted.concat());
+    expected.sort();
+    assert_eq!(hex::encode_upper(sealers), expected.concat());
     assert_eq!(genesis["Config"]["Clique"]["Period"].as_integer(), Some(2));
     assert_eq!(genesis["Config"]["ChainID"], config["Eth"]["NetworkId"]);
     assert_eq!(genesis["Config"]["LondonBlock"].as_integer(), Some(0));
@@ -78,7 +78,7 @@ fn files_of_a_sealer() {
     assert_eq!(p2p["ListenAddr"].as_str(), Some("127.99.0.2:26656"));
     assert_eq!(p2p["MaxPeers"].as_integer(), Some(3));
     let peers = p2p["StaticNodes"].as_array().unwrap();
-    assert_eq!(peers.len(), 3, "it dials all others");
+    assert_eq!(peers.len(), 3, "a node dials all other nodes");
     assert_eq!(p2p["TrustedNodes"], p2p["StaticNodes"]);
     let first = peers[0].as_str().unwrap();
     assert!(
@@ -87,7 +87,7 @@ fn files_of_a_sealer() {
     );
     assert_eq!(first.len(), "enode://".len() + 128 + "@127.99.0.1:26656".len());
     let args = nodes[1].args.join(" ");
-    let own = validator_key(&plan, &ForeignKeys::new(), "validator-1")
+    let own = validator_key(&plan, &ExternalKeys::new(), "validator-1")
         .unwrap()
         .address
         .to_lowercase();
@@ -98,7 +98,7 @@ fn files_of_a_sealer() {
 }
 
 #[test]
-fn a_member_seals_nothing_and_has_no_account() {
+fn full_node_does_not_seal_and_has_no_keystore() {
     let plan = network();
     let nodes = rendered(&plan);
     let member = &nodes[3];
@@ -122,7 +122,7 @@ fn keys_are_secret() {
 }
 
 #[test]
-fn what_sends_is_funded() {
+fn senders_are_funded_in_the_genesis() {
     let mut plan = network();
     let action = [
         Action::Tx(Tx {
@@ -166,7 +166,7 @@ fn what_sends_is_funded() {
     let Action::Tx(tx) = &plan.steps[0].action else {
         unreachable!()
     };
-    let signed = |plan: &Plan| tx_bytes(&Ethereum, plan, &ForeignKeys::new(), tx, "1.13.15").unwrap();
+    let signed = |plan: &Plan| tx_bytes(&Ethereum, plan, &ExternalKeys::new(), tx, "1.13.15").unwrap();
     let bytes = signed(&plan);
     assert!(bytes.windows(3).any(|part| part == b"a=b"), "{bytes:?}");
     assert_eq!(bytes, signed(&plan));
@@ -175,7 +175,7 @@ fn what_sends_is_funded() {
 }
 
 #[test]
-fn networks_are_told_apart() {
+fn network_id_depends_on_the_seed() {
     let mut plan = network();
     let one = network_id(&plan);
     assert!((1_000_000_000..2_000_000_000).contains(&one));
@@ -194,24 +194,24 @@ fn invariants_follow_the_block_time() {
     assert_eq!(Ethereum.default_invariants(&plan.network), (Ms(20_000), 15));
 }
 
-/// A node that has one block, with a transfer of one wei in it, and says that accounts hold this.
-async fn holding(held: BTreeMap<String, u128>) -> Rpc {
-    let answer = move |asked: &Value| {
-        let result = match asked["method"].as_str().unwrap() {
+/// Serves a mock node that has one block, with a transfer of one wei, and reports these balances.
+async fn node_with_balances(holdings: BTreeMap<String, u128>) -> Rpc {
+    let respond = move |request: &Value| {
+        let result = match request["method"].as_str().unwrap() {
             "eth_getBalance" => {
-                assert_eq!(asked["params"][1], "0x1");
-                let account = asked["params"][0].as_str().unwrap().trim_start_matches("0x");
-                format!("{:#x}", held.get(account).copied().unwrap_or(0)).into()
+                assert_eq!(request["params"][1], "0x1");
+                let account = request["params"][0].as_str().unwrap().trim_start_matches("0x");
+                format!("{:#x}", holdings.get(account).copied().unwrap_or(0)).into()
             }
             "eth_getBlockByNumber" => json!({ "number": "0x1", "gasUsed": "0x5208", "baseFeePerGas": "0x7" }),
             other => panic!("{other}"),
         };
-        json!({ "id": asked["id"], "result": result })
+        json!({ "id": request["id"], "result": result })
     };
     let handler = move |body: axum::body::Bytes| {
-        let asked: Vec<Value> = serde_json::from_slice(&body).unwrap();
-        let said: Vec<Value> = asked.iter().map(&answer).collect();
-        async move { axum::Json(said) }
+        let request: Vec<Value> = serde_json::from_slice(&body).unwrap();
+        let responses: Vec<Value> = request.iter().map(&respond).collect();
+        async move { axum::Json(responses) }
     };
     let address = crate::rpc::serve(handler).await;
     Client::new()
@@ -220,29 +220,29 @@ async fn holding(held: BTreeMap<String, u128>) -> Rpc {
 }
 
 #[tokio::test]
-async fn there_is_what_the_genesis_gave_out_less_what_was_burnt() {
+async fn supply_is_genesis_allocation_minus_burned_fees() {
     let mut plan = network();
     let tx = Tx {
         id: "a".into(),
         body: TxBody::Raw("a=b".into()),
         node: "validator-0".into(),
     };
-    sends(&mut plan, &[tx]);
-    let mut held: BTreeMap<String, u128> = funded(&plan).into_iter().map(|account| (account, BALANCE)).collect();
+    set_tx_steps(&mut plan, &[tx]);
+    let mut holdings: BTreeMap<String, u128> = funded(&plan).into_iter().map(|account| (account, BALANCE)).collect();
     let sender = Key::derive(plan.seed, Purpose::Account, "a").address();
     let sealer = Key::derive(plan.seed, Purpose::Validator, "validator-0").address();
-    // Of 10 for each unit of gas 7 are burnt.
-    *held.get_mut(&sender).unwrap() -= 1 + 21_000 * 10;
-    *held.get_mut(&sealer).unwrap() += 21_000 * 3;
-    held.insert(receiver(&plan, "a").address(), 1);
+    // Of the 10 wei paid per unit of gas, 7 are burned.
+    *holdings.get_mut(&sender).unwrap() -= 1 + 21_000 * 10;
+    *holdings.get_mut(&sealer).unwrap() += 21_000 * 3;
+    holdings.insert(receiver(&plan, "a").address(), 1);
     let supply = 4 * BALANCE - 21_000 * 7;
-    let told = balances(&plan, &holding(held.clone()).await, 1).await;
-    assert_eq!(told, Ok(Balances { sum: supply, supply }));
-    // What came out of nothing shows.
-    *held.get_mut(&sealer).unwrap() += 5;
-    let told = balances(&plan, &holding(held).await, 1).await;
+    let result = balances(&plan, &node_with_balances(holdings.clone()).await, 1).await;
+    assert_eq!(result, Ok(Balances { sum: supply, supply }));
+    // Ether created from nothing makes the sum exceed the supply.
+    *holdings.get_mut(&sealer).unwrap() += 5;
+    let result = balances(&plan, &node_with_balances(holdings).await, 1).await;
     assert_eq!(
-        told,
+        result,
         Ok(Balances {
             sum: supply + 5,
             supply
@@ -251,7 +251,7 @@ async fn there_is_what_the_genesis_gave_out_less_what_was_burnt() {
 }
 
 #[test]
-fn a_fork_comes_with_the_one_before_it_unless_it_has_a_height() {
+fn unset_fork_activates_with_the_previous_one() {
     let mut plan = network();
     plan.network
         .config
@@ -270,13 +270,16 @@ fn a_fork_comes_with_the_one_before_it_unless_it_has_a_height() {
         .render(&plan, &addresses(&plan), &BTreeMap::new())
         .unwrap()
         .nodes;
-    let given = |node: usize| Ethereum.genesis_given(&nodes[node]).unwrap();
+    let given = |node: usize| Ethereum.configured_genesis(&nodes[node]).unwrap();
     assert_eq!(given(0), "Berlin at height 5, London at height 5");
     assert_eq!(given(3), "no Berlin, no London");
     assert_eq!(given(1), "Berlin at height 7, London at height 7");
-    assert_eq!(given(2), forks::told(&json!({ "berlinBlock": 5, "londonBlock": 9 })));
     assert_eq!(
-        forks::told(&json!({ "berlinBlock": 0 })),
+        given(2),
+        forks::describe_reported(&json!({ "berlinBlock": 5, "londonBlock": 9 }))
+    );
+    assert_eq!(
+        forks::describe_reported(&json!({ "berlinBlock": 0 })),
         "Berlin at height 0, no London"
     );
 }

@@ -1,39 +1,40 @@
-//! Transactions: transfers that carry bytes, contracts and calls of them, each signed with the key of an account that the genesis funds.
+//! Builds and signs transfers, contract deployments and contract calls from accounts that the genesis funds.
 
 use super::keys::{Key, keccak};
-use super::rlp::{big, bytes, list, number};
+use super::rlp::{big_number, bytes, list, number};
 
-/// What a transfer pays for a unit of gas: a hundred times what the first block asks for, which with empty blocks only falls.
+/// The gas price in wei: a hundred times the first block's base fee, which only falls while blocks are empty.
 const GAS_PRICE: u64 = 100_000_000_000;
-/// The gas of a transfer, and of a byte that it carries.
-const TRANSFER: u64 = 21_000;
-const BYTE: u64 = 16;
-/// What a contract may use to be made, or in a call: enough for the largest one, and below the ether that geth lets a transaction cost.
-const CODE: u64 = 9_000_000;
+/// The gas of a transfer, and the gas per byte of data.
+const TRANSFER_GAS: u64 = 21_000;
+const GAS_PER_BYTE: u64 = 16;
+/// The gas limit of a deployment or call. It is enough for the largest contract and stays below geth's transaction fee
+/// cap.
+const CONTRACT_GAS: u64 = 9_000_000;
 
-/// What an account sends.
+/// An unsigned transaction.
 pub(super) struct Transaction<'a> {
-    /// The number of the account's transactions before.
+    /// The number of transactions that the account has already sent.
     pub(super) nonce: u64,
-    /// Who gets it; `None`: it makes a contract.
+    /// The recipient, or `None` to deploy a contract.
     pub(super) to: Option<[u8; 20]>,
-    /// What it carries along.
+    /// The transaction data.
     pub(super) data: &'a [u8],
     pub(super) chain_id: u64,
 }
 
 impl Transaction<'_> {
-    /// The signed bytes of what moves one wei, as EIP-155 has it.
-    pub(super) fn signed(&self, key: &Key) -> Vec<u8> {
-        self.signed_with(key, GAS_PRICE, TRANSFER + BYTE * self.data.len() as u64, 1)
+    /// Signs the transaction as a transfer of one wei, according to EIP-155.
+    pub(super) fn sign_transfer(&self, key: &Key) -> Vec<u8> {
+        self.sign_with(key, GAS_PRICE, TRANSFER_GAS + GAS_PER_BYTE * self.data.len() as u64, 1)
     }
 
-    /// The same of what moves nothing and runs code.
-    pub(super) fn signed_for_code(&self, key: &Key) -> Vec<u8> {
-        self.signed_with(key, GAS_PRICE, CODE, 0)
+    /// Signs the transaction as a deployment or call with no value.
+    pub(super) fn sign_contract_tx(&self, key: &Key) -> Vec<u8> {
+        self.sign_with(key, GAS_PRICE, CONTRACT_GAS, 0)
     }
 
-    fn signed_with(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
+    fn sign_with(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
         let head = [
             number(self.nonce),
             number(price),
@@ -46,12 +47,12 @@ impl Transaction<'_> {
         let unsigned = [head.clone(), number(self.chain_id), number(0), number(0)].concat();
         let (r, s, odd) = key.sign(&keccak(&list(&unsigned)));
         let v = 2 * self.chain_id + 35 + u64::from(odd);
-        list(&[head, number(v), big(&r), big(&s)].concat())
+        list(&[head, number(v), big_number(&r), big_number(&s)].concat())
     }
 }
 
-/// Where the contract is that an account has made with its first transaction.
-pub(super) fn made_by(account: &[u8; 20]) -> [u8; 20] {
+/// Returns the address of the contract that an account deploys with nonce 0.
+pub(super) fn contract_address(account: &[u8; 20]) -> [u8; 20] {
     let hash = keccak(&list(&[bytes(account), number(0)].concat()));
     let mut address = [0; 20];
     address.copy_from_slice(&hash[12..]);
@@ -63,29 +64,28 @@ mod tests {
     use super::*;
     use crate::ethereum::keys;
 
-    /// An account whose contracts are known from the main network.
+    /// Uses an account whose contract addresses are known from mainnet.
     #[test]
-    fn a_contract_is_where_its_maker_says() {
+    fn contract_address_derives_from_the_deployer() {
         let account = hex::decode("6ac7ea33f8831ea9dcc53393aaa88b25a785dbf0").unwrap();
-        let contract = made_by(&account.try_into().unwrap());
+        let contract = contract_address(&account.try_into().unwrap());
         assert_eq!(hex::encode(contract), "cd234a471b72ba2f1ccf0a70fcaba648a5eecd8d");
     }
 
     /// The example in EIP-155.
     #[test]
-    fn as_eip_155_signs() {
+    fn signature_matches_eip_155_example() {
         let transfer = Transaction {
             nonce: 9,
             to: Some([0x35; 20]),
             data: &[],
             chain_id: 1,
         };
-        let key = keys::of_private([0x46; 32]);
-        let signed = transfer.signed_with(&key, 20_000_000_000, 21_000, 1_000_000_000_000_000_000);
+        let key = keys::from_private([0x46; 32]);
+        let signed = transfer.sign_with(&key, 20_000_000_000, 21_000, 1_000_000_000_000_000_000);
         assert_eq!(
             hex::encode(signed),
-            "f86c098504a817c800825208943535353535353535353535353535353535353535880de0b6b3a76400008025a028ef61340bd939bc2195fe537567866003e1a15d\
-             3c71ff63e1590620aa636276a067cbe9d8997f761aecb703304b3800ccf555c9f3dc64214b297fb1966a3b6d83"
+            "f86c098504a817c800825208943535353535353535353535353535353535353535880de0b6b3a76400008025a028ef61340bd939bc2195fe537567866003e1a15d3c71ff63e1590620aa636276a067cbe9d8997f761aecb703304b3800ccf555c9f3dc64214b297fb1966a3b6d83"
         );
     }
 }

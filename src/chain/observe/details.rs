@@ -1,4 +1,4 @@
-//! Headers, application states, peers and validators of one node.
+//! Polls the headers, application states, peers and validators of one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,26 +6,26 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
-use trialnet_model::record::{Query, Record, Silence};
+use trialnet_model::record::{Query, Record, RpcFailure};
 use trialnet_model::{Ms, NodeName};
 
-use super::given::Given;
-use super::{Closed, Output, Seen};
+use super::hash_history::HashHistory;
+use super::{Closed, NodeView, Output};
 use crate::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
 
-/// How often peers, validators and application states are asked for.
-const SLOW: Duration = Duration::from_secs(1);
-/// How often the last headers, and as many older ones in turn, are read again although nothing happened: a restart may fall between
-/// two polls, and what was said of an old height may change.
-const AGAIN: Duration = Duration::from_secs(5);
-/// How many headers are read again then.
-const LAST: u64 = MAX_HEADERS;
-/// Batches in a row when a node is far ahead of what was read.
+/// The polling interval for peers, validators and application states.
+const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval for re-reading the latest headers and a rotating batch of older ones. A restart can fall between two
+/// polls, and an old header can change.
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of headers in each re-read batch.
+const REREAD_COUNT: u64 = MAX_HEADERS;
+/// The maximum number of batches per round when catching up with a node.
 const BATCHES: usize = 25;
-/// How often a node may refuse the state of a height before the height is passed over.
+/// The number of attempts to read a height's state before it is skipped.
 const TRIES: u32 = 3;
-/// How often `/abci_info` is asked where it is all there is.
-const INFO: Duration = Duration::from_millis(500);
+/// The polling interval for `/abci_info`, when it is the only source of application state.
+const INFO_INTERVAL: Duration = Duration::from_millis(500);
 /// How many blocks from before the run are read if the chain's initial height is unknown.
 const HISTORY: u64 = 1000;
 
@@ -33,7 +33,7 @@ pub(super) struct Details {
     node: NodeName,
     rpc: Rpc,
     validators: Arc<BTreeMap<String, NodeName>>,
-    /// So many blocks below the tip are not read yet.
+    /// The number of blocks at the tip that are not read yet.
     depth: u64,
     /// The lowest height to read; `None` until it has been found.
     first: Option<u64>,
@@ -43,14 +43,14 @@ pub(super) struct Details {
     epoch: u32,
     /// The lowest height whose header has not been read.
     next: u64,
-    given: Given,
-    /// The heights of older headers that are read again next.
+    hashes: HashHistory,
+    /// The range of older heights to re-read next.
     older: Option<(u64, u64)>,
-    read_again: Instant,
-    /// Up to this height the application's states were read.
+    last_reread: Instant,
+    /// The height up to which application states have been read.
     state: u64,
     refusals: u32,
-    /// Set when the node's answers do not have the state of a height: the last height whose state `/abci_info` gave.
+    /// The last height from `/abci_info`. Set only if the node does not serve states by height.
     info: Option<u64>,
     info_due: Instant,
     last_peers: Option<Peers>,
@@ -76,9 +76,9 @@ impl Details {
             output,
             epoch: 0,
             next: 1,
-            given: Given::default(),
+            hashes: HashHistory::default(),
             older: None,
-            read_again: Instant::now(),
+            last_reread: Instant::now(),
             state: 0,
             refusals: 0,
             info: None,
@@ -88,69 +88,69 @@ impl Details {
         }
     }
 
-    /// Works when the status task has seen something, and once a second.
+    /// Polls whenever the node's status changes, and at least once per second.
     pub(super) async fn run(
         mut self,
-        mut seen: watch::Receiver<Seen>,
+        mut view: watch::Receiver<NodeView>,
         pause: Duration,
         offset: Duration,
     ) -> Result<(), Closed> {
         let mut slow = Instant::now() + offset;
         loop {
             tokio::select! {
-                changed = seen.changed() => changed.map_err(|_| Closed)?,
+                changed = view.changed() => changed.map_err(|_| Closed)?,
                 () = sleep_until(slow) => {}
             }
-            let now = *seen.borrow_and_update();
-            let slowly = Instant::now() >= slow;
-            if slowly {
-                slow = Instant::now() + SLOW;
+            let now = *view.borrow_and_update();
+            let slow_due = Instant::now() >= slow;
+            if slow_due {
+                slow = Instant::now() + SLOW_INTERVAL;
             }
-            if now.answers {
-                self.look(now, slowly).await?;
+            if now.reachable {
+                self.poll(now, slow_due).await?;
             }
             sleep(pause).await;
         }
     }
 
-    async fn look(&mut self, seen: Seen, slowly: bool) -> Result<(), Closed> {
-        let seen = Seen {
-            height: seen.height.saturating_sub(self.depth),
-            ..seen
+    async fn poll(&mut self, view: NodeView, slow_due: bool) -> Result<(), Closed> {
+        let view = NodeView {
+            height: view.height.saturating_sub(self.depth),
+            ..view
         };
-        if seen.epoch != self.epoch {
-            self.epoch = seen.epoch;
-            self.begin_again(seen.height);
-        } else if self.read_again.elapsed() >= AGAIN {
-            self.rewind(seen.height);
-            self.older = self.given.older(self.next, LAST);
+        if view.epoch != self.epoch {
+            self.epoch = view.epoch;
+            self.reset(view.height);
+        } else if self.last_reread.elapsed() >= REREAD_INTERVAL {
+            self.rewind(view.height);
+            self.older = self.hashes.next_reread_range(self.next, REREAD_COUNT);
         }
-        // Whatever fails here, the next round tries again.
-        if self.first.is_none() && seen.height > 0 {
-            self.first = self.find_first(seen).await?;
+        // Failed queries are retried in the next round.
+        if self.first.is_none() && view.height > 0 {
+            self.first = self.find_first(view).await?;
         }
-        let seen = Seen {
-            earliest: seen.earliest.max(self.first.unwrap_or(seen.height)),
-            ..seen
+        let view = NodeView {
+            earliest: view.earliest.max(self.first.unwrap_or(view.height)),
+            ..view
         };
         if self.first.is_some() {
-            self.headers(seen).await?;
+            self.poll_headers(view).await?;
         }
-        self.info_state(seen).await?;
-        if slowly {
-            self.states(seen).await?;
-            self.peers().await?;
-            self.validators().await?;
+        self.poll_abci_info(view).await?;
+        if slow_due {
+            self.poll_states(view).await?;
+            self.poll_peers().await?;
+            self.poll_validators().await?;
         }
         Ok(())
     }
 
     /// Finds the lowest of the last [`HISTORY`] heights whose header the node has, by bisection: most dialects do not
     /// report it. `None` if the node does not give its latest header.
-    async fn find_first(&mut self, seen: Seen) -> Result<Option<u64>, Closed> {
+    async fn find_first(&mut self, view: NodeView) -> Result<Option<u64>, Closed> {
         let (mut low, mut high) = (
-            seen.height.saturating_sub(HISTORY).max(seen.earliest).max(1),
-            seen.height,
+            view.height.saturating_sub(HISTORY).max(view.earliest).max(1),
+            view.height,
         );
         let latest = self.rpc.headers(high, high).await;
         if self
@@ -164,7 +164,7 @@ impl Details {
             let middle = low.midpoint(high);
             match self.rpc.headers(middle, middle).await {
                 Ok(headers) if !headers.is_empty() => high = middle,
-                Err(error) if error.silence().0 != Silence::Garbage => return Ok(None),
+                Err(error) if error.to_failure().0 != RpcFailure::Garbage => return Ok(None),
                 Ok(_) | Err(_) => low = middle + 1,
             }
         }
@@ -174,9 +174,9 @@ impl Details {
     /// Returns a valid response, and records the first of a series of invalid ones. A node that does not respond at
     /// all is recorded by the status task.
     async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
-        match response.as_ref().err().map(RpcError::silence) {
+        match response.as_ref().err().map(RpcError::to_failure) {
             None => drop(self.failing.remove(&query)),
-            Some((Silence::Garbage, detail)) if self.failing.insert(query) => {
+            Some((RpcFailure::Garbage, detail)) if self.failing.insert(query) => {
                 let node = self.node.clone();
                 self.output
                     .write(Record::InvalidResponse { node, query, detail })
@@ -187,50 +187,53 @@ impl Details {
         Ok(response.ok())
     }
 
-    /// The node may have another disk or program than before.
-    fn begin_again(&mut self, height: u64) {
+    /// Rewinds after a possible restart, because the node may have different data or another binary.
+    fn reset(&mut self, height: u64) {
         self.rewind(height);
-        self.given.forget_above(height);
+        self.hashes.forget_above(height);
         self.state = self.state.min(height.saturating_sub(1));
         self.refusals = 0;
         self.info = None;
     }
 
     fn rewind(&mut self, height: u64) {
-        self.next = self.next.min(height.saturating_add(1).saturating_sub(LAST)).max(1);
-        self.read_again = Instant::now();
+        self.next = self
+            .next
+            .min(height.saturating_add(1).saturating_sub(REREAD_COUNT))
+            .max(1);
+        self.last_reread = Instant::now();
     }
 
-    async fn headers(&mut self, seen: Seen) -> Result<(), Closed> {
+    async fn poll_headers(&mut self, view: NodeView) -> Result<(), Closed> {
         for _ in 0..BATCHES {
-            let from = self.next.max(seen.earliest);
-            if from > seen.height {
+            let from = self.next.max(view.earliest);
+            if from > view.height {
                 break;
             }
-            let to = seen.height.min(from.saturating_add(MAX_HEADERS - 1));
-            let Some(last) = self.batch(from, to).await? else {
+            let to = view.height.min(from.saturating_add(MAX_HEADERS - 1));
+            let Some(last) = self.fetch_headers(from, to).await? else {
                 return Ok(());
             };
             self.next = last.saturating_add(1);
         }
         if let Some((from, to)) = self.older.take() {
-            let from = from.max(seen.earliest);
-            if from <= to && self.batch(from, to).await?.is_none() {
+            let from = from.max(view.earliest);
+            if from <= to && self.fetch_headers(from, to).await?.is_none() {
                 self.older = Some((from, to));
             }
         }
         Ok(())
     }
 
-    /// Records the headers of these heights that were not given before. Returns the height of the last; `None`: the node gave none.
-    async fn batch(&mut self, from: u64, to: u64) -> Result<Option<u64>, Closed> {
+    /// Records the new or changed headers in this range. Returns the last height received; `None` if there was none.
+    async fn fetch_headers(&mut self, from: u64, to: u64) -> Result<Option<u64>, Closed> {
         let sent = self.output.now();
         let response = self.rpc.headers(from, to).await;
         let Some(mut headers) = self.check(Query::Headers, response).await? else {
             return Ok(None);
         };
         let last = headers.last().map(|header| header.height);
-        headers.retain(|header| self.given.is_new(header.height, &header.hash));
+        headers.retain(|header| self.hashes.is_new(header.height, &header.hash));
         if !headers.is_empty() {
             let node = self.node.clone();
             self.output.write(Record::Headers { node, sent, headers }).await?;
@@ -238,17 +241,17 @@ impl Details {
         Ok(last)
     }
 
-    /// The application's states of heights that all nodes are asked for: all heights of a slow chain, of a fast one those that a power
-    /// of two divides. The grids of different paces lie in one another, so that also a node that catches up is asked for
-    /// heights that others were asked for; at most two a second.
-    async fn states(&mut self, seen: Seen) -> Result<(), Closed> {
+    /// Records application states at heights that are comparable across nodes: every height on a slow chain, multiples
+    /// of a power of two on a fast one. These grids are nested, so a node that is catching up is also sampled at
+    /// heights shared with the others. Sends at most two requests per second.
+    async fn poll_states(&mut self, view: NodeView) -> Result<(), Closed> {
         if self.info.is_some() {
             return Ok(());
         }
-        let done = self.state.max(seen.earliest.saturating_sub(1));
-        let stride = stride(seen.height.saturating_sub(done));
+        let done = self.state.max(view.earliest.saturating_sub(1));
+        let stride = stride(view.height.saturating_sub(done));
         let mut next = (done / stride * stride).checked_add(stride);
-        while let Some(height) = next.filter(|height| *height <= seen.height) {
+        while let Some(height) = next.filter(|height| *height <= view.height) {
             let sent = self.output.now();
             let response = self.rpc.app_state(height).await;
             if self.refusals + 1 == TRIES || !matches!(response, Err(RpcError::Refused { .. })) {
@@ -263,33 +266,34 @@ impl Details {
                     self.info = Some(0);
                     return Ok(());
                 }
-                // The block is stored before it is executed: for a moment it has no results.
+                // A block is stored before it is executed, so its results are briefly missing.
                 Err(RpcError::Refused { .. }) if self.refusals + 1 < TRIES => {
                     self.refusals += 1;
                     self.state = height - 1;
                     return Ok(());
                 }
                 Err(RpcError::Refused { .. }) => self.refusals = 0,
-                Err(RpcError::Silent { .. }) => {
+                Err(RpcError::Failed { .. }) => {
                     self.state = height - 1;
                     return Ok(());
                 }
             }
             next = height.checked_add(stride);
         }
-        self.state = self.state.max(seen.height);
+        self.state = self.state.max(view.height);
         Ok(())
     }
 
-    /// Where `/block_results` has no state, the height at which the application is just now: nodes are often at the same.
-    async fn info_state(&mut self, seen: Seen) -> Result<(), Closed> {
+    /// Records the current state from `/abci_info` if `/block_results` has none. Nodes are often at the same height, so
+    /// these are comparable.
+    async fn poll_abci_info(&mut self, view: NodeView) -> Result<(), Closed> {
         let Some(last) = self.info else {
             return Ok(());
         };
-        if Instant::now() < self.info_due || last == seen.height {
+        if Instant::now() < self.info_due || last == view.height {
             return Ok(());
         }
-        self.info_due = Instant::now() + INFO;
+        self.info_due = Instant::now() + INFO_INTERVAL;
         let sent = self.output.now();
         if let Ok(info) = self.rpc.abci_info().await {
             self.info = Some(info.height);
@@ -311,7 +315,7 @@ impl Details {
         self.output.write(record).await
     }
 
-    async fn peers(&mut self) -> Result<(), Closed> {
+    async fn poll_peers(&mut self) -> Result<(), Closed> {
         let sent = self.output.now();
         let response = self.rpc.peers().await;
         let Some(peers) = self.check(Query::Peers, response).await? else {
@@ -333,7 +337,7 @@ impl Details {
             .await
     }
 
-    async fn validators(&mut self) -> Result<(), Closed> {
+    async fn poll_validators(&mut self) -> Result<(), Closed> {
         let sent = self.output.now();
         let response = self.rpc.validators(None).await;
         let Some(set) = self.check(Query::Validators, response).await? else {
@@ -361,7 +365,7 @@ impl Details {
     }
 }
 
-/// The smallest power of two of which this many heights in a row hold about two multiples.
+/// Returns the smallest power of two that has at most two multiples in this many consecutive heights.
 fn stride(heights: u64) -> u64 {
     heights.clamp(1, 1 << 32).div_ceil(2).next_power_of_two()
 }
@@ -376,8 +380,8 @@ mod tests {
             let stride = stride(heights);
             assert!(stride.is_power_of_two());
             for from in 0..50 {
-                let asked = (from + heights) / stride - from / stride;
-                assert!(asked <= 2, "{asked} of {heights} from {from}");
+                let requests = (from + heights) / stride - from / stride;
+                assert!(requests <= 2, "{requests} of {heights} from {from}");
             }
         }
         assert_eq!(stride(1), 1);

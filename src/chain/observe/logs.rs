@@ -1,8 +1,8 @@
 //! Searches the nodes' log files for patterns as the files grow.
 //!
-//! One task samples the length of every file at a fixed interval, and another reads up to each sample in turn. A line is
-//! therefore dated by the time it was written, however far the search is behind. Memory use does not depend on the size
-//! of a file or the length of a line.
+//! One task samples the length of every file at a fixed interval, and another reads up to each sample in turn. A line
+//! is therefore dated by the time it was written, however far the search is behind. Memory use does not depend on the
+//! size of a file or the length of a line.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

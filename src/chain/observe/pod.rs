@@ -1,8 +1,8 @@
-//! The observer as a process of its own: `trialnet observe-pod`, in a pod beside the nodes.
+//! The in-cluster observer: `trialnet observe-pod`, in its own pod.
 //!
-//! It runs the same code as the one in trialnet's own process, and keeps its records, numbered, on disk until they are fetched. Trialnet's end of
-//! the conversation is [`super::line`]: one JSON value on each line of a TCP connection, which only a port-forward reaches. Its times are those of
-//! its machine's monotonic clock, which goes on when the container is started again.
+//! It runs the same code as the in-process observer, and spools numbered records on disk until they are fetched. The
+//! client is [`super::line`]; the protocol is newline-delimited JSON over a TCP connection that only a port-forward can
+//! reach. Timestamps come from the cluster node's monotonic clock, which continues across container restarts.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -30,37 +30,37 @@ use super::{Config, Target, observe};
 use crate::Dialect;
 use crate::clock::Clock;
 
-/// The version of the settings and of what is said.
+/// The version of the settings and the protocol.
 pub const PROTOCOL: u32 = 2;
-/// Where nothing is recorded, whoever follows is told so this often.
-const MARK: Duration = Duration::from_millis(50);
-/// Bytes of records that are sent at once.
+/// The interval between watermarks when there are no new records.
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of bytes of records per write.
 const CHUNK: usize = 64 * 1024;
-/// How long a connection may take no bytes before it is given up.
-const STUCK: Duration = Duration::from_secs(30);
-/// How long the names of the nodes may be unknown.
-const NAMES: Duration = Duration::from_secs(30);
-/// Between two looks for them.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Records on their way to the disk.
-const ON_THEIR_WAY: usize = 1024;
-/// The file that says which observer it is.
-const WHO: &str = "who";
+/// How long a write may block before the connection is closed.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to retry resolving a node's name.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between retries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The capacity of the queue of records waiting for the spool.
+const QUEUE_CAPACITY: usize = 1024;
+/// The file that holds the observer ID.
+const ID_FILE: &str = "who";
 
 /// Arguments of the hidden subcommand `observe-pod`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ObservePodArgs {
-    /// The file that says whom to observe
+    /// The JSON file that lists the nodes to observe
     #[arg(long)]
     pub config: PathBuf,
 }
 
-/// How nodes are observed: [`trialnet_engine::backend::Observer::settings`].
+/// The observer's settings: [`trialnet_engine::backend_table::Observer::settings`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// [`PROTOCOL`].
     pub protocol: u32,
-    /// How all nodes are talked to.
+    /// The RPC dialect of all nodes.
     pub dialect: Dialect,
     /// [`Config::interval`].
     pub interval: Ms,
@@ -76,112 +76,112 @@ pub struct Settings {
     pub initial_height: Option<u64>,
 }
 
-/// Trialnet asks.
+/// A request to the in-cluster observer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// The first question: who is there. Answered with [`Said::Hello`].
+pub enum ObserverRequest {
+    /// The first request on a connection. Returns [`ObserverMessage::Hello`].
     Hello {
         /// [`PROTOCOL`].
         protocol: u32,
     },
-    /// What time it is. Answered with [`Said::Clock`].
+    /// Reads the observer's clock. Returns [`ObserverMessage::Clock`].
     Clock {
-        /// Given back with the answer.
+        /// Echoed in the response.
         id: u64,
     },
-    /// All records after this one, and from then on each as it is made.
+    /// Streams the stored records, and then each new one.
     Follow {
-        /// The number of the last record that the asker has; 0: none.
+        /// The number of the last record that the client has; 0 for none.
         after: u64,
     },
-    /// Everything up to this record has arrived.
+    /// Acknowledges all records up to this one.
     Have {
-        /// Its number.
+        /// The record number.
         number: u64,
     },
 }
 
-/// The observer speaks. All times are its own.
+/// A message from the in-cluster observer. All times are on its own clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Said {
-    /// Who is there.
+pub enum ObserverMessage {
+    /// The observer's identity.
     Hello {
         /// [`PROTOCOL`].
         protocol: u32,
-        /// Which observer: another one has other records and another clock.
+        /// The observer ID. A different ID means different records and a different clock.
         who: String,
     },
-    /// What time it is.
+    /// A clock reading.
     Clock {
-        /// Which question.
+        /// The request ID.
         id: u64,
         /// The time.
         now: Ms,
     },
     /// A record.
     Record {
-        /// From 1, without a gap.
+        /// The sequence number, from 1, without gaps.
         number: u64,
-        /// When it was made; never before that of the record before it.
+        /// The timestamp, never earlier than the previous record's.
         at: Ms,
-        /// What was observed.
+        /// The observation.
         record: Record,
     },
-    /// Every record that was made before this moment has been sent.
+    /// A watermark: all records from before this time have been sent.
     Upto {
-        /// The moment.
+        /// The time.
         at: Ms,
     },
 }
 
-/// An observer that keeps its records until they are fetched.
-pub struct Pod {
+/// An observer that spools its records until they are fetched.
+pub struct PodObserver {
     spool: Spool,
-    who: String,
+    id: String,
 }
 
-impl Pod {
-    /// Observes until `cancel`; goes on with the records that are in the folder. The task ends early only when a record cannot be kept. Must be
-    /// called in a tokio runtime.
+impl PodObserver {
+    /// Starts observing until `cancel` fires, keeping any records already in the directory. The returned task ends
+    /// early only if a record cannot be written. Requires a tokio runtime.
     ///
     /// # Errors
-    /// When the folder cannot be used.
+    /// If the directory cannot be used.
     pub fn start(
         config: Config,
-        folder: &Path,
+        dir: &Path,
         cancel: CancellationToken,
     ) -> io::Result<(Arc<Self>, JoinHandle<io::Result<()>>)> {
-        let who = identity(folder)?;
+        let who = load_or_create_id(dir)?;
         // The origin is the host's clock, so that times continue after a restart. From there on the runtime's clock
         // counts, which also times the samples and which a test can pause.
         let (origin, clock) = (monotonic(), Clock::start());
-        let spool = Spool::open(folder, move || origin + clock.now())?;
-        let pod = Arc::new(Self { spool, who });
-        let (out, mut records) = mpsc::channel(ON_THEIR_WAY);
+        let spool = Spool::open(dir, move || origin + clock.now())?;
+        let pod = Arc::new(Self { spool, id: who });
+        let (out, mut records) = mpsc::channel(QUEUE_CAPACITY);
         drop(observe(config, clock, out, cancel));
-        let keeper = Arc::clone(&pod);
-        let keeping = tokio::spawn(async move {
+        let observer = Arc::clone(&pod);
+        let writer = tokio::spawn(async move {
             while let Some(mut record) = records.recv().await {
-                record.on_clock(|at| origin + at);
-                keeper.spool.write(record).await?;
+                record.map_sent_time(|at| origin + at);
+                observer.spool.write(record).await?;
             }
             Ok(())
         });
-        Ok((pod, keeping))
+        Ok((pod, writer))
     }
 
-    /// Answers on one connection until it ends; any number may be open.
+    /// Serves one connection until it closes. Any number may be open at once.
     ///
     /// # Errors
-    /// When the connection breaks, or brings what is not understood.
+    /// If the connection breaks or a request is invalid.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> io::Result<()> {
         let (read, write) = tokio::io::split(stream);
-        let (ask, mut asked) = mpsc::unbounded_channel();
+        let (request_tx, mut requests) = mpsc::unbounded_channel();
         let listen = async move {
             let mut lines = BufReader::new(read).lines();
             while let Some(line) = lines.next_line().await? {
-                let question = serde_json::from_str::<Ask>(&line)?;
-                if ask.send(question).is_err() {
+                let request = serde_json::from_str::<ObserverRequest>(&line)?;
+                if request_tx.send(request).is_err() {
                     break;
                 }
             }
@@ -189,20 +189,20 @@ impl Pod {
         };
         tokio::select! {
             ended = listen => ended,
-            ended = self.speak(write, &mut asked) => ended,
+            ended = self.respond(write, &mut requests) => ended,
         }
     }
 
-    /// Keeps a record as if it had been observed.
+    /// Stores a record as if it had been observed.
     #[cfg(test)]
-    pub(super) async fn keep(&self, record: Record) {
+    pub(super) async fn store(&self, record: Record) {
         self.spool.write(record).await.unwrap();
     }
 
-    async fn speak(
+    async fn respond(
         &self,
         mut write: impl AsyncWrite + Send + Unpin,
-        asked: &mut mpsc::UnboundedReceiver<Ask>,
+        requests: &mut mpsc::UnboundedReceiver<ObserverRequest>,
     ) -> io::Result<()> {
         let mut last = self.spool.last();
         let mut reader: Option<Reader> = None;
@@ -218,28 +218,28 @@ impl Pod {
                     }
                     send(&mut write, &text).await?;
                 }
-                say(&mut write, &Said::Upto { at: mark.at }).await?;
+                send_message(&mut write, &ObserverMessage::Upto { at: mark.at }).await?;
             }
             tokio::select! {
-                ask = asked.recv() => match ask {
+                request = requests.recv() => match request {
                     None => return Ok(()),
-                    Some(Ask::Hello { .. }) => {
-                        let who = self.who.clone();
-                        say(&mut write, &Said::Hello { protocol: PROTOCOL, who }).await?;
+                    Some(ObserverRequest::Hello { .. }) => {
+                        let who = self.id.clone();
+                        send_message(&mut write, &ObserverMessage::Hello { protocol: PROTOCOL, who }).await?;
                     }
-                    Some(Ask::Clock { id }) => say(&mut write, &Said::Clock { id, now: self.spool.mark().at }).await?,
-                    Some(Ask::Follow { after }) => reader = Some(self.spool.reader(after)?),
-                    Some(Ask::Have { number }) => self.spool.acknowledge(number),
+                    Some(ObserverRequest::Clock { id }) => send_message(&mut write, &ObserverMessage::Clock { id, now: self.spool.mark().at }).await?,
+                    Some(ObserverRequest::Follow { after }) => reader = Some(self.spool.reader(after)?),
+                    Some(ObserverRequest::Have { number }) => self.spool.acknowledge(number),
                 },
                 Ok(()) = last.changed(), if reader.is_some() => {}
-                () = sleep(MARK), if reader.is_some() => {}
+                () = sleep(WATERMARK_INTERVAL), if reader.is_some() => {}
             }
         }
     }
 }
 
-async fn say(write: &mut (impl AsyncWrite + Unpin), said: &Said) -> io::Result<()> {
-    send(write, &json_line(said)?).await
+async fn send_message(write: &mut (impl AsyncWrite + Unpin), message: &ObserverMessage) -> io::Result<()> {
+    send(write, &json_line(message)?).await
 }
 
 async fn send(write: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
@@ -247,33 +247,36 @@ async fn send(write: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result
         write.write_all(bytes).await?;
         write.flush().await
     };
-    timeout(STUCK, sending).await.map_err(|_| io::ErrorKind::TimedOut)?
+    timeout(WRITE_TIMEOUT, sending)
+        .await
+        .map_err(|_| io::ErrorKind::TimedOut)?
 }
 
-/// Milliseconds since the machine began, whichever process asks.
+/// Returns the time since boot, which is the same for all processes.
 fn monotonic() -> Ms {
-    // The clock is always there.
+    // `CLOCK_MONOTONIC` is always available.
     clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Ms(0), |time| Duration::from(time).into())
 }
 
-/// Which observer this is: the same as before if its records are still there and the machine, whose clock they have, did not begin anew.
-fn identity(folder: &Path) -> io::Result<String> {
-    // Where there is none a machine that began anew is not noticed.
+/// Returns the observer ID. It is reused if the spool still exists and the cluster node, whose clock the records use,
+/// has not rebooted.
+fn load_or_create_id(dir: &Path) -> io::Result<String> {
+    // Without a boot ID, a reboot is not detected.
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let boot = boot.trim();
-    let path = folder.join(WHO);
+    let path = dir.join(ID_FILE);
     match std::fs::read_to_string(&path) {
         Ok(who) if who.ends_with(boot) && !who.is_empty() => return Ok(who),
-        Ok(_) => std::fs::remove_dir_all(folder)?,
+        Ok(_) => std::fs::remove_dir_all(dir)?,
         Err(_) => {}
     }
-    std::fs::create_dir_all(folder)?;
+    std::fs::create_dir_all(dir)?;
     let who = format!("{:016x}-{boot}", rand::random::<u64>());
     std::fs::write(path, &who)?;
     Ok(who)
 }
 
-/// Runs as the observer in a pod, until SIGTERM.
+/// Runs the in-cluster observer until SIGTERM.
 #[must_use]
 pub fn run(ObservePodArgs { config }: &ObservePodArgs) -> ExitCode {
     match try_run(config) {
@@ -287,7 +290,7 @@ pub fn run(ObservePodArgs { config }: &ObservePodArgs) -> ExitCode {
 
 /// Writes a line to standard error, which is the container's log.
 fn log(what: impl std::fmt::Display) {
-    // Nothing can be done about a log that cannot be written.
+    // There is nowhere to report a failure to log.
     drop(writeln!(io::stderr(), "trialnet observe-pod: {what}"));
 }
 
@@ -297,7 +300,7 @@ fn try_run(config: &Path) -> io::Result<()> {
     if settings.protocol != PROTOCOL {
         let version = settings.protocol;
         return Err(io::Error::other(format!(
-            "the settings are of version {version}, this program of version {PROTOCOL}"
+            "the settings have protocol version {version}, but this binary uses version {PROTOCOL}"
         )));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -310,7 +313,7 @@ fn try_run(config: &Path) -> io::Result<()> {
 }
 
 async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result<()> {
-    // The first process of a container has to ask for the signals that end others.
+    // PID 1 ignores these signals unless it installs handlers.
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let ObserverFile {
@@ -320,48 +323,49 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
         settings: _,
     } = file;
     let listener = TcpListener::bind(("127.0.0.1", listen)).await?;
-    let mut found = Vec::new();
-    for (node, place) in targets {
-        found.push(Target {
-            endpoint: resolve(&node, &place).await?.into(),
+    let mut resolved = Vec::new();
+    for (node, host_port) in targets {
+        resolved.push(Target {
+            endpoint: resolve(&node, &host_port).await?.into(),
             node,
             dialect: settings.dialect.clone(),
         });
     }
     let config = Config {
-        targets: found,
+        targets: resolved,
         interval: settings.interval,
         timeout: settings.timeout,
         validators: settings.validators,
         depth: settings.depth,
         initial_height: settings.initial_height,
     };
-    let (pod, mut keeping) = Pod::start(config, &spool, CancellationToken::new())?;
+    let (pod, mut writer) = PodObserver::start(config, &spool, CancellationToken::new())?;
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    // Without it marks are only slower.
+                    // A failure only delays watermarks.
                     drop(stream.set_nodelay(true));
                     let pod = Arc::clone(&pod);
-                    // A connection that breaks is made again by the other side.
+                    // The client reconnects if the connection breaks.
                     tokio::spawn(Box::pin(async move { drop(pod.serve(stream).await) }));
                 }
-                // Out of files, or gone already: neither is helped by asking again at once.
-                Err(_) => sleep(AGAIN).await,
+                // Out of file descriptors, or the client has disconnected; an immediate retry would not help.
+                Err(_) => sleep(RETRY_INTERVAL).await,
             },
-            ended = &mut keeping => return ended.unwrap_or_else(|error| Err(io::Error::other(error))),
+            ended = &mut writer => return ended.unwrap_or_else(|error| Err(io::Error::other(error))),
             _ = term.recv() => return Ok(()),
             _ = interrupt.recv() => return Ok(()),
         }
     }
 }
 
-/// The address of a node. Looked up once: a Service keeps its address, and a name server that fails later is no silence of a node.
-async fn resolve(node: &str, place: &str) -> io::Result<SocketAddr> {
-    let deadline = Instant::now() + NAMES;
+/// Resolves a node's address. Called only once: a Service keeps its IP, and a later DNS failure must not count as a
+/// node failure.
+async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
-        let seen = match tokio::net::lookup_host(place).await {
+        let reason = match tokio::net::lookup_host(host_port).await {
             Ok(mut found) => match found.next() {
                 Some(address) => return Ok(address),
                 None => "no address".to_owned(),
@@ -369,8 +373,10 @@ async fn resolve(node: &str, place: &str) -> io::Result<SocketAddr> {
             Err(error) => error.to_string(),
         };
         if Instant::now() > deadline {
-            return Err(io::Error::other(format!("look up {place} for {node}: {seen}")));
+            return Err(io::Error::other(format!(
+                "cannot resolve {host_port} for {node}: {reason}"
+            )));
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

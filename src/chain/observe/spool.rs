@@ -1,8 +1,8 @@
-//! Records of an observer on disk, numbered from 1, until whoever reads them has them.
+//! Stores the observer's records on disk, numbered from 1, until the reader acknowledges them.
 //!
-//! They are in files of some megabytes, called after the number of their first record; each line is what goes over a connection ([`Said::Record`]),
-//! so that a reader passes bytes on. A file of which everything is acknowledged is removed. When there is no room the writer waits: the
-//! observer is slowed down then, and nothing is lost.
+//! Records are kept in segment files of a few megabytes, named after their first record. Each line is in wire format
+//! ([`ObserverMessage::Record`]), so a reader only copies bytes. Fully acknowledged segments are deleted. When the
+//! spool is full the writer waits, which slows the observer down but loses nothing.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -14,42 +14,42 @@ use tokio::sync::{Notify, watch};
 use trialnet_model::Ms;
 use trialnet_model::record::{Record, json_line};
 
-use super::pod::Said;
+use super::pod::ObserverMessage;
 
-/// How large a file gets, in bytes.
-const FILE: u64 = 4 * 1024 * 1024;
-/// How large all of them may get, in bytes: hours of a network of a hundred nodes.
-const ALL: u64 = 256 * 1024 * 1024;
-/// What the files are called after their number.
+/// The size at which a segment is rotated, in bytes.
+const SEGMENT_SIZE: u64 = 4 * 1024 * 1024;
+/// The total size limit in bytes: enough for hours with 100 nodes.
+const MAX_SIZE: u64 = 256 * 1024 * 1024;
+/// The file name suffix of segments.
 const SUFFIX: &str = ".jsonl";
 
-/// Where records are kept.
+/// An on-disk queue of records.
 pub(super) struct Spool {
     inner: Mutex<Inner>,
     now: Box<dyn Fn() -> Ms + Send + Sync>,
-    all: u64,
-    file: u64,
+    max_size: u64,
+    segment_size: u64,
     /// The number of the last record.
     last: watch::Sender<u64>,
-    /// Told when files were removed.
-    room: Notify,
+    /// Notified when segments are deleted.
+    space_freed: Notify,
 }
 
 struct Inner {
-    folder: PathBuf,
-    /// In the order of their numbers; the last one is written.
-    files: VecDeque<Kept>,
+    dir: PathBuf,
+    /// The segments in order. Records are appended to the last one.
+    files: VecDeque<Segment>,
     written: File,
     next: u64,
 }
 
-struct Kept {
+struct Segment {
     first: u64,
     path: PathBuf,
     bytes: u64,
 }
 
-/// A moment, and the last record that was written before it: what is written later is later.
+/// A watermark: a time and the last record written before it. Later records have no earlier timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) at: Ms,
@@ -57,73 +57,79 @@ pub(super) struct Mark {
 }
 
 impl Spool {
-    /// Goes on with what is in the folder, which is made if it is not there. `now` is the clock that records are stamped with.
-    pub(super) fn open(folder: &Path, now: impl Fn() -> Ms + Send + Sync + 'static) -> io::Result<Self> {
-        Self::with(folder, now, FILE, ALL)
+    /// Opens the spool in a directory, creating it if needed and keeping existing records. `now` provides the
+    /// timestamps.
+    pub(super) fn open(dir: &Path, now: impl Fn() -> Ms + Send + Sync + 'static) -> io::Result<Self> {
+        Self::with_limits(dir, now, SEGMENT_SIZE, MAX_SIZE)
     }
 
-    fn with(folder: &Path, now: impl Fn() -> Ms + Send + Sync + 'static, file: u64, all: u64) -> io::Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let mut files: Vec<Kept> = Vec::new();
-        for entry in std::fs::read_dir(folder)? {
+    fn with_limits(
+        dir: &Path,
+        now: impl Fn() -> Ms + Send + Sync + 'static,
+        segment_size: u64,
+        max_size: u64,
+    ) -> io::Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        let mut files: Vec<Segment> = Vec::new();
+        for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let Some(first) = name.strip_suffix(SUFFIX).and_then(|name| name.parse().ok()) else {
                 continue;
             };
             let bytes = std::fs::metadata(&path)?.len();
-            files.push(Kept { first, path, bytes });
+            files.push(Segment { first, path, bytes });
         }
-        files.sort_by_key(|kept| kept.first);
+        files.sort_by_key(|segment| segment.first);
         let mut files = VecDeque::from(files);
         let next = match files.back_mut() {
             None => 1,
-            Some(last) => last.first + whole_lines(last)?,
+            Some(last) => last.first + recover_segment(last)?,
         };
         let written = match files.back() {
             Some(last) => OpenOptions::new().append(true).open(&last.path)?,
-            None => begin(folder, &mut files, next)?,
+            None => create_segment(dir, &mut files, next)?,
         };
         Ok(Self {
             inner: Mutex::new(Inner {
-                folder: folder.to_owned(),
+                dir: dir.to_owned(),
                 files,
                 written,
                 next,
             }),
             now: Box::new(now),
-            all,
-            file,
+            max_size,
+            segment_size,
             last: watch::channel(next - 1).0,
-            room: Notify::new(),
+            space_freed: Notify::new(),
         })
     }
 
-    /// Writes a record; waits while there is no room.
+    /// Appends a record, waiting while the spool is full.
     pub(super) async fn write(&self, record: Record) -> io::Result<()> {
         loop {
-            // Before the look, so that what is removed after it is heard of.
-            let room = self.room.notified();
-            if self.lock().bytes() < self.all {
+            // Register before checking, so that no notification is missed.
+            let space_freed = self.space_freed.notified();
+            if self.lock().bytes() < self.max_size {
                 break;
             }
-            room.await;
+            space_freed.await;
         }
         let mut inner = self.lock();
         let number = inner.next;
-        // Under the lock: whoever looks at the clock later finds this record written.
+        // Take the timestamp under the lock, so that any later watermark covers this record.
         let at = (self.now)();
-        let line = json_line(&Said::Record { number, at, record })?;
+        let line = json_line(&ObserverMessage::Record { number, at, record })?;
         inner.written.write_all(&line)?;
         inner.next += 1;
         let next = inner.next;
-        if let Some(kept) = inner.files.back_mut() {
-            kept.bytes += line.len() as u64;
-            if kept.bytes >= self.file {
+        if let Some(segment) = inner.files.back_mut() {
+            segment.bytes += line.len() as u64;
+            if segment.bytes >= self.segment_size {
                 let Inner {
-                    folder, files, written, ..
+                    dir, files, written, ..
                 } = &mut *inner;
-                *written = begin(folder, files, next)?;
+                *written = create_segment(dir, files, next)?;
             }
         }
         drop(inner);
@@ -131,17 +137,17 @@ impl Spool {
         Ok(())
     }
 
-    /// Whoever reads has everything up to this record.
+    /// Acknowledges all records up to `number`, and deletes the segments that are no longer needed.
     pub(super) fn acknowledge(&self, number: u64) {
         let mut inner = self.lock();
-        // A file ends where the next one begins; the last one is still written.
+        // A segment ends where the next one begins. The last one is still being written.
         while let [_, after, ..] = inner.files.make_contiguous()
             && after.first <= number.saturating_add(1)
-            && let Some(kept) = inner.files.pop_front()
+            && let Some(segment) = inner.files.pop_front()
         {
-            // One that cannot be removed is only waste.
-            drop(std::fs::remove_file(kept.path));
-            self.room.notify_waiters();
+            // A failed deletion only wastes space.
+            drop(std::fs::remove_file(segment.path));
+            self.space_freed.notify_waiters();
         }
     }
 
@@ -153,24 +159,24 @@ impl Spool {
         }
     }
 
-    /// Changes with every record.
+    /// Subscribes to the number of the last record.
     pub(super) fn last(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
 
-    /// Reads from the record after this one; of what has been removed already, from the first that is left.
+    /// Returns a reader that starts after record `after`, or at the oldest remaining record if that one was deleted.
     pub(super) fn reader(&self, after: u64) -> io::Result<Reader> {
-        let wanted = after.saturating_add(1);
+        let start = after.saturating_add(1);
         let (path, first) = {
             let inner = self.lock();
-            let of = |kept: &Kept| (kept.path.clone(), kept.first);
-            let holds = inner.files.iter().rev().find(|kept| kept.first <= wanted);
+            let of = |segment: &Segment| (segment.path.clone(), segment.first);
+            let holds = inner.files.iter().rev().find(|segment| segment.first <= start);
             holds.or(inner.files.front()).map(of).ok_or(io::ErrorKind::NotFound)?
         };
         let mut lines = BufReader::new(File::open(path)?);
         let mut next = first;
         let mut passed = Vec::new();
-        while next < wanted && lines.read_until(b'\n', &mut passed)? > 0 {
+        while next < start && lines.read_until(b'\n', &mut passed)? > 0 {
             passed.clear();
             next += 1;
         }
@@ -184,25 +190,26 @@ impl Spool {
 
 impl Inner {
     fn bytes(&self) -> u64 {
-        self.files.iter().map(|kept| kept.bytes).sum()
+        self.files.iter().map(|segment| segment.bytes).sum()
     }
 }
 
-/// A place in the records.
+/// A read position in the spool.
 pub(super) struct Reader {
     lines: BufReader<File>,
-    /// The number of the record that comes next.
+    /// The number of the next record.
     next: u64,
 }
 
 impl Reader {
-    /// Adds the line of the next record to `to`, if its number is not beyond `last`, which is written.
+    /// Appends the next record's line to `to` and returns `true`, unless its number exceeds `last`. Record `last` must
+    /// already be written.
     pub(super) fn read(&mut self, spool: &Spool, last: u64, to: &mut Vec<u8>) -> io::Result<bool> {
         if self.next > last {
             return Ok(false);
         }
         if self.lines.read_until(b'\n', to)? == 0 {
-            // The file is at its end: the next one begins with this number.
+            // End of the segment: the next one starts with this number.
             *self = spool.reader(self.next - 1)?;
             if self.lines.read_until(b'\n', to)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -213,22 +220,25 @@ impl Reader {
     }
 }
 
-fn begin(folder: &Path, files: &mut VecDeque<Kept>, first: u64) -> io::Result<File> {
-    let path = folder.join(format!("{first:020}{SUFFIX}"));
+fn create_segment(dir: &Path, files: &mut VecDeque<Segment>, first: u64) -> io::Result<File> {
+    let path = dir.join(format!("{first:020}{SUFFIX}"));
     let file = OpenOptions::new().create(true).append(true).open(&path)?;
-    files.push_back(Kept { first, path, bytes: 0 });
+    files.push_back(Segment { first, path, bytes: 0 });
     Ok(file)
 }
 
-/// How many whole lines a file has; the beginning of one more, at which its writer died, is cut off.
-fn whole_lines(kept: &mut Kept) -> io::Result<u64> {
+/// Counts the complete lines of a segment, and truncates a partial last line left by a crash.
+fn recover_segment(segment: &mut Segment) -> io::Result<u64> {
     let mut content = Vec::new();
-    File::open(&kept.path)?.read_to_end(&mut content)?;
+    File::open(&segment.path)?.read_to_end(&mut content)?;
     let whole = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
     if whole < content.len() {
-        OpenOptions::new().write(true).open(&kept.path)?.set_len(whole as u64)?;
+        OpenOptions::new()
+            .write(true)
+            .open(&segment.path)?
+            .set_len(whole as u64)?;
     }
-    kept.bytes = whole as u64;
+    segment.bytes = whole as u64;
     Ok(content[..whole].iter().filter(|byte| **byte == b'\n').count() as u64)
 }
 
@@ -253,7 +263,7 @@ mod tests {
         let numbers = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         numbers
             .map(|line| match serde_json::from_slice(line).unwrap() {
-                Said::Record {
+                ObserverMessage::Record {
                     number,
                     record: Record::Late { by, .. },
                     ..
@@ -267,9 +277,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn records_are_read_from_any_number_on_over_files_and_restarts() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || Spool::with(folder.path(), || Ms(7), 300, 1 << 20).unwrap();
+    async fn records_are_readable_from_any_number_across_segments_and_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Spool::with_limits(dir.path(), || Ms(7), 300, 1 << 20).unwrap();
         let spool = open();
         for number in 1..=20 {
             spool.write(record(number)).await.unwrap();
@@ -278,7 +288,7 @@ mod tests {
         for after in 0..=20 {
             assert_eq!(read(&spool, after), (after + 1..=20).collect::<Vec<_>>());
         }
-        // Its writer dies in the middle of a line.
+        // Simulate a crash in the middle of a line.
         let last = spool.lock().files.back().unwrap().path.clone();
         drop(spool);
         let mut file = OpenOptions::new().append(true).open(last).unwrap();
@@ -290,9 +300,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_acknowledged_goes_and_makes_room() {
-        let folder = tempfile::tempdir().unwrap();
-        let spool = Spool::with(folder.path(), || Ms(7), 300, 1000).unwrap();
+    async fn acknowledging_records_frees_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let spool = Spool::with_limits(dir.path(), || Ms(7), 300, 1000).unwrap();
         let mut written = 0;
         while let Ok(done) = tokio::time::timeout(Duration::from_millis(50), spool.write(record(written + 1))).await {
             done.unwrap();
@@ -302,14 +312,14 @@ mod tests {
         assert_eq!(
             read(&spool, 0).len() as u64,
             written,
-            "what was waiting is not half written"
+            "a cancelled write leaves no partial record"
         );
         spool.acknowledge(written / 2);
         let left = read(&spool, 0);
         assert!(left[0] > 1 && left[0] <= written / 2 + 1, "{left:?}");
         assert_eq!(*left.last().unwrap(), written);
         spool.write(record(written + 1)).await.unwrap();
-        // The file that is written stays, whatever anybody claims to have.
+        // The active segment is kept, whatever is acknowledged.
         spool.acknowledge(u64::MAX);
         assert_eq!(spool.lock().files.len(), 1);
         spool.write(record(written + 2)).await.unwrap();

@@ -13,10 +13,10 @@ use trialnet_testutil::{HANG_GUARD, reserve_port, step_clock};
 
 use super::*;
 
-/// How a fake node behaves.
+/// The behavior of a fake node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    Well,
+    Healthy,
     Hang,
     Garbage,
     Redirect,
@@ -24,38 +24,38 @@ enum Mode {
     Error,
 }
 
-/// What a fake node is.
+/// The state of a fake node.
 #[derive(Clone, Debug)]
 struct Fake {
     mode: Mode,
     height: u64,
     earliest: u64,
-    /// From this height on its hashes are others.
-    odd_from: u64,
+    /// The height from which its hashes diverge.
+    fork_from: u64,
     /// Whether its `/block_results` has the state (0.38) or not (0.37).
     states: bool,
     peers: Vec<&'static str>,
     power: u64,
-    /// How often each path was asked for.
-    asked: BTreeMap<String, usize>,
+    /// The number of requests, by path.
+    requests: BTreeMap<String, usize>,
 }
 
 impl Fake {
     fn at(height: u64) -> Self {
         Self {
-            mode: Mode::Well,
+            mode: Mode::Healthy,
             height,
             earliest: 1,
-            odd_from: u64::MAX,
+            fork_from: u64::MAX,
             states: true,
             peers: vec!["b", "a"],
             power: 10,
-            asked: BTreeMap::new(),
+            requests: BTreeMap::new(),
         }
     }
 
     fn hash(&self, height: u64) -> String {
-        let odd = if height >= self.odd_from { "0D" } else { "00" };
+        let odd = if height >= self.fork_from { "0D" } else { "00" };
         if height == 0 {
             String::new()
         } else {
@@ -63,7 +63,7 @@ impl Fake {
         }
     }
 
-    fn answer(&self, path: &str, query: &BTreeMap<String, String>) -> Value {
+    fn respond(&self, path: &str, query: &BTreeMap<String, String>) -> Value {
         let number = |key: &str| query.get(key).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         match path {
             "/status" => json!({
@@ -112,12 +112,12 @@ impl Fake {
                     { "address": "BB", "pub_key": { "value": "b-key" }, "voting_power": "5" },
                 ],
             }),
-            other => panic!("asked for {other}"),
+            other => panic!("unexpected request for {other}"),
         }
     }
 }
 
-/// A fake node that is served on a port of its own.
+/// A fake node, served on its own port.
 #[derive(Clone)]
 struct Node(Arc<Mutex<Fake>>);
 
@@ -132,18 +132,18 @@ impl Node {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn asked(&self, path: &str) -> usize {
-        self.change(|fake| fake.asked.get(path).copied().unwrap_or(0))
+    fn request_count(&self, path: &str) -> usize {
+        self.change(|fake| fake.requests.get(path).copied().unwrap_or(0))
     }
 }
 
 async fn handle(State(node): State<Node>, uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> Response {
     let (mode, answer) = node.change(|fake| {
-        *fake.asked.entry(uri.path().to_owned()).or_default() += 1;
-        (fake.mode, fake.answer(uri.path(), &query))
+        *fake.requests.entry(uri.path().to_owned()).or_default() += 1;
+        (fake.mode, fake.respond(uri.path(), &query))
     });
     match mode {
-        Mode::Well => axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": answer })).into_response(),
+        Mode::Healthy => axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": answer })).into_response(),
         Mode::Hang => std::future::pending().await,
         Mode::Garbage => "<html>".into_response(),
         Mode::Redirect => axum::response::Redirect::temporary("/status").into_response(),
@@ -161,7 +161,7 @@ struct Net {
     nodes: Vec<Node>,
     addresses: Vec<SocketAddr>,
     records: mpsc::Receiver<Record>,
-    seen: Vec<Record>,
+    recorded: Vec<Record>,
     cancel: CancellationToken,
     observer: JoinHandle<()>,
 }
@@ -188,15 +188,21 @@ impl Net {
                 dialect: Dialect::Comet,
             });
         }
-        Self::observing(nodes, addresses, targets, interval)
+        Self::observe_targets(nodes, addresses, targets, interval)
     }
 
-    fn observing(nodes: Vec<Node>, addresses: Vec<SocketAddr>, targets: Vec<Target>, interval: Ms) -> Self {
-        Self::below(0, nodes, addresses, targets, interval)
+    fn observe_targets(nodes: Vec<Node>, addresses: Vec<SocketAddr>, targets: Vec<Target>, interval: Ms) -> Self {
+        Self::with_depth(0, nodes, addresses, targets, interval)
     }
 
-    /// Observing what has so many blocks above it.
-    fn below(depth: u64, nodes: Vec<Node>, addresses: Vec<SocketAddr>, targets: Vec<Target>, interval: Ms) -> Self {
+    /// Starts an observer that skips the top `depth` blocks.
+    fn with_depth(
+        depth: u64,
+        nodes: Vec<Node>,
+        addresses: Vec<SocketAddr>,
+        targets: Vec<Target>,
+        interval: Ms,
+    ) -> Self {
         let (out, records) = mpsc::channel(64);
         let cancel = CancellationToken::new();
         // Only a node that hangs from the start is meant to run into the RPC timeout.
@@ -214,36 +220,36 @@ impl Net {
             nodes,
             addresses,
             records,
-            seen: Vec::new(),
+            recorded: Vec::new(),
             cancel,
             observer,
         }
     }
 
-    /// Waits until what was recorded fits; the limit is for a test that fails.
-    async fn until(&mut self, what: &str, fits: impl Fn(&[Record]) -> bool) {
+    /// Collects records until `fits` accepts them; panics on timeout.
+    async fn wait_until(&mut self, what: &str, fits: impl Fn(&[Record]) -> bool) {
         let limit = Instant::now() + HANG_GUARD.duration();
-        while !fits(&self.seen) {
+        while !fits(&self.recorded) {
             match tokio::time::timeout_at(limit, self.records.recv()).await {
-                Ok(Some(record)) => self.seen.push(record),
-                Ok(None) => panic!("the observer ended while waiting for {what}"),
+                Ok(Some(record)) => self.recorded.push(record),
+                Ok(None) => panic!("the observer exited while waiting for {what}"),
                 Err(_) => panic!(
-                    "never saw {what}; the last records: {:#?}",
-                    &self.seen[self.seen.len().saturating_sub(5)..]
+                    "timed out waiting for {what}; last records: {:#?}",
+                    &self.recorded[self.recorded.len().saturating_sub(5)..]
                 ),
             }
         }
     }
 
-    /// Waits until so many more status requests were answered, so that whatever else was due has happened too.
-    async fn polls(&mut self, node: usize, more: usize) {
-        let goal = self.nodes[node].asked("/status") + more;
+    /// Waits for `more` further status requests, so that any other due work has happened too.
+    async fn wait_for_polls(&mut self, node: usize, more: usize) {
+        let goal = self.nodes[node].request_count("/status") + more;
         let limit = Instant::now() + HANG_GUARD.duration();
-        while self.nodes[node].asked("/status") < goal {
-            assert!(Instant::now() < limit, "the observer stopped asking");
-            // The channel is bounded: what is not taken would hold the observer up.
+        while self.nodes[node].request_count("/status") < goal {
+            assert!(Instant::now() < limit, "the observer stopped polling");
+            // Drain the bounded channel, so that the observer does not block.
             if let Ok(Some(record)) = tokio::time::timeout(Duration::from_millis(5), self.records.recv()).await {
-                self.seen.push(record);
+                self.recorded.push(record);
             }
         }
     }
@@ -263,12 +269,12 @@ fn samples(records: &[Record], of: &str) -> Vec<Sample> {
     records.iter().filter_map(sample).collect()
 }
 
-fn silences(records: &[Record], of: &str) -> Vec<(Ms, Silence)> {
-    let silence = |record: &Record| match record {
+fn rpc_failures(records: &[Record], of: &str) -> Vec<(Ms, RpcFailure)> {
+    let failure = |record: &Record| match record {
         Record::Silent { node, sent, cause, .. } if node == of => Some((*sent, *cause)),
         _ => None,
     };
-    records.iter().filter_map(silence).collect()
+    records.iter().filter_map(failure).collect()
 }
 
 fn headers(records: &[Record], of: &str) -> Vec<Header> {
@@ -295,44 +301,47 @@ fn states(records: &[Record], of: &str) -> Vec<u64> {
 async fn every_height_is_read_once() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(45)]).await;
-    net.until("45 headers", |records| heights(records, "n0").len() >= 45)
+    net.wait_until("45 headers", |records| heights(records, "n0").len() >= 45)
         .await;
     net.nodes[0].change(|fake| fake.height = 130);
-    net.until("130 headers", |records| heights(records, "n0").len() >= 130)
+    net.wait_until("130 headers", |records| heights(records, "n0").len() >= 130)
         .await;
-    net.polls(0, 20).await;
-    assert_eq!(heights(&net.seen, "n0"), (1..=130).collect::<Vec<_>>());
-    let headers = headers(&net.seen, "n0");
+    net.wait_for_polls(0, 20).await;
+    assert_eq!(heights(&net.recorded, "n0"), (1..=130).collect::<Vec<_>>());
+    let headers = headers(&net.recorded, "n0");
     assert_eq!(headers[0].parent, "");
     assert_eq!(headers[80].parent, headers[79].hash);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_not_the_first_heights_gives_those_that_it_has() {
+async fn pruned_node_is_read_from_its_earliest_height() {
     step_clock();
     let mut fake = Fake::at(50);
     fake.earliest = 31;
     let mut net = Net::of(vec![fake]).await;
-    net.until("20 headers", |records| heights(records, "n0").len() >= 20)
+    net.wait_until("20 headers", |records| heights(records, "n0").len() >= 20)
         .await;
-    assert_eq!(heights(&net.seen, "n0"), (31..=50).collect::<Vec<_>>());
+    assert_eq!(heights(&net.recorded, "n0"), (31..=50).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn equal_samples_are_heartbeats() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(3)]).await;
-    net.until("three samples", |records| samples(records, "n0").len() >= 3)
+    net.wait_until("three samples", |records| samples(records, "n0").len() >= 3)
         .await;
-    let sent: Vec<u64> = samples(&net.seen, "n0").iter().map(|sample| sample.sent.0).collect();
+    let sent: Vec<u64> = samples(&net.recorded, "n0")
+        .iter()
+        .map(|sample| sample.sent.0)
+        .collect();
     assert!(sent.windows(2).all(|pair| pair[1] - pair[0] >= 900), "{sent:?}");
-    assert!(net.nodes[0].asked("/status") > 20);
+    assert!(net.nodes[0].request_count("/status") > 20);
     net.nodes[0].change(|fake| fake.height = 4);
-    net.until("the change", |records| {
+    net.wait_until("the change", |records| {
         samples(records, "n0").last().unwrap().height == 4
     })
     .await;
-    let of_four = samples(&net.seen, "n0")
+    let of_four = samples(&net.recorded, "n0")
         .into_iter()
         .find(|sample| sample.height == 4)
         .unwrap();
@@ -341,36 +350,36 @@ async fn equal_samples_are_heartbeats() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hangs_costs_its_own_samples_only() {
+async fn hanging_node_does_not_affect_other_nodes() {
     step_clock();
     let mut hanging = Fake::at(9);
     hanging.mode = Mode::Hang;
     let mut net = Net::of(vec![hanging, Fake::at(1)]).await;
-    net.until("a time-out", |records| {
-        silences(records, "n0")
+    net.wait_until("a timeout", |records| {
+        rpc_failures(records, "n0")
             .iter()
-            .any(|(_, cause)| *cause == Silence::Timeout)
+            .any(|(_, cause)| *cause == RpcFailure::Timeout)
     })
     .await;
     for height in 2..8 {
         net.nodes[1].change(|fake| fake.height = height);
-        net.until("growth", |records| {
+        net.wait_until("growth", |records| {
             samples(records, "n1")
                 .last()
                 .is_some_and(|sample| sample.height == height)
         })
         .await;
     }
-    assert_eq!(samples(&net.seen, "n0"), []);
-    // Its requests wait for one another, so that there is never more than one.
-    assert!(net.nodes[0].asked("/status") < net.nodes[1].asked("/status"));
-    net.nodes[0].change(|fake| fake.mode = Mode::Well);
-    net.until("an answer", |records| !samples(records, "n0").is_empty())
+    assert_eq!(samples(&net.recorded, "n0"), []);
+    // The hanging node never has more than one request in flight.
+    assert!(net.nodes[0].request_count("/status") < net.nodes[1].request_count("/status"));
+    net.nodes[0].change(|fake| fake.mode = Mode::Healthy);
+    net.wait_until("a response", |records| !samples(records, "n0").is_empty())
         .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_is_recorded_with_its_cause() {
+async fn rpc_failure_is_recorded_with_its_cause() {
     step_clock();
     let modes = [Mode::Garbage, Mode::Redirect, Mode::Endless, Mode::Error];
     let fakes = modes.iter().map(|mode| {
@@ -381,15 +390,15 @@ async fn silence_is_recorded_with_its_cause() {
     let mut net = Net::of(fakes.collect()).await;
     for (index, mode) in modes.into_iter().enumerate() {
         let node = format!("n{index}");
-        net.until("silence", |records| !silences(records, &node).is_empty())
+        net.wait_until("an RPC failure", |records| !rpc_failures(records, &node).is_empty())
             .await;
-        let (_, cause) = silences(&net.seen, &node)[0];
-        assert_eq!(cause, Silence::Garbage, "{mode:?}");
+        let (_, cause) = rpc_failures(&net.recorded, &node)[0];
+        assert_eq!(cause, RpcFailure::Garbage, "{mode:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_may_still_be_replaced_is_not_read() {
+async fn blocks_within_the_reorg_depth_are_not_read() {
     step_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -400,7 +409,7 @@ async fn what_may_still_be_replaced_is_not_read() {
         endpoint: address.into(),
         dialect: Dialect::Comet,
     };
-    let mut net = Net::below(2, vec![node.clone()], vec![address], vec![target], Ms(20));
+    let mut net = Net::with_depth(2, vec![node.clone()], vec![address], vec![target], Ms(20));
     let highest = |records: &[Record]| {
         let headers = records.iter().filter_map(|record| match record {
             Record::Headers { headers, .. } => headers.last().map(|header| header.height),
@@ -408,16 +417,17 @@ async fn what_may_still_be_replaced_is_not_read() {
         });
         headers.max()
     };
-    net.until("headers", |records| highest(records).is_some()).await;
-    net.polls(0, 10).await;
-    assert_eq!(highest(&net.seen), Some(5), "the tip is at 7");
+    net.wait_until("headers", |records| highest(records).is_some()).await;
+    net.wait_for_polls(0, 10).await;
+    assert_eq!(highest(&net.recorded), Some(5), "the tip is at 7");
     node.change(|fake| fake.height = 9);
-    net.until("more of them", |records| highest(records) == Some(7)).await;
+    net.wait_until("more headers", |records| highest(records) == Some(7))
+        .await;
 }
 
 /// Runs in real time because the node has a thread of its own.
 #[tokio::test]
-async fn a_node_may_start_later_and_again() {
+async fn node_may_start_late_and_stop_again() {
     let (_reserved, address) = reserve_port();
     let node = Node(Arc::new(Mutex::new(Fake::at(2))));
     let target = Target {
@@ -425,16 +435,16 @@ async fn a_node_may_start_later_and_again() {
         endpoint: address.into(),
         dialect: Dialect::Comet,
     };
-    let mut net = Net::observing(vec![node.clone()], vec![address], vec![target], Ms(20));
-    net.until("refusals", |records| silences(records, "n0").len() >= 2)
+    let mut net = Net::observe_targets(vec![node.clone()], vec![address], vec![target], Ms(20));
+    net.wait_until("refusals", |records| rpc_failures(records, "n0").len() >= 2)
         .await;
     assert!(
-        silences(&net.seen, "n0")
+        rpc_failures(&net.recorded, "n0")
             .iter()
-            .all(|(_, cause)| *cause == Silence::Refused)
+            .all(|(_, cause)| *cause == RpcFailure::Refused)
     );
-    assert!(silences(&net.seen, "n0")[1].0.0 >= 900, "a heartbeat");
-    // In a runtime of its own, which takes its connections with it when it goes.
+    assert!(rpc_failures(&net.recorded, "n0")[1].0.0 >= 900, "a heartbeat");
+    // Use a separate runtime, so that shutting it down closes the node's connections.
     let start = move |node: Node| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -452,11 +462,12 @@ async fn a_node_may_start_later_and_again() {
         move || start(node)
     });
     let running = running.join().unwrap();
-    net.until("an answer", |records| !samples(records, "n0").is_empty())
+    net.wait_until("a response", |records| !samples(records, "n0").is_empty())
         .await;
-    net.until("headers", |records| heights(records, "n0") == [1, 2]).await;
+    net.wait_until("headers", |records| heights(records, "n0") == [1, 2])
+        .await;
     running.shutdown_background();
-    net.until("silence again", |records| {
+    net.wait_until("another RPC failure", |records| {
         matches!(records.last(), Some(Record::Silent { .. }))
     })
     .await;
@@ -464,100 +475,106 @@ async fn a_node_may_start_later_and_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_silence_the_last_headers_are_read_again() {
+async fn latest_headers_are_reread_after_an_rpc_failure() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(40)]).await;
-    net.until("40 headers", |records| heights(records, "n0").len() == 40)
+    net.wait_until("40 headers", |records| heights(records, "n0").len() == 40)
         .await;
     net.nodes[0].change(|fake| fake.mode = Mode::Garbage);
-    net.until("silence", |records| !silences(records, "n0").is_empty())
+    net.wait_until("an RPC failure", |records| !rpc_failures(records, "n0").is_empty())
         .await;
     net.nodes[0].change(|fake| {
-        fake.mode = Mode::Well;
-        fake.odd_from = 36;
+        fake.mode = Mode::Healthy;
+        fake.fork_from = 36;
     });
-    net.until("the changed hashes", |records| heights(records, "n0").len() >= 45)
+    net.wait_until("the changed hashes", |records| heights(records, "n0").len() >= 45)
         .await;
-    assert_eq!(heights(&net.seen, "n0")[40..], [36, 37, 38, 39, 40]);
-    assert!(headers(&net.seen, "n0")[40].hash.starts_with("0D"));
+    assert_eq!(heights(&net.recorded, "n0")[40..], [36, 37, 38, 39, 40]);
+    assert!(headers(&net.recorded, "n0")[40].hash.starts_with("0D"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_changed_hash_is_found_without_any_silence() {
+async fn changed_hash_is_detected_without_an_rpc_failure() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(40)]).await;
-    net.until("40 headers", |records| heights(records, "n0").len() == 40)
+    net.wait_until("40 headers", |records| heights(records, "n0").len() == 40)
         .await;
-    // A lie about one height only would be missed by a look at the latest.
+    // Checking only the latest header would miss a change at an earlier height.
     net.nodes[0].change(|fake| {
         fake.height = 41;
-        fake.odd_from = 39;
+        fake.fork_from = 39;
     });
-    net.until("the changed hashes", |records| {
+    net.wait_until("the changed hashes", |records| {
         heights(records, "n0")[40..].contains(&39)
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_begins_anew_is_read_anew() {
+async fn headers_are_reread_after_a_height_regression() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(300)]).await;
-    net.until("300 headers", |records| heights(records, "n0").len() == 300)
+    net.wait_until("300 headers", |records| heights(records, "n0").len() == 300)
         .await;
     net.nodes[0].change(|fake| {
         fake.height = 3;
-        fake.odd_from = 2;
+        fake.fork_from = 2;
     });
-    net.until("the new ones", |records| heights(records, "n0").len() >= 302)
+    net.wait_until("the new ones", |records| heights(records, "n0").len() >= 302)
         .await;
-    assert_eq!(heights(&net.seen, "n0")[300..], [2, 3], "that of 1 is the same");
+    assert_eq!(
+        heights(&net.recorded, "n0")[300..],
+        [2, 3],
+        "the hash at height 1 is unchanged"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_changed_hash_of_an_old_height_is_found() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(60)]).await;
-    net.until("60 headers", |records| heights(records, "n0").len() == 60)
+    net.wait_until("60 headers", |records| heights(records, "n0").len() == 60)
         .await;
-    net.nodes[0].change(|fake| fake.odd_from = 60 - 45);
-    // The last 20 are read again, and 20 older ones in turn.
-    net.until("the changed hashes", |records| heights(records, "n0").len() == 60 + 46)
+    net.nodes[0].change(|fake| fake.fork_from = 60 - 45);
+    // Each round re-reads the last 20 headers and the next 20 older ones.
+    net.wait_until("the changed hashes", |records| heights(records, "n0").len() == 60 + 46)
         .await;
-    let again = &heights(&net.seen, "n0")[60..];
+    let again = &heights(&net.recorded, "n0")[60..];
     assert_eq!(again[..20], (41..=60).collect::<Vec<_>>());
     assert_eq!(again[20..40], (21..=40).collect::<Vec<_>>());
     assert_eq!(again[40..], (15..=20).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
-async fn states_are_of_heights_that_all_nodes_are_asked_for() {
+async fn states_are_sampled_at_heights_shared_by_all_nodes() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(1), Fake::at(1_000)]).await;
     for height in 2..=6 {
-        net.until("the state", |records| states(records, "n0").contains(&(height - 1)))
+        net.wait_until("the state", |records| states(records, "n0").contains(&(height - 1)))
             .await;
         net.nodes[0].change(|fake| fake.height = height);
     }
-    assert_eq!(states(&net.seen, "n0"), [1, 2, 3, 4, 5]);
-    net.until("a state", |records| !states(records, "n1").is_empty()).await;
-    assert_eq!(states(&net.seen, "n1"), [512]);
+    assert_eq!(states(&net.recorded, "n0"), [1, 2, 3, 4, 5]);
+    net.wait_until("a state", |records| !states(records, "n1").is_empty())
+        .await;
+    assert_eq!(states(&net.recorded, "n1"), [512]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn before_0_38_the_application_is_asked_itself() {
+async fn state_comes_from_abci_info_before_0_38() {
     step_clock();
     let mut fake = Fake::at(4);
     fake.states = false;
     let mut net = Net::of(vec![fake]).await;
-    net.until("a state", |records| states(records, "n0") == [4]).await;
+    net.wait_until("a state", |records| states(records, "n0") == [4]).await;
     net.nodes[0].change(|fake| fake.height = 7);
-    net.until("a state", |records| states(records, "n0") == [4, 7]).await;
-    assert_eq!(net.nodes[0].asked("/block_results"), 1);
+    net.wait_until("a state", |records| states(records, "n0") == [4, 7])
+        .await;
+    assert_eq!(net.nodes[0].request_count("/block_results"), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_and_validators_when_they_change() {
+async fn peers_and_validators_are_recorded_when_they_change() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(4)]).await;
     let peers = |records: &[Record]| -> Vec<Vec<String>> {
@@ -577,7 +594,7 @@ async fn peers_and_validators_when_they_change() {
         };
         records.iter().filter_map(of).collect()
     };
-    net.until("both", |records| {
+    net.wait_until("both", |records| {
         !peers(records).is_empty() && !powers(records).is_empty()
     })
     .await;
@@ -585,24 +602,24 @@ async fn peers_and_validators_when_they_change() {
         fake.peers = vec!["c"];
         fake.power = 7;
     });
-    net.until("both again", |records| {
+    net.wait_until("both again", |records| {
         peers(records).len() > 1 && powers(records).len() > 1
     })
     .await;
-    assert_eq!(peers(&net.seen), [vec!["a", "b"], vec!["c"]]);
+    assert_eq!(peers(&net.recorded), [vec!["a", "b"], vec!["c"]]);
     let power = |n0: u64| BTreeMap::from([("n0".to_owned(), n0), ("b-key".to_owned(), 5)]);
-    assert_eq!(powers(&net.seen), [power(10), power(7)]);
+    assert_eq!(powers(&net.recorded), [power(10), power(7)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn lateness_is_recorded() {
+async fn poll_delay_is_recorded() {
     step_clock();
     let mut net = Net::with(vec![Fake::at(1)], Ms(100)).await;
-    net.until("a sample", |records| !samples(records, "n0").is_empty())
+    net.wait_until("a sample", |records| !samples(records, "n0").is_empty())
         .await;
     // To the observer, a jump of the clock looks like CPU starvation.
     tokio::time::advance(Duration::from_millis(300)).await;
-    net.until("lateness", |records| {
+    net.wait_until("lateness", |records| {
         let late =
             |record: &Record| matches!(record, Record::Late { by, interval } if by.0 >= 100 && *interval == Ms(100));
         records.iter().any(late)
@@ -611,22 +628,22 @@ async fn lateness_is_recorded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_ends_when_told_and_when_nobody_listens() {
+async fn observer_stops_when_cancelled_or_its_output_is_closed() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(1), Fake::at(1)]).await;
     net.nodes[0].change(|fake| fake.mode = Mode::Hang);
-    net.until("a sample", |records| !samples(records, "n1").is_empty())
+    net.wait_until("a sample", |records| !samples(records, "n1").is_empty())
         .await;
     net.cancel.cancel();
     let ended = tokio::time::timeout(HANG_GUARD.duration(), &mut net.observer).await;
-    ended.expect("it ends").unwrap();
+    ended.expect("the observer stops").unwrap();
 
     let mut net = Net::of(vec![Fake::at(1)]).await;
-    net.until("a sample", |records| !samples(records, "n0").is_empty())
+    net.wait_until("a sample", |records| !samples(records, "n0").is_empty())
         .await;
     net.records.close();
     let ended = tokio::time::timeout(HANG_GUARD.duration(), &mut net.observer).await;
-    ended.expect("it ends").unwrap();
+    ended.expect("the observer stops").unwrap();
 }
 
 /// The CPU time of the calling thread so far.
@@ -635,7 +652,8 @@ fn cpu() -> Duration {
     Duration::from_nanos(text.split_whitespace().next().unwrap().parse().unwrap())
 }
 
-/// By hand: `cargo test --release --lib -- --ignored a_hundred_nodes`. With 5 blocks a second, so that headers and states are read too.
+/// Run manually: `cargo test --release --lib -- --ignored a_hundred_nodes`. Uses 5 blocks per second, so that headers
+/// and states are read too.
 #[test]
 #[ignore = "measurement"]
 fn a_hundred_nodes_at_five_hertz() {
@@ -673,7 +691,7 @@ fn a_hundred_nodes_at_five_hertz() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let mut net = Net::observing(Vec::new(), Vec::new(), targets, Ms(200));
+        let mut net = Net::observe_targets(Vec::new(), Vec::new(), targets, Ms(200));
         let mut count = 0;
         let mut begin = None;
         let end = Instant::now() + Duration::from_secs(23);
@@ -685,7 +703,7 @@ fn a_hundred_nodes_at_five_hertz() {
         }
         let (begin, before) = begin.unwrap();
         let share = (cpu() - before).as_secs_f64() / begin.elapsed().as_secs_f64();
-        // Without optimisation it takes about three times as much.
+        // A debug build uses about three times as much CPU.
         let most = if cfg!(debug_assertions) { 0.5 } else { 0.15 };
         assert!(share < most, "{count} records, {:.1} % of a core", 100.0 * share);
         assert!(count > 10 * NODES, "{count} records");

@@ -1,4 +1,4 @@
-//! CometBFT's dialect (0.37, 0.38, 1.0), which the devnode speaks too.
+//! CometBFT's RPC dialect (0.37, 0.38, 1.0), which the devnode also implements.
 
 use std::fmt;
 
@@ -9,15 +9,15 @@ use serde::{Deserialize, Deserializer};
 use trialnet_model::record::Header;
 
 use super::{
-    AbciInfo, Committed, Leader, MAX_NUMBER, MAX_STATUS, Peers, Rpc, RpcError, Status, Validator, ValidatorSet, parse,
-    short, upper,
+    AbciInfo, Committed, Leader, MAX_NUMBER, MAX_STATUS, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
+    normalize_hex, parse, truncate,
 };
 
-/// Validators on a page of `/validators`, and the most pages that are read.
+/// The page size for `/validators`, and the maximum number of pages to read.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
 
-/// The node's own account of itself.
+/// Returns the node's status.
 pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
     let StatusResult {
         node_info,
@@ -27,62 +27,63 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
         .await?;
     Ok(Status {
         height: sync.latest_block_height,
-        hash: upper(sync.latest_block_hash)?,
+        hash: normalize_hex(sync.latest_block_hash)?,
         earliest: sync.earliest_block_height,
         catching_up: sync.catching_up,
-        version: short(node_info.version),
-        chain: short(node_info.network),
-        moniker: short(node_info.moniker),
+        version: truncate(node_info.version),
+        chain: truncate(node_info.network),
+        moniker: truncate(node_info.moniker),
     })
 }
 
-/// The same where what runs is an application with a version of its own: the Cosmos SDK's.
-pub(super) async fn status_of_app(rpc: &Rpc) -> Result<Status, RpcError> {
+/// Returns the node's status with the application's version, for Cosmos SDK chains.
+pub(super) async fn status_with_app_version(rpc: &Rpc) -> Result<Status, RpcError> {
     let info = get(rpc, "abci_info", &[]);
     let (status, InfoResult { response }) = tokio::try_join!(status(rpc), info)?;
     Ok(Status {
-        version: short(response.version),
+        version: truncate(response.version),
         ..status
     })
 }
 
-/// The headers from `from` to `to`, ascending: at most [`MAX_HEADERS`], the highest of them, and only those that the node has.
+/// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`] are
+/// returned.
 pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
     let heights = [("minHeight", from.to_string()), ("maxHeight", to.to_string())];
     let result: BlockchainResult = get(rpc, "blockchain", &heights).await?;
     let mut headers = Vec::with_capacity(result.block_metas.len());
     for BlockMeta { block_id, header } in result.block_metas {
         if !(from..=to).contains(&header.height) {
-            return Err(RpcError::garbage(format!(
-                "asked for the headers {from} to {to}, and got that of {}",
+            return Err(RpcError::invalid_response(format!(
+                "requested headers {from} to {to}, but received header {}",
                 header.height
             )));
         }
         headers.push(Header {
             height: header.height,
-            hash: upper(block_id.hash)?,
-            parent: upper(header.last_block_id.hash)?,
-            time: short(header.time),
+            hash: normalize_hex(block_id.hash)?,
+            parent: normalize_hex(header.last_block_id.hash)?,
+            time: truncate(header.time),
         });
     }
     headers.sort_by_key(|header| header.height);
     Ok(headers)
 }
 
-/// The application's state after the block of this height, upper-case hex; `None` from versions whose `/block_results` does not
-/// have it (before CometBFT 0.38): there [`abci_info`] is all there is.
+/// Returns the application hash after the block at `height`, in upper-case hex. Returns `None` for versions whose
+/// `/block_results` lacks it (before CometBFT 0.38), where only [`abci_info`] is available.
 pub(super) async fn app_state(rpc: &Rpc, height: u64) -> Result<Option<String>, RpcError> {
     let result: BlockResults = get(rpc, "block_results", &[("height", height.to_string())]).await?;
     if result.height != height {
-        return Err(RpcError::garbage(format!(
-            "asked for the results of height {height}, and got those of {}",
+        return Err(RpcError::invalid_response(format!(
+            "requested the results of height {height}, but received those of height {}",
             result.height
         )));
     }
     result.app_hash.map(bytes_as_hex).transpose()
 }
 
-/// What the application says of its own height and state.
+/// Returns the application's height and hash.
 pub(super) async fn abci_info(rpc: &Rpc) -> Result<AbciInfo, RpcError> {
     let InfoResult { response } = get(rpc, "abci_info", &[]).await?;
     Ok(AbciInfo {
@@ -91,37 +92,39 @@ pub(super) async fn abci_info(rpc: &Rpc) -> Result<AbciInfo, RpcError> {
     })
 }
 
-/// What the application answers to a question of its own, as it was after the block of a height; `None`: as it is.
+/// Sends an ABCI query against the state after the block at `height`, or the latest state for `None`.
 pub(super) async fn query(rpc: &Rpc, path: &str, data: &[u8], height: Option<u64>) -> Result<Vec<u8>, RpcError> {
-    let mut question = vec![
+    let mut params = vec![
         ("path", format!("\"{path}\"")),
         ("data", format!("0x{}", hex::encode(data))),
     ];
-    question.extend(height.map(|height| ("height", height.to_string())));
-    let QueryResult { response } = get(rpc, "abci_query", &question).await?;
+    params.extend(height.map(|height| ("height", height.to_string())));
+    let QueryResult { response } = get(rpc, "abci_query", &params).await?;
     if response.code != 0 {
         return Err(RpcError::Refused {
             code: i64::try_from(response.code).unwrap_or(i64::MAX),
-            words: short(response.log),
+            message: truncate(response.log),
         });
     }
     if let Some(height) = height.filter(|height| *height != response.height) {
-        return Err(RpcError::garbage(format!(
-            "asked for the state of height {height}, and got that of {}",
+        return Err(RpcError::invalid_response(format!(
+            "requested the state at height {height}, but received height {}",
             response.height
         )));
     }
     let value = BASE64.decode(&response.value);
-    value.map_err(|error| RpcError::garbage(format!("`{}` is no base64: {error}", short(response.value))))
+    value.map_err(|error| {
+        RpcError::invalid_response(format!("`{}` is not valid base64: {error}", truncate(response.value)))
+    })
 }
 
-/// The node's peers.
+/// Returns the node's peers.
 pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
     let result: NetInfo = get(rpc, "net_info", &[]).await?;
     let mut names: Vec<String> = result
         .peers
         .into_iter()
-        .map(|peer| short(peer.node_info.moniker))
+        .map(|peer| truncate(peer.node_info.moniker))
         .collect();
     names.sort();
     Ok(Peers {
@@ -130,7 +133,7 @@ pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
     })
 }
 
-/// The validator set at a height; `None`: the latest that the node knows.
+/// Returns the validator set at a height, or the latest one for `None`.
 pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
     let mut set = ValidatorSet {
         height: height.unwrap_or(0),
@@ -141,14 +144,14 @@ pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<Validat
         let mut query = vec![("page", page.to_string()), ("per_page", PAGE.to_string())];
         query.extend(at.map(|height| ("height", height.to_string())));
         let result: ValidatorsResult = get(rpc, "validators", &query).await?;
-        // The further pages have to be of the same set.
+        // Pin the height, so that later pages belong to the same set.
         at = Some(result.block_height);
         set.height = result.block_height;
         let last = result.validators.len() < PAGE;
         for validator in result.validators {
             set.validators.push(Validator {
-                address: upper(validator.address)?,
-                key: short(validator.pub_key.value),
+                address: normalize_hex(validator.address)?,
+                key: truncate(validator.pub_key.value),
                 power: validator.voting_power,
             });
         }
@@ -159,27 +162,27 @@ pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<Validat
     Ok(set)
 }
 
-/// Who proposes in the round that the node is in.
+/// Returns the proposer of the node's current round.
 pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
     let ConsensusState { round_state } = get(rpc, "consensus_state", &[]).await?;
     let mut numbers = round_state.at.splitn(3, '/').map(str::parse);
     let (Some(Ok(height)), Some(Ok(round))) = (numbers.next(), numbers.next()) else {
-        return Err(RpcError::garbage(format!(
+        return Err(RpcError::invalid_response(format!(
             "expected height/round/step, got `{}`",
-            short(round_state.at)
+            truncate(round_state.at)
         )));
     };
     Ok(Leader {
         height,
         round,
-        address: upper(round_state.proposer.address)?,
+        address: normalize_hex(round_state.proposer.address)?,
     })
 }
 
-/// Hands a transaction to the node; returns its hash (upper-case hex) once the node's own check has taken it.
+/// Submits a transaction and returns its hash (upper-case hex) once `CheckTx` has accepted it.
 ///
 /// # Errors
-/// [`RpcError::Refused`] when the check did not.
+/// [`RpcError::Refused`] if `CheckTx` rejects it.
 pub(super) async fn send_tx(rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError> {
     let body = serde_json::json!({
         "jsonrpc": "2.0",
@@ -188,41 +191,41 @@ pub(super) async fn send_tx(rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError>
         "params": { "tx": BASE64.encode(bytes) },
     });
     let request = rpc.client.post(rpc.base.clone()).json(&body);
-    let Broadcast { code, log, hash } = rpc.limited(request).await?;
+    let Broadcast { code, log, hash } = rpc.send_json_rpc(request).await?;
     if code == 0 {
-        return upper(hash);
+        return normalize_hex(hash);
     }
     Err(RpcError::Refused {
         code: i64::try_from(code).unwrap_or(i64::MAX),
-        words: if log.is_empty() {
+        message: if log.is_empty() {
             "no reason given".into()
         } else {
-            short(log)
+            truncate(log)
         },
     })
 }
 
-/// Looks for a committed transaction by its hash; `None`: the node knows none.
+/// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
 pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcError> {
     match get(rpc, "tx", &[("hash", format!("0x{hash}"))]).await {
         Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
             height,
             code: tx_result.code,
-            above: 0,
+            confirmations: 0,
         })),
-        Err(RpcError::Refused { words, .. }) if words.contains("not found") => Ok(None),
+        Err(RpcError::Refused { message, .. }) if message.contains("not found") => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Tells a devnode to misbehave, in its own words.
+/// Enables a misbehavior on a devnode.
 pub(super) async fn misbehave(rpc: &Rpc, spec: &str) -> Result<(), RpcError> {
     get(rpc, "misbehave", &[("spec", format!("\"{spec}\""))])
         .await
         .map(|_: serde::de::IgnoredAny| ())
 }
 
-/// Tells a devnode to behave from now on.
+/// Clears all misbehaviors on a devnode.
 pub(super) async fn behave(rpc: &Rpc) -> Result<(), RpcError> {
     get(rpc, "behave", &[]).await.map(|_: serde::de::IgnoredAny| ())
 }
@@ -233,19 +236,19 @@ async fn get<T: DeserializeOwned>(rpc: &Rpc, path: &str, query: &[(&str, String)
     if !query.is_empty() {
         url.query_pairs_mut().extend_pairs(query);
     }
-    rpc.limited(rpc.client.get(url)).await
+    rpc.send_json_rpc(rpc.client.get(url)).await
 }
 
-/// Bytes as upper-case hex. CometBFT writes them in base64; a SHA-256 or address in hex is taken too (as base64 it would have a
-/// length that no hash has).
+/// Converts CometBFT's base64 bytes to upper-case hex. A SHA-256 hash or an address that is already hex is also
+/// accepted; read as base64, it would have a length that no hash has.
 fn bytes_as_hex(text: String) -> Result<String, RpcError> {
     if matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return upper(text);
+        return normalize_hex(text);
     }
     BASE64
         .decode(&text)
         .map(hex::encode_upper)
-        .map_err(|error| RpcError::garbage(format!("`{}` is no base64: {error}", short(text))))
+        .map_err(|error| RpcError::invalid_response(format!("`{}` is not valid base64: {error}", truncate(text))))
 }
 
 #[derive(Deserialize)]
@@ -311,7 +314,7 @@ struct InfoResult {
     response: InfoResponse,
 }
 
-/// Go leaves out what is zero or empty: before the first block neither member is there.
+/// The `abci_info` response. Go omits zero values, so height and hash are absent before the first block.
 #[derive(Deserialize)]
 struct InfoResponse {
     #[serde(default)]
@@ -414,14 +417,14 @@ struct ExecResult {
     code: u64,
 }
 
-/// A number that may be written as a string: Go writes 64-bit integers so.
+/// Deserializes a number that may be a string, which is how Go encodes 64-bit integers.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     struct Number;
     impl Visitor<'_> for Number {
         type Value = u64;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a number from 0 to 2^63, or one in a string")
+            f.write_str("a number from 0 to 2^63, or a string that contains one")
         }
 
         fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<u64, E> {
@@ -438,13 +441,13 @@ fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
 
         fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<u64, E> {
             let number = value.parse().ok().filter(|number| *number <= MAX_NUMBER);
-            number.ok_or_else(|| E::invalid_value(Unexpected::Str(&short(value.to_owned())), &self))
+            number.ok_or_else(|| E::invalid_value(Unexpected::Str(&truncate(value.to_owned())), &self))
         }
     }
     deserializer.deserialize_any(Number)
 }
 
-/// Go writes empty lists as `null`.
+/// Deserializes `null`, which Go writes for empty lists, as the default value.
 fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }

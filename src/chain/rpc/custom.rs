@@ -1,31 +1,32 @@
-//! A dialect that the file describes: each thing that is known of a node has a question of its own.
+//! An RPC dialect that the scenario defines, with one query for each property of a node.
 
 use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use trialnet_model::custom::{Ask, Block, Numbers, Question, Questions, fill};
+use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, RpcRequest, fill};
 use trialnet_model::record::Header;
 
 use super::{
-    MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, from_json, no_such, short, upper,
+    MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, from_json, normalize_hex, truncate,
+    unsupported,
 };
 
-/// So many blocks are asked for at the same time.
-const AT_ONCE: usize = 4;
+/// The number of blocks requested concurrently.
+const CONCURRENT_REQUESTS: usize = 4;
 
-pub(super) async fn status(rpc: &Rpc, questions: &Questions) -> Result<Status, RpcError> {
-    let height = ask(rpc, questions, &questions.height, number);
+pub(super) async fn status(rpc: &Rpc, queries: &RpcQueries) -> Result<Status, RpcError> {
+    let height = run_query(rpc, queries, &queries.height, number);
     let version = async {
-        match &questions.version {
-            Some(version) => ask(rpc, questions, version, text).await,
+        match &queries.version {
+            Some(version) => run_query(rpc, queries, version, text).await,
             None => Ok(String::new()),
         }
     };
-    // Some say how far they are instead of `true`.
+    // Some chains return their sync progress instead of `true`.
     let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
     let syncing = async {
-        match &questions.syncing {
-            Some(syncing) => ask(rpc, questions, syncing, is_set).await,
+        match &queries.syncing {
+            Some(syncing) => run_query(rpc, queries, syncing, is_set).await,
             None => Ok(false),
         }
     };
@@ -41,82 +42,84 @@ pub(super) async fn status(rpc: &Rpc, questions: &Questions) -> Result<Status, R
     })
 }
 
-pub(super) async fn headers(rpc: &Rpc, questions: &Questions, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-    let Some(block) = &questions.block else {
+pub(super) async fn headers(rpc: &Rpc, queries: &RpcQueries, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
+    let Some(block) = &queries.block else {
         return Ok(Vec::new());
     };
     let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
     let fetch = |height| {
-        request(rpc, questions, &block.ask, Some(height), move |answer| {
-            (!answer.is_null()).then(|| header(block, height, answer)).transpose()
+        request(rpc, queries, &block.ask, Some(height), move |response| {
+            (!response.is_null())
+                .then(|| header(block, height, response))
+                .transpose()
         })
     };
-    let mut responses = stream::iter(from..=to).map(fetch).buffered(AT_ONCE);
+    let mut responses = stream::iter(from..=to).map(fetch).buffered(CONCURRENT_REQUESTS);
     let mut headers = Vec::new();
     while let Some(response) = responses.next().await {
         match response {
             Ok(Some(header)) => headers.push(header),
             Err(error) if headers.is_empty() => return Err(error),
-            // What comes after a gap is asked for again.
+            // Headers after a gap are requested again later.
             Ok(None) | Err(_) => break,
         }
     }
     Ok(headers)
 }
 
-fn header(block: &Block, height: u64, answer: &Value) -> Result<Header, RpcError> {
+fn header(block: &BlockQuery, height: u64, response: &Value) -> Result<Header, RpcError> {
     Ok(Header {
         height,
-        hash: hash(find(answer, &block.hash)?)?,
+        hash: hash(find(response, &block.hash)?)?,
         parent: match &block.parent {
-            Some(at) => hash(find(answer, at)?)?,
+            Some(at) => hash(find(response, at)?)?,
             None => String::new(),
         },
         time: String::new(),
     })
 }
 
-/// The state after a block; `None` where the file does not say how to ask.
-pub(super) async fn app_state(rpc: &Rpc, questions: &Questions, height: u64) -> Result<Option<String>, RpcError> {
-    let Some(Block {
+/// Returns the state hash after a block, or `None` if the scenario defines no query for it.
+pub(super) async fn app_state(rpc: &Rpc, queries: &RpcQueries, height: u64) -> Result<Option<String>, RpcError> {
+    let Some(BlockQuery {
         ask, state: Some(at), ..
-    }) = &questions.block
+    }) = &queries.block
     else {
         return Ok(None);
     };
-    let state = |answer: &Value| match answer {
+    let state = |response: &Value| match response {
         Value::Null => Err(RpcError::Refused {
             code: 0,
-            words: format!("it has no block {height}"),
+            message: format!("it has no block {height}"),
         }),
-        _ => hash(find(answer, at)?).map(Some),
+        _ => hash(find(response, at)?).map(Some),
     };
-    request(rpc, questions, ask, Some(height), state).await
+    request(rpc, queries, ask, Some(height), state).await
 }
 
-pub(super) async fn peers(rpc: &Rpc, questions: &Questions) -> Result<Peers, RpcError> {
-    let peers = questions.peers.as_ref().ok_or_else(|| no_such("peers"))?;
+pub(super) async fn peers(rpc: &Rpc, queries: &RpcQueries) -> Result<Peers, RpcError> {
+    let peers = queries.peers.as_ref().ok_or_else(|| unsupported("peers"))?;
     let count = |value: &Value| match value {
         Value::Array(list) => Ok(list.len() as u64),
         Value::Object(table) => Ok(table.len() as u64),
         one => number(one),
     };
-    let count = ask(rpc, questions, peers, count).await?;
+    let count = run_query(rpc, queries, peers, count).await?;
     Ok(Peers {
         count,
         names: Vec::new(),
     })
 }
 
-/// Sends a question and decodes the value at its JSON pointer.
-async fn ask<T>(
+/// Sends a query and decodes the value at its JSON pointer.
+async fn run_query<T>(
     rpc: &Rpc,
-    questions: &Questions,
-    question: &Question,
+    queries: &RpcQueries,
+    query: &RpcQuery,
     decode: impl FnOnce(&Value) -> Result<T, RpcError>,
 ) -> Result<T, RpcError> {
-    request(rpc, questions, &question.ask, None, |answer| {
-        decode(find(answer, &question.at)?)
+    request(rpc, queries, &query.ask, None, |response| {
+        decode(find(response, &query.at)?)
     })
     .await
 }
@@ -124,31 +127,31 @@ async fn ask<T>(
 /// Sends a request and decodes the result of a method, or the whole body for a path.
 async fn request<T>(
     rpc: &Rpc,
-    questions: &Questions,
-    ask: &Ask,
+    queries: &RpcQueries,
+    ask: &RpcRequest,
     height: Option<u64>,
     decode: impl FnOnce(&Value) -> Result<T, RpcError>,
 ) -> Result<T, RpcError> {
-    let numbers = questions.numbers;
+    let numbers = queries.numbers;
     let request = match ask {
-        Ask::Get(path) => {
-            let path = fill(path, |word| written(word, height, numbers));
+        RpcRequest::Get(path) => {
+            let path = fill(path, |placeholder| height_placeholder(placeholder, height, numbers));
             let url = rpc.base.join(&path);
             rpc.client
-                .get(url.map_err(|error| RpcError::garbage(format!("`{path}` is no path: {error}")))?)
+                .get(url.map_err(|error| RpcError::invalid_response(format!("`{path}` is not a valid path: {error}")))?)
         }
-        Ask::Call { method, params } => {
+        RpcRequest::Call { method, params } => {
             let params = with_height(params, height, numbers);
             let body = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
             rpc.client.post(rpc.base.clone()).json(&body)
         }
     };
-    let headers = questions.headers.iter();
+    let headers = queries.headers.iter();
     let request = headers.fold(request, |request, (name, value)| request.header(name, value));
     let decode_body = |body: &[u8]| match ask {
-        Ask::Get(_) => decode(&from_json(body)?),
-        Ask::Call { .. } => {
-            let Answer { result, error } = from_json(body)?;
+        RpcRequest::Get(_) => decode(&from_json(body)?),
+        RpcRequest::Call { .. } => {
+            let JsonRpcResponse { result, error } = from_json(body)?;
             error.map_or_else(|| decode(&result), |error| Err(error.into()))
         }
     };
@@ -156,40 +159,40 @@ async fn request<T>(
 }
 
 #[derive(Deserialize)]
-struct Answer {
-    /// May be `null`, which says that there is no such thing.
+struct JsonRpcResponse {
+    /// May be `null`, which means that the requested item does not exist.
     #[serde(default)]
     result: Value,
     error: Option<NodeError>,
 }
 
-/// A height inside a text.
-fn written(word: &str, height: Option<u64>, numbers: Numbers) -> Option<String> {
-    let height = height.filter(|_| word == "height")?;
+/// Returns the formatted height if `word` is the `height` placeholder.
+fn height_placeholder(placeholder: &str, height: Option<u64>, numbers: HeightFormat) -> Option<String> {
+    let height = height.filter(|_| placeholder == "height")?;
     Some(match numbers {
-        Numbers::Number | Numbers::Decimal => height.to_string(),
-        Numbers::Hex => format!("{height:#x}"),
+        HeightFormat::Number | HeightFormat::Decimal => height.to_string(),
+        HeightFormat::Hex => format!("{height:#x}"),
     })
 }
 
-/// Parameters with the height in its place.
-fn with_height(params: &Value, height: Option<u64>, numbers: Numbers) -> Value {
+/// Substitutes the height into JSON-RPC parameters.
+fn with_height(params: &Value, height: Option<u64>, numbers: HeightFormat) -> Value {
     let inside = |value: &Value| with_height(value, height, numbers);
     match (params, height) {
-        (Value::String(text), Some(height)) if text == "{height}" && numbers == Numbers::Number => height.into(),
-        (Value::String(text), _) => fill(text, |word| written(word, height, numbers)).into(),
+        (Value::String(text), Some(height)) if text == "{height}" && numbers == HeightFormat::Number => height.into(),
+        (Value::String(text), _) => fill(text, |placeholder| height_placeholder(placeholder, height, numbers)).into(),
         (Value::Array(list), _) => list.iter().map(inside).collect(),
         (Value::Object(table), _) => table.iter().map(|(key, value)| (key.clone(), inside(value))).collect(),
         (other, _) => other.clone(),
     }
 }
 
-fn find<'a>(answer: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
-    let missing = || RpcError::garbage(format!("there is nothing at `{at}`"));
-    answer.pointer(at).ok_or_else(missing)
+fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
+    let missing = || RpcError::invalid_response(format!("there is nothing at `{at}`"));
+    response.pointer(at).ok_or_else(missing)
 }
 
-/// A number, also one in a string: decimal, or hex after `0x`.
+/// Parses a JSON number, or a string that is decimal or `0x` hex.
 fn number(value: &Value) -> Result<u64, RpcError> {
     let number = match value {
         Value::String(text) => match text.strip_prefix("0x") {
@@ -200,25 +203,28 @@ fn number(value: &Value) -> Result<u64, RpcError> {
     };
     number
         .filter(|number| *number <= MAX_NUMBER)
-        .ok_or_else(|| RpcError::garbage(format!("`{}` is no number", short(value.to_string()))))
+        .ok_or_else(|| RpcError::invalid_response(format!("`{}` is not a number", truncate(value.to_string()))))
 }
 
 fn text(value: &Value) -> Result<String, RpcError> {
     match value {
-        Value::String(text) => Ok(short(text.clone())),
+        Value::String(text) => Ok(truncate(text.clone())),
         Value::Number(number) => Ok(number.to_string()),
-        _ => Err(RpcError::garbage(format!("`{}` is no text", short(value.to_string())))),
+        _ => Err(RpcError::invalid_response(format!(
+            "`{}` is not a string",
+            truncate(value.to_string())
+        ))),
     }
 }
 
-/// What stands for a block or a state. Hex is written as everywhere in trialnet, so that no spelling makes a fork.
+/// Parses a block or state hash. Hex is normalized, so that different spellings do not look like a fork.
 fn hash(value: &Value) -> Result<String, RpcError> {
     let text = text(value)?;
     let digits = text.strip_prefix("0x").unwrap_or(&text);
     if text.is_empty() {
-        return Err(RpcError::garbage("an empty hash"));
+        return Err(RpcError::invalid_response("an empty hash"));
     }
-    Ok(upper(digits.to_owned()).unwrap_or(text))
+    Ok(normalize_hex(digits.to_owned()).unwrap_or(text))
 }
 
 #[cfg(test)]
@@ -233,7 +239,7 @@ mod tests {
     use crate::Dialect;
     use crate::rpc::Client;
 
-    /// A node at height 3 that speaks like no other.
+    /// Serves a mock node at height 3 with a nonstandard RPC.
     async fn node() -> SocketAddr {
         let handler = |uri: Uri, headers: HeaderMap, body: Bytes| async move {
             if uri.path() != "/" {
@@ -244,8 +250,8 @@ mod tests {
                 }
                 .to_string();
             }
-            let asked: Value = serde_json::from_slice(&body).unwrap();
-            let result = match (asked["method"].as_str().unwrap(), &asked["params"]) {
+            let request: Value = serde_json::from_slice(&body).unwrap();
+            let result = match (request["method"].as_str().unwrap(), &request["params"]) {
                 ("height", _) => json!("3"),
                 ("getblockhash", params) => match params[0].as_u64() {
                     Some(height @ 1..=3) => json!(format!("hash-{height}")),
@@ -260,17 +266,17 @@ mod tests {
         crate::rpc::serve(handler).await
     }
 
-    fn question(text: &str, at: &str) -> Question {
-        Question {
-            ask: Ask::of(text, json!([])),
+    fn query(text: &str, at: &str) -> RpcQuery {
+        RpcQuery {
+            ask: RpcRequest::of(text, json!([])),
             at: at.to_owned(),
         }
     }
 
-    fn height_only(height: Question) -> Questions {
-        Questions {
+    fn height_only(height: RpcQuery) -> RpcQueries {
+        RpcQueries {
             headers: [("Authorization".to_owned(), "Basic eA==".to_owned())].into(),
-            numbers: Numbers::Number,
+            numbers: HeightFormat::Number,
             height,
             block: None,
             peers: None,
@@ -279,30 +285,30 @@ mod tests {
         }
     }
 
-    async fn rpc(questions: Questions) -> Rpc {
+    async fn rpc(queries: RpcQueries) -> Rpc {
         Client::new()
             .unwrap()
-            .node(node().await, Dialect::Own(questions), HANG_GUARD)
+            .node(node().await, Dialect::Own(queries), HANG_GUARD)
     }
 
     #[tokio::test]
-    async fn methods() {
-        let all = Questions {
-            block: Some(Block {
-                ask: Ask::of("getblockhash", json!(["{height}"])),
+    async fn queries_by_json_rpc_method() {
+        let all = RpcQueries {
+            block: Some(BlockQuery {
+                ask: RpcRequest::of("getblockhash", json!(["{height}"])),
                 hash: String::new(),
                 parent: None,
                 state: None,
             }),
-            syncing: Some(question("syncing", "")),
-            version: Some(question("version", "")),
-            ..height_only(question("height", ""))
+            syncing: Some(query("syncing", "")),
+            version: Some(query("version", "")),
+            ..height_only(query("height", ""))
         };
         let rpc = rpc(all).await;
         let status = rpc.status().await.unwrap();
         assert_eq!((status.height, status.earliest, status.catching_up), (3, 1, true));
-        assert_eq!(status.version, "Basic eA==", "headers go with each request");
-        // What the node has, up to the first height that it has not.
+        assert_eq!(status.version, "Basic eA==", "headers are sent with each request");
+        // Headers are returned up to the first height that the node lacks.
         let headers = rpc.headers(2, 5).await.unwrap();
         let hashes: Vec<_> = headers
             .iter()
@@ -314,16 +320,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn paths() {
-        let all = Questions {
-            block: Some(Block {
-                ask: Ask::of("/block/{height}", Value::Null),
+    async fn queries_by_http_path() {
+        let all = RpcQueries {
+            block: Some(BlockQuery {
+                ask: RpcRequest::of("/block/{height}", Value::Null),
                 hash: "/id".into(),
                 parent: Some("/before".into()),
                 state: Some("/id".into()),
             }),
-            peers: Some(question("/tip", "/peers")),
-            ..height_only(question("/tip", "/chain/tip"))
+            peers: Some(query("/tip", "/peers")),
+            ..height_only(query("/tip", "/chain/tip"))
         };
         let rpc = rpc(all).await;
         let status = rpc.status().await.unwrap();
@@ -339,14 +345,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_answer() {
+    async fn unusable_responses_are_errors() {
         for (ask, at) in [
             ("/tip", "/nothing"),
             ("/tip", "/peers"),
             ("/tip", "/chain"),
             ("unheard-of", ""),
         ] {
-            let error = rpc(height_only(question(ask, at))).await.status().await.unwrap_err();
+            let error = rpc(height_only(query(ask, at))).await.status().await.unwrap_err();
             assert!(
                 error
                     .to_string()
@@ -377,12 +383,12 @@ mod tests {
             (
                 200,
                 r#"{"height":"soon"}"#,
-                r#"HTTP 200 OK for /tip: `"soon"` is no number; received `{"height":"soon"}`"#,
+                r#"HTTP 200 OK for /tip: `"soon"` is not a number; received `{"height":"soon"}`"#,
             ),
         ] {
             let status = axum::http::StatusCode::from_u16(status).unwrap();
             let address = crate::rpc::serve(move || async move { (status, body) }).await;
-            let dialect = Dialect::Own(height_only(question("/tip", "/height")));
+            let dialect = Dialect::Own(height_only(query("/tip", "/height")));
             let error = Client::new()
                 .unwrap()
                 .node(address, dialect, HANG_GUARD)
@@ -394,12 +400,12 @@ mod tests {
     }
 
     #[test]
-    fn heights_as_the_chain_writes_them() {
+    fn heights_use_the_configured_number_format() {
         let params = json!(["{height}", false, { "at": "no {height}" }]);
         let written = |numbers| with_height(&params, Some(16), numbers);
-        assert_eq!(written(Numbers::Number), json!([16, false, { "at": "no 16" }]));
-        assert_eq!(written(Numbers::Decimal), json!(["16", false, { "at": "no 16" }]));
-        assert_eq!(written(Numbers::Hex), json!(["0x10", false, { "at": "no 0x10" }]));
+        assert_eq!(written(HeightFormat::Number), json!([16, false, { "at": "no 16" }]));
+        assert_eq!(written(HeightFormat::Decimal), json!(["16", false, { "at": "no 16" }]));
+        assert_eq!(written(HeightFormat::Hex), json!(["0x10", false, { "at": "no 0x10" }]));
         assert_eq!(number(&json!("0x10")), Ok(16));
         assert!(number(&json!(-1)).is_err() && number(&json!("x")).is_err());
     }

@@ -1,4 +1,4 @@
-//! Ethereum's JSON-RPC, as geth with Clique speaks it. What belongs together is asked in one batch.
+//! Ethereum's JSON-RPC, as implemented by geth with Clique. Related calls are sent in one batch.
 //!
 //! Hashes and addresses are in upper-case hex without `0x`, as everywhere else in trialnet.
 
@@ -12,7 +12,7 @@ use trialnet_model::record::Header;
 
 use super::{
     Committed, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, Validator,
-    ValidatorSet, from_json, quote, short, upper,
+    ValidatorSet, from_json, normalize_hex, quote, truncate,
 };
 
 pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
@@ -24,13 +24,13 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
         ("web3_clientVersion", json!([])),
     ];
     let [latest, genesis, syncing, chain, client] = batch(rpc, calls).await?;
-    let (latest, genesis): (Block, Block) = (read(latest?)?, read(genesis?)?);
-    let (height, hash) = (quantity(&latest.number)?, bare(latest.hash)?);
-    let client: String = read(client?)?;
+    let (latest, genesis): (Block, Block) = (decode_result(latest?)?, decode_result(genesis?)?);
+    let (height, hash) = (quantity(&latest.number)?, parse_hash(latest.hash)?);
+    let client: String = decode_result(client?)?;
     let (moniker, version) = name_and_version(&client);
-    let chain = quantity(&read::<String>(chain?)?)?;
-    // Two networks may have one id, but not one first block.
-    let genesis: String = bare(genesis.hash)?.chars().take(8).collect();
+    let chain = quantity(&decode_result::<String>(chain?)?)?;
+    // Two networks may share a chain ID, but not a genesis hash.
+    let genesis: String = parse_hash(genesis.hash)?.chars().take(8).collect();
     Ok(Status {
         height,
         hash: if height == 0 { String::new() } else { hash },
@@ -45,10 +45,10 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
 pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
     let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
     let call = |height| ("eth_getBlockByNumber", json!([hex(height), false]));
-    let answers = batch_of(rpc, (from..=to).map(call).collect()).await?;
-    let mut headers = Vec::with_capacity(answers.len());
-    for (height, answer) in (from..=to).zip(answers) {
-        let block: Option<Block> = read(answer?)?;
+    let responses = send_batch(rpc, (from..=to).map(call).collect()).await?;
+    let mut headers = Vec::with_capacity(responses.len());
+    for (height, response) in (from..=to).zip(responses) {
+        let block: Option<Block> = decode_result(response?)?;
         if let Some(block) = block {
             headers.push(block.header(height)?);
         }
@@ -56,24 +56,24 @@ pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>
     Ok(headers)
 }
 
-/// The root of all accounts after the block of this height.
+/// Returns the state root after the block at `height`.
 pub(super) async fn app_state(rpc: &Rpc, height: u64) -> Result<String, RpcError> {
     let block: Option<Block> = call(rpc, "eth_getBlockByNumber", json!([hex(height), false])).await?;
     let block = block.ok_or_else(|| no_block(height))?;
-    is_at(&block.number, height)?;
-    bare(block.state_root)
+    check_height(&block.number, height)?;
+    parse_hash(block.state_root)
 }
 
 fn no_block(height: u64) -> RpcError {
     RpcError::Refused {
         code: 0,
-        words: format!("it has no block {height}"),
+        message: format!("it has no block {height}"),
     }
 }
 
 pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
     let peers: Vec<PeerInfo> = match call(rpc, "admin_peers", json!([])).await {
-        // Many programs keep the names to themselves.
+        // Many clients do not expose `admin_peers`.
         Err(RpcError::Refused { .. }) => {
             let count: String = call(rpc, "net_peerCount", json!([])).await?;
             return Ok(Peers {
@@ -91,14 +91,14 @@ pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
     })
 }
 
-/// The sealers, who count one each.
+/// Returns the sealers, each with power 1.
 pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
     let (height, signers) = match height {
         Some(height) => (height, call(rpc, "clique_getSigners", json!([hex(height)])).await?),
         None => latest_signers(rpc).await?,
     };
     let validator = |address: String| {
-        let address = bare(address)?;
+        let address = parse_hash(address)?;
         Ok::<_, RpcError>(Validator {
             key: address.clone(),
             address,
@@ -111,10 +111,11 @@ pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<Validat
     })
 }
 
-/// Whose turn it is to seal the next block: the sealers take turns in the order of their addresses. Another may seal it in their place.
+/// Returns the in-turn sealer of the next block. Sealers take turns in address order, but another may seal the block
+/// out of turn.
 pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
     let (height, signers) = latest_signers(rpc).await?;
-    let mut signers = signers.into_iter().map(bare).collect::<Result<Vec<_>, _>>()?;
+    let mut signers = signers.into_iter().map(parse_hash).collect::<Result<Vec<_>, _>>()?;
     signers.sort();
     let next = height.saturating_add(1);
     let turn = usize::try_from(next).unwrap_or(0) % signers.len().max(1);
@@ -122,13 +123,13 @@ pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
     Ok(Leader {
         height: next,
         round: 0,
-        address: address.ok_or_else(|| RpcError::garbage("no sealers at all"))?,
+        address: address.ok_or_else(|| RpcError::invalid_response("the node reports no sealers"))?,
     })
 }
 
 pub(super) async fn send_tx(rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError> {
     let raw = format!("0x{}", ::hex::encode(bytes));
-    bare(call(rpc, "eth_sendRawTransaction", json!([raw])).await?)
+    parse_hash(call(rpc, "eth_sendRawTransaction", json!([raw])).await?)
 }
 
 pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcError> {
@@ -137,20 +138,20 @@ pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcEr
         ("eth_blockNumber", json!([])),
     ];
     let [receipt, tip] = batch(rpc, calls).await?;
-    let receipt: Option<Receipt> = read(receipt?)?;
-    let tip = quantity(&read::<String>(tip?)?)?;
+    let receipt: Option<Receipt> = decode_result(receipt?)?;
+    let tip = quantity(&decode_result::<String>(tip?)?)?;
     let Some(receipt) = receipt else { return Ok(None) };
     let height = quantity(&receipt.block_number)?;
-    // geth 1.13 was seen to go on giving the receipt out of a block that it had replaced eight seconds before.
-    let there = headers(rpc, height, height).await?.pop().map(|header| header.hash);
-    if there != Some(bare(receipt.block_hash)?) {
+    // geth 1.13 was observed to return a receipt from a block that it had replaced eight seconds earlier.
+    let canonical_hash = headers(rpc, height, height).await?.pop().map(|header| header.hash);
+    if canonical_hash != Some(parse_hash(receipt.block_hash)?) {
         return Ok(None);
     }
     Ok(Some(Committed {
         height,
-        // A receipt says 1 for success.
+        // A receipt's status is 1 on success.
         code: u64::from(quantity(&receipt.status)? != 1),
-        above: tip.saturating_sub(height),
+        confirmations: tip.saturating_sub(height),
     }))
 }
 
@@ -165,58 +166,60 @@ pub(super) async fn chain_config(rpc: &Rpc) -> Result<Value, RpcError> {
     let config = info.pointer_mut("/protocols/eth/config").map(Value::take);
     config
         .filter(Value::is_object)
-        .ok_or_else(|| RpcError::garbage("no configuration of its chain"))
+        .ok_or_else(|| RpcError::invalid_response("`admin_nodeInfo` has no chain configuration"))
 }
 
-/// Calls in one batch: what comes back has to stay small.
+/// The maximum number of calls per batch, which keeps responses small.
 const BATCH: usize = 100;
 
-pub(super) async fn held(rpc: &Rpc, accounts: &[String], height: u64) -> Result<u128, RpcError> {
+pub(super) async fn total_balance(rpc: &Rpc, accounts: &[String], height: u64) -> Result<u128, RpcError> {
     let mut sum = 0;
-    for some in accounts.chunks(BATCH) {
+    for chunk in accounts.chunks(BATCH) {
         let call = |account: &String| ("eth_getBalance", json!([format!("0x{account}"), hex(height)]));
-        for answer in batch_of(rpc, some.iter().map(call).collect()).await? {
-            sum = add(sum, amount(&read::<String>(answer?)?)?)?;
+        for response in send_batch(rpc, chunk.iter().map(call).collect()).await? {
+            sum = add(sum, amount(&decode_result::<String>(response?)?)?)?;
         }
     }
     Ok(sum)
 }
 
-/// Each unit of gas burns the base fee of its block (EIP-1559); before London there is none.
-pub(super) async fn burnt(rpc: &Rpc, height: u64) -> Result<u128, RpcError> {
+/// Returns the fees burned up to `height`. Each unit of gas burns its block's base fee (EIP-1559), which does not exist
+/// before London.
+pub(super) async fn burned_fees(rpc: &Rpc, height: u64) -> Result<u128, RpcError> {
     let mut sum = 0;
-    // A block names all of its transactions.
+    // Use small batches, because each block lists all of its transactions.
     for first in (1..=height).step_by(MAX_HEADERS as usize) {
-        let some: Vec<u64> = (first..=height).take(MAX_HEADERS as usize).collect();
+        let chunk: Vec<u64> = (first..=height).take(MAX_HEADERS as usize).collect();
         let call = |height: &u64| ("eth_getBlockByNumber", json!([hex(*height), false]));
-        let answers = batch_of(rpc, some.iter().map(call).collect()).await?;
-        for (height, answer) in some.iter().zip(answers) {
-            let block: Option<Fees> = read(answer?)?;
+        let responses = send_batch(rpc, chunk.iter().map(call).collect()).await?;
+        for (height, response) in chunk.iter().zip(responses) {
+            let block: Option<Fees> = decode_result(response?)?;
             let Fees {
                 number,
                 gas_used,
                 base_fee_per_gas,
             } = block.ok_or_else(|| no_block(*height))?;
-            is_at(&number, *height)?;
+            check_height(&number, *height)?;
             let fee = base_fee_per_gas.map_or(Ok(0), |fee| amount(&fee))?;
             let burnt = amount(&gas_used)?.checked_mul(fee);
-            sum = add(sum, burnt.ok_or_else(too_much)?)?;
+            sum = add(sum, burnt.ok_or_else(overflow_error)?)?;
         }
     }
     Ok(sum)
 }
 
 fn add(one: u128, other: u128) -> Result<u128, RpcError> {
-    one.checked_add(other).ok_or_else(too_much)
+    one.checked_add(other).ok_or_else(overflow_error)
 }
 
-fn too_much() -> RpcError {
-    RpcError::garbage("more money than any chain has")
+fn overflow_error() -> RpcError {
+    RpcError::invalid_response("amounts whose total overflows 128 bits")
 }
 
-/// A standing proposal of Clique: each block of the sealer carries one of them, as long as the vote would change something.
-pub(super) async fn propose(rpc: &Rpc, account: &str, seals: bool) -> Result<(), RpcError> {
-    let _null: Value = call(rpc, "clique_propose", json!([format!("0x{account}"), seals])).await?;
+/// Adds a standing Clique proposal. Each block that the sealer seals carries one of its proposals, as long as the vote
+/// would change something.
+pub(super) async fn propose(rpc: &Rpc, account: &str, authorize: bool) -> Result<(), RpcError> {
+    let _null: Value = call(rpc, "clique_propose", json!([format!("0x{account}"), authorize])).await?;
     Ok(())
 }
 
@@ -228,28 +231,28 @@ pub(super) async fn discard(rpc: &Rpc, account: &str) -> Result<(), RpcError> {
 async fn latest_signers(rpc: &Rpc) -> Result<(u64, Vec<String>), RpcError> {
     let calls = [("eth_blockNumber", json!([])), ("clique_getSigners", json!(["latest"]))];
     let [height, signers] = batch(rpc, calls).await?;
-    Ok((quantity(&read::<String>(height?)?)?, read(signers?)?))
+    Ok((quantity(&decode_result::<String>(height?)?)?, decode_result(signers?)?))
 }
 
 async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str, params: Value) -> Result<T, RpcError> {
-    let decode = |body: &[u8]| from_json::<Answer>(body)?.open();
-    read(
+    let decode = |body: &[u8]| from_json::<JsonRpcResponse>(body)?.into_result();
+    decode_result(
         rpc.exchange(post(rpc, &request(0, method, params)), MAX_BODY, decode)
             .await?,
     )
 }
 
-/// What each call of a batch gave, in their order.
-type Answers<const N: usize> = [Result<Value, RpcError>; N];
+/// The results of a batch, in call order.
+type BatchResults<const N: usize> = [Result<Value, RpcError>; N];
 
-async fn batch<const N: usize>(rpc: &Rpc, calls: [(&str, Value); N]) -> Result<Answers<N>, RpcError> {
-    let answers = batch_of(rpc, calls.into()).await?;
-    answers
+async fn batch<const N: usize>(rpc: &Rpc, calls: [(&str, Value); N]) -> Result<BatchResults<N>, RpcError> {
+    let responses = send_batch(rpc, calls.into()).await?;
+    responses
         .try_into()
-        .map_err(|_| RpcError::garbage("a batch of another length"))
+        .map_err(|_| RpcError::invalid_response("a batch response of the wrong length"))
 }
 
-async fn batch_of(rpc: &Rpc, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
+async fn send_batch(rpc: &Rpc, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
     let count = calls.len();
     let numbered = calls.into_iter().enumerate();
     let requests: Vec<Value> = numbered
@@ -260,21 +263,21 @@ async fn batch_of(rpc: &Rpc, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Val
 }
 
 fn decode_batch(body: &[u8], count: usize) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
-    // A node that takes no batch answers with a single error.
+    // A node that rejects the batch responds with a single error.
     if body.trim_ascii_start().starts_with(b"{") {
-        return match from_json::<Answer>(body)?.open() {
+        return match from_json::<JsonRpcResponse>(body)?.into_result() {
             Err(error) => Err(error),
-            Ok(_) => Err(RpcError::garbage("one answer to a batch")),
+            Ok(_) => Err(RpcError::invalid_response("a single response to a batch request")),
         };
     }
-    let answers: Vec<Answer> = from_json(body)?;
-    let mut by_id: BTreeMap<usize, Answer> = answers
+    let responses: Vec<JsonRpcResponse> = from_json(body)?;
+    let mut by_id: BTreeMap<usize, JsonRpcResponse> = responses
         .into_iter()
-        .filter_map(|answer| Some((answer.id?, answer)))
+        .filter_map(|response| Some((response.id?, response)))
         .collect();
-    let missing = |id| RpcError::garbage(format!("a batch of {count} without an answer to its request {id}"));
+    let missing = |id| RpcError::invalid_response(format!("no response to request {id} in a batch of {count}"));
     (0..count)
-        .map(|id| Ok(by_id.remove(&id).ok_or_else(|| missing(id))?.open()))
+        .map(|id| Ok(by_id.remove(&id).ok_or_else(|| missing(id))?.into_result()))
         .collect()
 }
 
@@ -286,28 +289,28 @@ fn post(rpc: &Rpc, body: &Value) -> reqwest::RequestBuilder {
     rpc.client.post(rpc.base.clone()).json(body)
 }
 
-/// One answer; its result may be `null`, which says that there is no such thing.
+/// A JSON-RPC response. A `null` result means that the requested item does not exist.
 #[derive(Deserialize)]
-struct Answer {
+struct JsonRpcResponse {
     id: Option<usize>,
     #[serde(default)]
     result: Value,
     error: Option<NodeError>,
 }
 
-impl Answer {
-    fn open(self) -> Result<Value, RpcError> {
+impl JsonRpcResponse {
+    fn into_result(self) -> Result<Value, RpcError> {
         self.error.map_or(Ok(self.result), |error| Err(error.into()))
     }
 }
 
-/// A result in the form that its method promises.
-fn read<T: DeserializeOwned>(value: Value) -> Result<T, RpcError> {
+/// Deserializes the result of a method.
+fn decode_result<T: DeserializeOwned>(value: Value) -> Result<T, RpcError> {
     T::deserialize(&value).map_err(|error| {
-        RpcError::garbage(format!(
+        RpcError::invalid_response(format!(
             "the result {}: {}",
             quote(value.to_string().as_bytes()),
-            short(error.to_string())
+            truncate(error.to_string())
         ))
     })
 }
@@ -322,7 +325,7 @@ struct Block {
     timestamp: String,
 }
 
-/// What a block says of its fees.
+/// The fee fields of a block.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Fees {
@@ -331,26 +334,26 @@ struct Fees {
     base_fee_per_gas: Option<String>,
 }
 
-fn is_at(number: &str, height: u64) -> Result<(), RpcError> {
+fn check_height(number: &str, height: u64) -> Result<(), RpcError> {
     let number = quantity(number)?;
     if number == height {
         return Ok(());
     }
-    let message = format!("asked for the block {height}, and got that of {number}");
-    Err(RpcError::garbage(message))
+    let message = format!("requested block {height}, but received block {number}");
+    Err(RpcError::invalid_response(message))
 }
 
 impl Block {
     fn header(self, height: u64) -> Result<Header, RpcError> {
-        is_at(&self.number, height)?;
+        check_height(&self.number, height)?;
         let seconds = quantity(&self.timestamp)?;
         let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
-        // Later than that no calendar has words for it.
+        // RFC 3339 cannot represent times after the year 9999.
         let time = time.filter(|_| seconds < 253_402_300_800);
         Ok(Header {
             height,
-            hash: bare(self.hash)?,
-            parent: bare(self.parent_hash)?,
+            hash: parse_hash(self.hash)?,
+            parent: parse_hash(self.parent_hash)?,
             time: time.map_or(self.timestamp, |time| {
                 humantime::format_rfc3339_seconds(time).to_string()
             }),
@@ -372,8 +375,8 @@ struct PeerInfo {
     name: String,
 }
 
-/// `Geth/validator-0/v1.13.15-stable/linux-amd64/go1.21` is the node `validator-0` and the version `1.13.15`. Without a name of its own a
-/// node has four parts.
+/// Parses a client version. `Geth/validator-0/v1.13.15-stable/linux-amd64/go1.21` gives the name `validator-0` and the
+/// version `1.13.15`. Without a node name the string has four parts.
 fn name_and_version(client: &str) -> (String, String) {
     let parts: Vec<&str> = client.split('/').collect();
     let (name, version) = match parts[..] {
@@ -383,36 +386,39 @@ fn name_and_version(client: &str) -> (String, String) {
     };
     let number = version.strip_prefix('v').unwrap_or(version);
     let number = number.split_once('-').map_or(number, |(number, _)| number);
-    (short(name.to_owned()), short(number.to_owned()))
+    (truncate(name.to_owned()), truncate(number.to_owned()))
 }
 
-/// A number as Ethereum writes it: `0x` and hex digits.
+/// Parses an Ethereum quantity: `0x` followed by hex digits.
 fn quantity(text: &str) -> Result<u64, RpcError> {
     let number = amount(text)?;
     let number = u64::try_from(number).ok().filter(|number| *number <= MAX_NUMBER);
-    number.ok_or_else(|| no_number(text))
+    number.ok_or_else(|| invalid_number(text))
 }
 
-/// The same of money, which is counted in more than 64 bits.
+/// Parses a quantity of wei, which may need more than 64 bits.
 fn amount(text: &str) -> Result<u128, RpcError> {
     let digits = text.strip_prefix("0x").filter(|digits| !digits.starts_with('+'));
     let number = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
-    number.ok_or_else(|| no_number(text))
+    number.ok_or_else(|| invalid_number(text))
 }
 
-fn no_number(text: &str) -> RpcError {
-    RpcError::garbage(format!("`{}` is no number in hex", short(text.to_owned())))
+fn invalid_number(text: &str) -> RpcError {
+    RpcError::invalid_response(format!("`{}` is not a hex number", truncate(text.to_owned())))
 }
 
 fn hex(number: u64) -> String {
     format!("{number:#x}")
 }
 
-/// A hash or address without its `0x`, which it has to have.
-fn bare(text: String) -> Result<String, RpcError> {
+/// Strips the required `0x` from a hash or address and converts it to upper case.
+fn parse_hash(text: String) -> Result<String, RpcError> {
     match text.strip_prefix("0x") {
-        Some(digits) if !digits.is_empty() => upper(digits.to_owned()),
-        _ => Err(RpcError::garbage(format!("`{}` is no hash", short(text)))),
+        Some(digits) if !digits.is_empty() => normalize_hex(digits.to_owned()),
+        _ => Err(RpcError::invalid_response(format!(
+            "`{}` is not a hash",
+            truncate(text)
+        ))),
     }
 }
 

@@ -1,13 +1,13 @@
 //! The checks of `trialnet doctor FILE` that every version of the scenario has a binary or an image.
 
-use trialnet_agent::binary::find_program;
+use trialnet_agent::binary::find_binary;
 use trialnet_model::spec::Program;
 use trialnet_model::{BackendKind, Node, Plan};
 
 use super::doctor::Check;
 
-/// One check for each program that the plans run, at the start or after an upgrade. `host_binaries` is whether the
-/// backend can run a binary of this host.
+/// Returns one check per binary that the plans run, at the start or after an upgrade. `host_binaries` is whether the
+/// backend can run a binary from this host.
 pub(super) fn checks(plans: &[Plan], host_binaries: bool) -> Vec<Check> {
     let mut checks = Vec::new();
     for plan in plans.iter().filter(|plan| plan.network.attach.is_none()) {
@@ -19,13 +19,13 @@ pub(super) fn checks(plans: &[Plan], host_binaries: bool) -> Vec<Check> {
             })
         });
         for node in plan.network.nodes.iter().cloned().chain(upgraded) {
-            let found: Vec<Check> = match adapter.programs(plan, &node) {
+            let node_checks: Vec<Check> = match adapter.programs(plan, &node) {
                 Ok(programs) => (programs.iter())
                     .filter_map(|(name, program)| check(name, program, plan.backend, host_binaries))
                     .collect(),
                 Err(error) => vec![failed(&format!("version {}", node.version), "no binary", error.why)],
             };
-            for check in found {
+            for check in node_checks {
                 if !checks.contains(&check) {
                     checks.push(check);
                 }
@@ -35,7 +35,7 @@ pub(super) fn checks(plans: &[Plan], host_binaries: bool) -> Vec<Check> {
     checks
 }
 
-/// `None` for trialnet's own binary.
+/// Checks that a binary or an image is available. Returns `None` for trialnet's own binary.
 fn check(name: &str, program: &Program, backend: BackendKind, host_binaries: bool) -> Option<Check> {
     let Program::Chain {
         binary,
@@ -48,7 +48,7 @@ fn check(name: &str, program: &Program, backend: BackendKind, host_binaries: boo
         return None;
     };
     let in_pods = backend == BackendKind::Kubernetes;
-    let path = binary.as_deref().filter(|_| host_binaries).and_then(find_program);
+    let path = binary.as_deref().filter(|_| host_binaries).and_then(find_binary);
     let image = image.as_ref().filter(|_| in_pods);
     let image = image.map(|image| format!("image {image}, which the cluster must have or be able to pull"));
     if let Some(detail) = path.map(|path| path.display().to_string()).or(image) {

@@ -1,85 +1,90 @@
-//! What `trialnet doctor` says of a cluster.
+//! The cluster checks of `trialnet doctor`.
 
-use trialnet_kubernetes::access::{Missing, NEEDS, Need, Scope};
+use trialnet_kubernetes::access::{MissingPermission, Permission, RUN_PERMISSIONS, Scope};
 use trialnet_kubernetes::api::Api;
-use trialnet_kubernetes::machines::can_fail;
-use trialnet_kubernetes::objects::{REQUESTS, quantity};
-use trialnet_kubernetes::provider::{ANSWER_LIMIT, Cluster};
+use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
+use trialnet_kubernetes::kube_nodes::check_outage_supported;
+use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, quantity};
+use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Cluster};
 use trialnet_kubernetes::storage::{Pin, REMEDY};
-use trialnet_kubernetes::survey::{Amount, Machine};
-use trialnet_kubernetes::{Client, access, image, provider, survey};
-use trialnet_model::error::Trouble;
+use trialnet_kubernetes::{Client, access, image, inspect, provider};
+use trialnet_model::error::InfraError;
 use trialnet_model::{Kubernetes, ObserveFrom, Persistence, Plan, Provider, Resources};
-use trialnet_report::words::count;
+use trialnet_report::describe::count;
 
 use super::ClusterArgs;
 use super::doctor::Check;
 
-/// The oldest minor version of Kubernetes 1 in which everything is stable that a run uses (Pod Security is the youngest part).
-const OLDEST: u32 = 27;
+/// The oldest Kubernetes 1.x version in which every feature that a run uses is stable (Pod Security is the most
+/// recent).
+const MIN_MINOR_VERSION: u32 = 27;
 
-/// Checks the cluster that a run would use; with a plan, also whether it fits. Also returns its provider, if there is
-/// such a cluster.
+/// Checks the cluster that a run would use and, given a plan, whether the plan fits. Also returns the cluster's
+/// provider, or `None` if no cluster could be selected.
 pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> (Vec<Check>, Option<Provider>) {
     let settings = plan.map_or_else(Kubernetes::default, |plan| plan.kubernetes.clone());
-    let found = async {
+    let connection = async {
         let cluster = provider::choose_async(&settings, &args.flags()).await?;
         let client = cluster.client().await?;
-        Ok::<_, Trouble>((cluster, client))
+        Ok::<_, InfraError>((cluster, client))
     };
-    let (cluster, client) = match found.await {
-        Ok(found) => found,
-        Err(trouble) => return (vec![failed("cluster", &trouble)], None),
+    let (cluster, client) = match connection.await {
+        Ok(connection) => connection,
+        Err(error) => return (vec![failed("cluster", &error)], None),
     };
     let mut checks = vec![check("cluster", true, format!("{cluster}, {}", cluster.server), "")];
-    match provider::answers(&client, ANSWER_LIMIT).await {
+    match provider::server_version(&client, API_SERVER_TIMEOUT).await {
         Ok(info) => {
             let minor = info
                 .minor
                 .trim_end_matches(|c: char| !c.is_ascii_digit())
                 .parse::<u32>();
-            let new = info.major == "1" && minor.is_ok_and(|minor| minor >= OLDEST);
+            let is_supported = info.major == "1" && minor.is_ok_and(|minor| minor >= MIN_MINOR_VERSION);
             checks.push(check(
                 "Kubernetes version",
-                new,
+                is_supported,
                 info.git_version,
-                &format!("trialnet needs 1.{OLDEST} or newer"),
+                &format!("trialnet needs 1.{MIN_MINOR_VERSION} or newer"),
             ));
         }
-        Err(trouble) => {
-            checks.push(failed("API server", &trouble));
+        Err(error) => {
+            checks.push(failed("API server", &error));
             return (checks, Some(cluster.provider));
         }
     }
-    let needs = plan.map_or_else(|| vec![(None, NEEDS)], access::needs_of);
-    let (rights, machines, classes, security, loading) = Box::pin(async {
+    let needs = plan.map_or_else(|| vec![(None, RUN_PERMISSIONS)], access::required_permissions);
+    let (missing_permissions, kube_nodes, classes, security, loading) = Box::pin(async {
         tokio::join!(
-            all_rights(&client, &needs),
-            survey::machines(&client),
-            survey::storage_classes(&client),
-            survey::pod_security(&client),
-            image::reaches(&cluster),
+            missing_permissions_for(&client, &needs),
+            inspect::kube_nodes(&client),
+            inspect::storage_classes(&client),
+            inspect::check_pod_security(&client),
+            image::check_loading(&cluster),
         )
     })
     .await;
-    checks.extend(permissions(rights, &needs));
+    checks.extend(check_permissions(missing_permissions, &needs));
     let persistence = plan.map_or(Persistence::Volume, |plan| plan.network.persistence);
     let pin = match plan.is_some_and(|plan| plan.network.attach.is_some()) {
         true => Ok(None),
         false => Pin::find(&Api::new(client), persistence, settings.storage_class.as_deref()).await,
     };
-    checks.extend(nodes(machines, plan, pin.as_ref().ok().and_then(Option::as_ref)));
-    checks.push(storage(classes, plan));
-    checks.extend(placement(pin, plan));
-    if plan.is_some_and(Plan::fails_machines) {
+    checks.extend(check_kube_nodes(
+        kube_nodes,
+        plan,
+        pin.as_ref().ok().and_then(Option::as_ref),
+    ));
+    checks.push(check_storage_class(classes, plan));
+    checks.extend(check_placement(pin, plan));
+    if plan.is_some_and(Plan::has_cluster_outage) {
         checks.extend(
-            can_fail(&cluster)
+            check_outage_supported(&cluster)
                 .err()
-                .map(|trouble| failed("node failures", &trouble)),
+                .map(|error| failed("node failures", &error)),
         );
     }
-    checks.push(pod_security(security));
-    checks.push(images(&cluster, loading));
+    checks.push(check_pod_security(security));
+    checks.push(check_images(&cluster, loading));
     (checks, Some(cluster.provider))
 }
 
@@ -93,23 +98,31 @@ fn check(name: &str, ok: bool, detail: impl Into<String>, help: &str) -> Check {
     }
 }
 
-/// One that runs can do without.
-fn extra(check: Check) -> Check {
+/// Marks a check as optional.
+fn optional(check: Check) -> Check {
     Check {
         optional: true,
         ..check
     }
 }
 
-fn failed(name: &str, trouble: &Trouble) -> Check {
-    let Trouble {
+fn failed(name: &str, error: &InfraError) -> Check {
+    let InfraError {
         code, expected, seen, ..
-    } = trouble;
-    check(name, false, format!("not so: {expected}"), &format!("{seen} ({code})"))
+    } = error;
+    check(
+        name,
+        false,
+        format!("expected: {expected}"),
+        &format!("{seen} ({code})"),
+    )
 }
 
-/// The rights of all these tables that are missing.
-async fn all_rights(client: &Client, needs: &[(Option<&str>, &'static [Need])]) -> Result<Vec<Missing>, Trouble> {
+/// Returns the RBAC permissions in `needs` that the current credentials lack.
+async fn missing_permissions_for(
+    client: &Client,
+    needs: &[(Option<&str>, &'static [Permission])],
+) -> Result<Vec<MissingPermission>, InfraError> {
     let mut missing = Vec::new();
     for (namespace, needs) in needs {
         missing.extend(access::check_for(client, *namespace, needs).await?);
@@ -117,121 +130,144 @@ async fn all_rights(client: &Client, needs: &[(Option<&str>, &'static [Need])]) 
     Ok(missing)
 }
 
-fn permissions(rights: Result<Vec<Missing>, Trouble>, needs: &[(Option<&str>, &'static [Need])]) -> Vec<Check> {
-    let missing = match rights {
+fn check_permissions(
+    missing_permissions: Result<Vec<MissingPermission>, InfraError>,
+    needs: &[(Option<&str>, &'static [Permission])],
+) -> Vec<Check> {
+    let missing = match missing_permissions {
         Ok(missing) => missing,
-        Err(trouble) => return vec![failed("permissions", &trouble)],
+        Err(error) => return vec![failed("permissions", &error)],
     };
-    let (extras, needed): (Vec<_>, Vec<_>) = missing.iter().partition(|one| one.need.scope == Scope::Extra);
+    let (extras, needed): (Vec<_>, Vec<_>) = missing.iter().partition(|one| one.permission.scope == Scope::Optional);
     let all: usize = (needs.iter())
         .flat_map(|(_, needs)| *needs)
-        .filter(|need| need.scope != Scope::Extra)
+        .filter(|need| need.scope != Scope::Optional)
         .map(|need| need.verbs.len())
         .sum();
-    let help = "give these credentials the role that `trialnet rbac` prints";
-    let words = |missing: &[&Missing]| missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let help = "bind the role from `trialnet rbac` to these credentials";
+    let list = |missing: &[&MissingPermission]| missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let mut checks = vec![if needed.is_empty() {
-        check("permissions", true, format!("all {all} that a run needs"), help)
+        check(
+            "permissions",
+            true,
+            format!("all {all} required permissions granted"),
+            help,
+        )
     } else {
-        check("permissions", false, format!("not: {}", words(&needed)), help)
+        check("permissions", false, format!("missing: {}", list(&needed)), help)
     }];
     if !extras.is_empty() {
-        checks.push(extra(check(
-            "further permissions",
+        checks.push(optional(check(
+            "optional permissions",
             false,
-            format!("not: {}", words(&extras)),
+            format!("missing: {}", list(&extras)),
             help,
         )));
     }
     checks
 }
 
-fn nodes(machines: Result<Vec<Machine>, Trouble>, plan: Option<&Plan>, pin: Option<&Pin>) -> Vec<Check> {
-    let machines = match machines {
-        Ok(machines) => machines,
-        Err(trouble) => return vec![extra(failed("nodes", &trouble))],
+fn check_kube_nodes(
+    kube_nodes: Result<Vec<KubeNode>, InfraError>,
+    plan: Option<&Plan>,
+    pin: Option<&Pin>,
+) -> Vec<Check> {
+    let kube_nodes = match kube_nodes {
+        Ok(kube_nodes) => kube_nodes,
+        Err(error) => return vec![optional(failed("cluster nodes", &error))],
     };
-    let mut open: Vec<&Machine> = machines
+    let mut schedulable: Vec<&KubeNode> = kube_nodes
         .iter()
-        .filter(|machine| machine.ready && machine.open)
+        .filter(|kube_node| kube_node.ready && kube_node.schedulable)
         .collect();
-    let closed: Vec<String> = machines
+    let unschedulable: Vec<String> = kube_nodes
         .iter()
-        .filter(|machine| !machine.ready || !machine.open)
-        .map(|machine| {
+        .filter(|kube_node| !kube_node.ready || !kube_node.schedulable)
+        .map(|kube_node| {
             format!(
                 "{} {}",
-                machine.name,
-                if machine.ready { "takes no pods" } else { "is not ready" }
+                kube_node.name,
+                if kube_node.ready {
+                    "is unschedulable"
+                } else {
+                    "is not ready"
+                }
             )
         })
         .collect();
-    let mut detail = format!("{} of {} ready for pods", open.len(), count(machines.len(), "node"));
-    if !closed.is_empty() {
-        detail = format!("{detail} ({})", closed.join(", "));
+    let mut detail = format!(
+        "{} of {} schedulable",
+        schedulable.len(),
+        count(kube_nodes.len(), "node")
+    );
+    if !unschedulable.is_empty() {
+        detail = format!("{detail} ({})", unschedulable.join(", "));
     }
     let mut checks = vec![check(
-        "nodes",
-        !open.is_empty(),
+        "cluster nodes",
+        !schedulable.is_empty(),
         detail,
-        "look with `kubectl describe nodes`",
+        "see `kubectl describe nodes`",
     )];
-    let own = match std::env::consts::ARCH {
+    let host_arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
-    let others: Vec<_> = open
+    let others: Vec<_> = schedulable
         .iter()
-        .filter(|machine| machine.processor != own)
-        .map(|machine| machine.name.as_str())
+        .filter(|kube_node| kube_node.architecture != host_arch)
+        .map(|kube_node| kube_node.name.as_str())
         .collect();
     if !others.is_empty() {
-        let detail = format!("not {own}, as this machine: {}", others.join(", "));
-        let help = "images that are made here do not run on them; name an `image` for their processor";
-        checks.push(extra(check("processors", false, detail, help)));
+        let detail = format!("not {host_arch} like this host: {}", others.join(", "));
+        let help = "images built on this host do not run on these cluster nodes; set an `image` for their architecture";
+        checks.push(optional(check("CPU architecture", false, detail, help)));
     }
-    open.retain(|machine| pin.is_none_or(|pin| pin.hostname == machine.name));
-    let free = open
+    schedulable.retain(|kube_node| pin.is_none_or(|pin| pin.hostname == kube_node.name));
+    let free = schedulable
         .iter()
-        .fold(Amount::default(), |sum, machine| sum.plus(machine.free));
+        .fold(ResourceAmount::default(), |sum, kube_node| sum.plus(kube_node.free));
     let Some(plan) = plan else {
         checks.push(check(
             "capacity",
             true,
-            format!("free: {free}; name a scenario file to compare"),
+            format!("free: {free}; pass a scenario file to check that it fits"),
             "",
         ));
         return checks;
     };
-    let wanted = plan_requests(plan);
+    let requests = plan_requests(plan);
     let (each, sum) = (
-        wanted.iter(),
-        wanted.iter().fold(Amount::default(), |sum, one| sum.plus(*one)),
+        requests.iter(),
+        requests
+            .iter()
+            .fold(ResourceAmount::default(), |sum, one| sum.plus(*one)),
     );
-    // A pod is on one node.
+    // Each pod must fit on a single cluster node.
     let placed = each
         .clone()
-        .all(|pod| open.iter().any(|machine| machine.free.holds(*pod)));
-    let detail = format!("the plan wants {sum}; free: {free}");
+        .all(|pod| schedulable.iter().any(|kube_node| kube_node.free.covers(*pod)));
+    let detail = format!("requested: {sum}; free: {free}");
     checks.push(check(
         "capacity",
-        free.holds(sum) && placed,
+        free.covers(sum) && placed,
         detail,
-        "set smaller `resources` for the groups, or make room: `trialnet ps` shows other runs",
+        "lower the groups' `resources`, or free up capacity: `trialnet ps` lists other runs",
     ));
     checks
 }
 
-/// What the nodes of a plan request, each as one pod of all its components, and the observer if it is a pod too.
-fn plan_requests(plan: &Plan) -> Vec<Amount> {
-    let (cpu, memory) = REQUESTS;
+/// Returns the resource requests of each pod: one per node, summed over its components, and one for an in-cluster
+/// observer.
+fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
+    let (cpu, memory) = DEFAULT_REQUESTS;
     let amount = |given: &Option<String>, default: &str| {
         quantity::parse(given.as_deref().unwrap_or(default)).unwrap_or_default()
     };
     let observes = plan.kubernetes.observe == ObserveFrom::Cluster;
     let observer = observes.then(Resources::default);
-    // Found nodes are there already.
+    // Attached pods are already scheduled.
     if plan.network.attach.is_some() {
         return Vec::new();
     }
@@ -241,7 +277,7 @@ fn plan_requests(plan: &Plan) -> Vec<Amount> {
     let nodes = plan.network.nodes.iter().map(|node| (&node.resources, components));
     nodes
         .chain(observer.iter().map(|resources| (resources, 1)))
-        .map(|(resources, containers)| Amount {
+        .map(|(resources, containers)| ResourceAmount {
             cpu: amount(&resources.cpu, cpu) * containers,
             memory: amount(&resources.memory, memory) * containers,
             pods: 1,
@@ -249,12 +285,12 @@ fn plan_requests(plan: &Plan) -> Vec<Amount> {
         .collect()
 }
 
-fn storage(classes: Result<Vec<(String, bool)>, Trouble>, plan: Option<&Plan>) -> Check {
-    let wanted = plan.and_then(|plan| plan.kubernetes.storage_class.clone());
+fn check_storage_class(classes: Result<Vec<(String, bool)>, InfraError>, plan: Option<&Plan>) -> Check {
+    let requested = plan.and_then(|plan| plan.kubernetes.storage_class.clone());
     let volumes = plan.is_none_or(|plan| plan.network.persistence == Persistence::Volume);
     let classes = match classes {
         Ok(classes) => classes,
-        Err(trouble) => return extra(failed("storage class", &trouble)),
+        Err(error) => return optional(failed("storage class", &error)),
     };
     let names: Vec<_> = classes
         .iter()
@@ -266,17 +302,17 @@ fn storage(classes: Result<Vec<(String, bool)>, Trouble>, plan: Option<&Plan>) -
             }
         })
         .collect();
-    let ok = match &wanted {
-        Some(wanted) => classes.iter().any(|(name, _)| name == wanted),
+    let ok = match &requested {
+        Some(requested) => classes.iter().any(|(name, _)| name == requested),
         None => classes.iter().any(|(_, default)| *default),
     };
-    let detail = match (names.is_empty(), &wanted) {
-        (true, _) => "there is none".to_owned(),
-        (false, Some(wanted)) if !ok => format!("there is no {wanted}, but {}", names.join(", ")),
-        (false, None) if !ok => format!("none is the default of {}", names.join(", ")),
+    let detail = match (names.is_empty(), &requested) {
+        (true, _) => "none found".to_owned(),
+        (false, Some(requested)) if !ok => format!("{requested} not found; available: {}", names.join(", ")),
+        (false, None) if !ok => format!("no default class; available: {}", names.join(", ")),
         (false, _) => names.join(", "),
     };
-    let help = "name one as `storage_class` of [backend.kubernetes], or say persistence = \"ephemeral\"";
+    let help = "set `storage_class` in [backend.kubernetes], or set persistence = \"ephemeral\"";
     Check {
         optional: !volumes,
         ..check("storage class", ok, detail, help)
@@ -284,49 +320,49 @@ fn storage(classes: Result<Vec<(String, bool)>, Trouble>, plan: Option<&Plan>) -
 }
 
 /// Explains a storage class that restricts all pods to one cluster node. Fails only if the plan needs more.
-fn placement(pin: Result<Option<Pin>, Trouble>, plan: Option<&Plan>) -> Option<Check> {
+fn check_placement(pin: Result<Option<Pin>, InfraError>, plan: Option<&Plan>) -> Option<Check> {
     let name = "multi-node volumes";
     let pin = match pin {
         Ok(pin) => pin?,
-        Err(trouble) => return Some(failed(name, &trouble)),
+        Err(error) => return Some(failed(name, &error)),
     };
     let help = format!("this rules out `drain` and `cordon`, and only that node's capacity counts; {REMEDY}");
     Some(Check {
-        optional: plan.is_none_or(|plan| plan.alone().is_empty()),
+        optional: plan.is_none_or(|plan| plan.dedicated_nodes().is_empty()),
         ..check(name, false, pin.to_string(), &help)
     })
 }
 
-fn pod_security(answer: Result<Option<String>, Trouble>) -> Check {
-    let check = match answer {
+fn check_pod_security(response: Result<Option<String>, InfraError>) -> Check {
+    let check = match response {
         Ok(Some(refusal)) if refusal.contains("PodSecurity") => check(
             "Pod Security",
             true,
-            "a privileged pod is refused where `restricted` is asked for",
+            "privileged pods are rejected in `restricted` namespaces",
             "",
         ),
         Ok(Some(refusal)) => check(
             "Pod Security",
             true,
-            format!("a privileged pod is refused: {refusal}"),
+            format!("privileged pods are rejected: {refusal}"),
             "",
         ),
         Ok(None) => check(
             "Pod Security",
             false,
-            "a privileged pod is taken although `restricted` is asked for",
-            "runs work all the same; turn the admission plugin PodSecurity on if the cluster is shared",
+            "privileged pods are admitted in `restricted` namespaces",
+            "runs still work; enable the PodSecurity admission plugin if the cluster is shared",
         ),
-        Err(trouble) => failed("Pod Security", &trouble),
+        Err(error) => failed("Pod Security", &error),
     };
-    extra(check)
+    optional(check)
 }
 
-fn images(cluster: &Cluster, loading: Result<String, Trouble>) -> Check {
+fn check_images(cluster: &Cluster, loading: Result<String, InfraError>) -> Check {
     match loading {
         Ok(detail) => check("images", true, detail, ""),
-        Err(trouble) => {
-            let check = failed("images", &trouble);
+        Err(error) => {
+            let check = failed("images", &error);
             Check {
                 detail: format!("cannot be loaded into the {cluster}"),
                 ..check
@@ -340,91 +376,94 @@ mod tests {
     use super::*;
     use crate::commands::doctor;
 
-    fn machine(name: &str, ready: bool, open: bool, free: Amount) -> Machine {
-        Machine {
+    fn test_kube_node(name: &str, ready: bool, open: bool, free: ResourceAmount) -> KubeNode {
+        KubeNode {
             name: name.into(),
             ready,
-            open,
-            processor: if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" }.into(),
+            schedulable: open,
+            architecture: if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" }.into(),
             free,
         }
     }
 
-    fn seen(checks: &[Check]) -> String {
+    fn rendered(checks: &[Check]) -> String {
         anstream::adapter::strip_str(&doctor::render(checks)).to_string()
     }
 
-    const ROOM: Amount = Amount {
+    const CAPACITY: ResourceAmount = ResourceAmount {
         cpu: 1000,
         memory: 1 << 40,
         pods: 10,
     };
 
     #[test]
-    fn a_cluster_that_has_everything() {
+    fn suitable_cluster_passes_all_checks() {
         let plan = trialnet_report::sample::plan();
-        let checks: Vec<Check> = permissions(Ok(Vec::new()), &[(None, NEEDS)])
+        let checks: Vec<Check> = check_permissions(Ok(Vec::new()), &[(None, RUN_PERMISSIONS)])
             .into_iter()
-            .chain(nodes(
+            .chain(check_kube_nodes(
                 Ok(vec![
-                    machine("one", true, true, ROOM),
-                    machine("two", true, false, ROOM),
+                    test_kube_node("one", true, true, CAPACITY),
+                    test_kube_node("two", true, false, CAPACITY),
                 ]),
                 Some(&plan),
                 None,
             ))
             .chain([
-                storage(Ok(vec![("standard".into(), true)]), Some(&plan)),
-                pod_security(Ok(Some("violates PodSecurity \"restricted:latest\"".into()))),
+                check_storage_class(Ok(vec![("standard".into(), true)]), Some(&plan)),
+                check_pod_security(Ok(Some("violates PodSecurity \"restricted:latest\"".into()))),
             ])
             .collect();
-        assert!(checks.iter().all(|check| check.ok), "{}", seen(&checks));
-        insta::assert_snapshot!(seen(&checks));
+        assert!(checks.iter().all(|check| check.ok), "{}", rendered(&checks));
+        insta::assert_snapshot!(rendered(&checks));
     }
 
     #[test]
-    fn a_cluster_that_lacks_everything() {
-        let missing = |resource: &str, verb| Missing {
-            need: *NEEDS.iter().find(|need| need.resource == resource).unwrap(),
+    fn unsuitable_cluster_fails_checks() {
+        let missing = |resource: &str, verb| MissingPermission {
+            permission: *RUN_PERMISSIONS.iter().find(|need| need.resource == resource).unwrap(),
             verb,
             reason: String::new(),
         };
         let plan = trialnet_report::sample::plan();
-        let small = Amount { cpu: 60, ..ROOM };
-        let checks: Vec<Check> = permissions(
+        let small = ResourceAmount { cpu: 60, ..CAPACITY };
+        let checks: Vec<Check> = check_permissions(
             Ok(vec![missing("statefulsets", "patch"), missing("nodes", "list")]),
-            &[(None, NEEDS)],
+            &[(None, RUN_PERMISSIONS)],
         )
         .into_iter()
-        .chain(nodes(
+        .chain(check_kube_nodes(
             Ok(vec![
-                machine("one", false, true, ROOM),
-                machine("two", true, true, small),
+                test_kube_node("one", false, true, CAPACITY),
+                test_kube_node("two", true, true, small),
             ]),
             Some(&plan),
             None,
         ))
         .chain([
-            storage(Ok(vec![("slow".into(), false)]), Some(&plan)),
-            pod_security(Ok(None)),
+            check_storage_class(Ok(vec![("slow".into(), false)]), Some(&plan)),
+            check_pod_security(Ok(None)),
         ])
         .collect();
-        insta::assert_snapshot!(seen(&checks));
-        assert_eq!(doctor::code(&checks), crate::exit::INFRASTRUCTURE);
+        insta::assert_snapshot!(rendered(&checks));
+        assert_eq!(doctor::exit_code(&checks), crate::exit::INFRASTRUCTURE);
     }
 
     #[test]
-    fn room_on_many_small_nodes_is_not_room_for_a_large_pod() {
+    fn pod_must_fit_on_one_kube_node() {
         let mut plan = trialnet_report::sample::plan();
         plan.network.nodes.truncate(1);
         plan.network.nodes[0].resources.cpu = Some("1500m".into());
-        let two = vec![machine("one", true, true, ROOM), machine("two", true, true, ROOM)];
-        let capacity = nodes(Ok(two), Some(&plan), None).pop().unwrap();
+        let two = vec![
+            test_kube_node("one", true, true, CAPACITY),
+            test_kube_node("two", true, true, CAPACITY),
+        ];
+        let capacity = check_kube_nodes(Ok(two), Some(&plan), None).pop().unwrap();
         assert!(!capacity.ok, "{capacity:?}");
     }
 
     #[test]
-    fn an_observer_in_the_cluster_needs_room_too() {
+    fn in_cluster_observer_counts_toward_capacity() {
         let mut plan = trialnet_report::sample::plan();
         let nodes = plan.network.nodes.len();
         assert_eq!(plan_requests(&plan).len(), nodes);

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_know_the_commands() {
+    fn scripts_include_flags_for_every_shell() {
         use clap::ValueEnum;
 
         for shell in clap_complete::Shell::value_variants() {

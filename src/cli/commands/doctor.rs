@@ -1,26 +1,26 @@
-//! `trialnet doctor`: whether this machine has what runs need. Here only how the checks are shown.
+//! Output of `trialnet doctor`. The checks themselves are in `machine`, `cluster` and `binaries`.
 
+use trialnet_report::describe::{count, wrap};
 use trialnet_report::ui::paint;
-use trialnet_report::words::{count, wrap};
 
 use crate::exit;
 
-/// One check.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// What was looked at, in a few words.
+    /// Short name of the check.
     pub name: String,
-    /// Whether it is as it should be.
+    /// Whether the check passed.
     pub ok: bool,
-    /// Whether runs can do without it; then it being amiss is no error.
+    /// Whether a failure is only a warning.
     pub optional: bool,
-    /// What was seen.
+    /// The observed value.
     pub detail: String,
-    /// The way out, shown when it is not ok.
+    /// The remedy, shown if the check failed.
     pub help: Option<String>,
 }
 
-/// The checks for people, with colours.
+/// Renders the checks as colored text.
 #[must_use]
 pub fn render(checks: &[Check]) -> String {
     let width = checks.iter().map(|check| check.name.chars().count()).max().unwrap_or(0);
@@ -49,15 +49,15 @@ pub fn render(checks: &[Check]) -> String {
     }
     let failed = checks.iter().filter(|check| !check.ok && !check.optional).count();
     lines.push(match failed {
-        0 => "everything that runs need is there".to_owned(),
+        0 => "all required checks passed".to_owned(),
         failed => format!("{} failed", count(failed, "check")),
     });
     lines.join("\n")
 }
 
-/// The exit code for these checks.
+/// Returns the exit code for these checks.
 #[must_use]
-pub fn code(checks: &[Check]) -> u8 {
+pub fn exit_code(checks: &[Check]) -> u8 {
     let failed = checks.iter().any(|check| !check.ok && !check.optional);
     if failed { exit::INFRASTRUCTURE } else { exit::PASSED }
 }
@@ -71,17 +71,17 @@ mod tests {
             name: name.into(),
             ok,
             optional,
-            detail: "what was seen".into(),
-            help: Some("what to do about it".into()),
+            detail: "observed value".into(),
+            help: Some("suggested remedy".into()),
         }
     }
 
     #[test]
-    fn only_what_is_needed_fails() {
+    fn only_required_checks_affect_exit_code() {
         let mut checks = vec![check("loopback addresses", true, false), check("cometbft", false, true)];
-        assert_eq!(code(&checks), exit::PASSED);
-        checks.push(check("state folder", false, false));
-        assert_eq!(code(&checks), exit::INFRASTRUCTURE);
+        assert_eq!(exit_code(&checks), exit::PASSED);
+        checks.push(check("state directory", false, false));
+        assert_eq!(exit_code(&checks), exit::INFRASTRUCTURE);
         insta::assert_snapshot!(anstream::adapter::strip_str(&render(&checks)).to_string());
     }
 }

@@ -1,33 +1,32 @@
-//! `trialnet faults`: what a backend can do to a network, by which mechanism, and how it is seen that it did; of a cluster that answers, what can
-//! be done there.
+//! `trialnet faults`: the faults that a backend supports, and how each is injected and verified. If a cluster is
+//! reachable, also its support for each.
 
 use serde::Serialize;
-use trialnet_kubernetes::offers::Offers;
-use trialnet_kubernetes::{offers, provider};
+use trialnet_kubernetes::capabilities::ClusterCapabilities;
+use trialnet_kubernetes::{capabilities, provider};
 use trialnet_model::BackendKind;
 use trialnet_report::ui::{Ui, paint};
 
 use super::FaultsArgs;
-use crate::exit;
-use crate::run::capabilities;
+use crate::{exit, run};
 
-/// A fault of the scenario language.
-struct Entry {
-    /// As a step has it.
+/// A fault in the scenario language.
+struct FaultEntry {
+    /// The fault as written in a step.
     step: &'static str,
-    /// What a backend that cannot do it says so of.
-    lacks: Option<&'static str>,
-    /// What not every cluster has.
-    needs: Needs,
-    /// Who does it on this machine, and in a cluster.
-    by: [&'static str; 2],
-    /// What shows from outside that it is on.
-    seen: &'static str,
+    /// The capability key under which a backend declares the fault unsupported.
+    capability: Option<&'static str>,
+    /// The cluster feature that the fault requires.
+    requires: ClusterFeature,
+    /// The injection mechanism on the local and on the Kubernetes backend.
+    mechanism: [&'static str; 2],
+    /// How the effect is verified.
+    verification: &'static str,
 }
 
-/// What a fault needs of a cluster besides a place for nodes.
+/// An optional cluster feature that a fault requires.
 #[derive(Clone, Copy)]
-enum Needs {
+enum ClusterFeature {
     Nothing,
     Agents,
     Drains,
@@ -35,8 +34,8 @@ enum Needs {
     ApiOutages,
 }
 
-impl Needs {
-    fn of(self, offers: &Offers) -> Option<&Result<String, String>> {
+impl ClusterFeature {
+    fn support_in(self, offers: &ClusterCapabilities) -> Option<&Result<String, String>> {
         match self {
             Self::Nothing => None,
             Self::Agents => Some(&offers.agents),
@@ -47,226 +46,236 @@ impl Needs {
     }
 }
 
-/// Where bytes between nodes pass.
+/// The mechanism of faults on proxied links.
 const PROXIES: [&str; 2] = [
-    "the proxies of the links, in the guard",
-    "the proxies of the links, in the supervisors of the dialling pods; no privilege is needed",
+    "link proxies in the local supervisor",
+    "link proxies in the supervisors of the dialing pods; needs no privileges",
 ];
 const AGENTS: [&str; 2] = [
     "",
-    "nf_tables in the pods' network namespaces, by a privileged agent on each machine that tries it before the run begins; the kernel ends what nobody renews",
+    "nf_tables rules in the pods' network namespaces, set by a privileged node agent that tests them before the run; \
+     the kernel expires rules that are not renewed",
 ];
-const BOUND: [&str; 2] = [PROXIES[0], AGENTS[1]];
+const RATE_LIMIT: [&str; 2] = [PROXIES[0], AGENTS[1]];
 const SUPERVISOR: [&str; 2] = [
-    "signals of the guard, which owns the processes",
-    "signals of the supervisor, the first process of each container",
+    "signals from the local supervisor, which owns the processes",
+    "signals from the supervisor, PID 1 of each container",
 ];
 
-const AGAIN: [&str; 2] = ["as once, at fixed moments from the first effect on"; 2];
+const REPEATED: [&str; 2] = ["the same as for a single fault, at fixed intervals from the first effect"; 2];
 
-const CATALOGUE: [Entry; 22] = [
-    Entry {
+const CATALOG: [FaultEntry; 22] = [
+    FaultEntry {
         step: "kill",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: SUPERVISOR,
-        seen: "the process is gone, RPC refuses",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: SUPERVISOR,
+        verification: "the process is gone and RPC connections are refused",
     },
-    Entry {
+    FaultEntry {
         step: "kill, how = \"delete\", \"force-delete\", \"evict\"",
-        lacks: Some("pods"),
-        needs: Needs::Nothing,
-        by: ["", "the API server; the StatefulSet makes a new pod"],
-        seen: "another pod uid",
+        capability: Some("pods"),
+        requires: ClusterFeature::Nothing,
+        mechanism: ["", "the API server; the StatefulSet creates a new pod"],
+        verification: "the pod UID changes",
     },
-    Entry {
+    FaultEntry {
         step: "pause",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: SUPERVISOR,
-        seen: "the state of the process, RPC is silent",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: SUPERVISOR,
+        verification: "the process is stopped and RPC does not respond",
     },
-    Entry {
+    FaultEntry {
         step: "stop, restart",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: SUPERVISOR,
-        seen: "the process is gone, or another generation",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: SUPERVISOR,
+        verification: "the process is gone, or its generation changes",
     },
-    Entry {
+    FaultEntry {
         step: "partition, isolate",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: PROXIES,
-        seen: "no byte moves on new and on open connections, others carry bytes",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: PROXIES,
+        verification: "new and open connections on cut links carry no data, while other links still do",
     },
-    Entry {
+    FaultEntry {
         step: "partition, direction = \"one-way\"",
-        lacks: Some("one-way"),
-        needs: Needs::Agents,
-        by: AGENTS,
-        seen: "the same, and datagrams counted in each direction",
+        capability: Some("one-way"),
+        requires: ClusterFeature::Agents,
+        mechanism: AGENTS,
+        verification: "as for a partition, plus datagram counts in each direction",
     },
-    Entry {
-        step: "delay, also between regions by a table of latencies",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: PROXIES,
-        seen: "the first byte of new connections, beside ones past the link",
+    FaultEntry {
+        step: "delay, also between regions with a latency table",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: PROXIES,
+        verification: "time to first byte on new connections, compared with connections that bypass the link",
     },
-    Entry {
+    FaultEntry {
         step: "loss",
-        lacks: Some("loss"),
-        needs: Needs::Agents,
-        by: AGENTS,
-        seen: "datagrams counted in each direction, as many as tell the share from none",
+        capability: Some("loss"),
+        requires: ClusterFeature::Agents,
+        mechanism: AGENTS,
+        verification: "datagram counts in each direction, with enough samples to distinguish the rate from no loss",
     },
-    Entry {
+    FaultEntry {
         step: "bandwidth",
-        lacks: Some("bandwidth"),
-        needs: Needs::Agents,
-        by: BOUND,
-        seen: "several times as much as may pass is sent from node to node, and what arrives in its time is counted",
+        capability: Some("bandwidth"),
+        requires: ClusterFeature::Agents,
+        mechanism: RATE_LIMIT,
+        verification: "throughput between nodes, measured while sending several times the limit",
     },
-    Entry {
+    FaultEntry {
         step: "stress, cpu, memory",
-        lacks: Some("stress"),
-        needs: Needs::Nothing,
-        by: [
+        capability: Some("stress"),
+        requires: ClusterFeature::Nothing,
+        mechanism: [
             "",
-            "a process beside each program, in its container and under the limits of that, started by the supervisor; it ends with the supervisor",
+            "a stressor process that the supervisor starts in each container, under the container's limits; it exits \
+             with the supervisor",
         ],
-        seen: "the states of its threads, the time that they had a processor, the memory that it holds",
+        verification: "the stressor's thread states, CPU time and memory use",
     },
-    Entry {
+    FaultEntry {
         step: "fill",
-        lacks: Some("fill"),
-        needs: Needs::Nothing,
-        by: [
+        capability: Some("fill"),
+        requires: ClusterFeature::Nothing,
+        mechanism: [
             "",
-            "a file without a name in a volume of memory, of a process beside each program that is started by the supervisor and ends with it",
+            "an unnamed file in a memory-backed volume, held by a process that the supervisor starts in each \
+             container; it exits with the supervisor",
         ],
-        seen: "how full the file system is, read by another process",
+        verification: "file system usage, read by a separate process",
     },
-    Entry {
+    FaultEntry {
         step: "read_only",
-        lacks: Some("read-only"),
-        needs: Needs::Agents,
-        by: [
+        capability: Some("read-only"),
+        requires: ClusterFeature::Agents,
+        mechanism: [
             "",
-            "a privileged agent on each machine remounts the first volume in the containers of nodes that are held down meanwhile; the supervisor ends its container if nobody renews",
+            "a privileged node agent remounts the first volume in the node's containers while the node is stopped; \
+             the supervisor terminates its container if the lease expires",
         ],
-        seen: "what the kernel says of the mount, and that a file cannot be made, by another process in the container",
+        verification: "the mount flags and a failed file creation, checked by a separate process in the container",
     },
-    Entry {
-        step: "all these but restart, every = \"6s\", times = 4: a link that flaps, a crash loop",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: AGAIN,
-        seen: "each time its own effect and its own end",
+    FaultEntry {
+        step: "any of the above except restart, with every = \"6s\", times = 4: a flapping link, a crash loop",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: REPEATED,
+        verification: "each repetition's effect and revert are verified separately",
     },
-    Entry {
+    FaultEntry {
         step: "corrupt",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: [
-            "the guard, in the home of a node that it holds down",
-            "the supervisor, in the volume of a pod whose process it holds down",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: [
+            "the local supervisor, in the home directory of a stopped node",
+            "the supervisor, in the pod's volume while the node is stopped",
         ],
-        seen: "another digest, read by another process; it is never taken back",
+        verification: "the file's digest changes, read by a separate process; never reverted",
     },
-    Entry {
-        step: "wipe = true, of kill, stop and restart",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: [
-            "the guard, in the homes of nodes that it holds down",
-            "the supervisor, in the volume of a pod whose process it holds down; or the data go with the pod",
+    FaultEntry {
+        step: "wipe = true, with kill, stop or restart",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: [
+            "the local supervisor, in the home directory of a stopped node",
+            "the supervisor, in the pod's volume while the node is stopped; or the data is deleted with the pod",
         ],
-        seen: "what the kill shows; a height that begins anew is no finding, and the data are never given back",
+        verification: "as for kill; the height reset is not a finding, and the data is never restored",
     },
-    Entry {
+    FaultEntry {
         step: "snapshot, restore",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: [
-            "the guard copies the data of a node that it holds down, beside them in its home",
-            "the supervisor copies the data of a pod whose process it holds down, beside them in its volume",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: [
+            "the local supervisor copies a stopped node's data within its home directory",
+            "the supervisor copies a stopped node's data within the pod's volume",
         ],
-        seen: "the file of what the node has signed is as it was before",
+        verification: "the node's signing state file is back to its earlier content",
     },
-    Entry {
+    FaultEntry {
         step: "misbehave",
-        lacks: None,
-        needs: Needs::Nothing,
-        by: ["the devnode itself, told by RPC", "the devnode itself, told by RPC"],
-        seen: "a crash or a hang; what else it does is for the judge to find",
+        capability: None,
+        requires: ClusterFeature::Nothing,
+        mechanism: [
+            "the devnode itself, on an RPC request",
+            "the devnode itself, on an RPC request",
+        ],
+        verification: "a crash or a hang; the judge has to detect other misbehavior",
     },
-    Entry {
+    FaultEntry {
         step: "drain",
-        lacks: Some("machines"),
-        needs: Needs::Drains,
-        by: [
+        capability: Some("machines"),
+        requires: ClusterFeature::Drains,
+        mechanism: [
             "",
-            "the API server: the machine is cordoned, and the pods are evicted as the disruption budget lets them go; a process of this machine gives it back if nobody renews",
+            "the API server cordons the cluster node and evicts pods as the disruption budget allows; a process on \
+             this host uncordons it if the lease expires",
         ],
-        seen: "another pod uid or none, the machine takes no pods and has none of the network",
+        verification: "the pod is replaced or gone; the cluster node is unschedulable and runs none of the network's \
+                       pods",
     },
-    Entry {
+    FaultEntry {
         step: "cordon",
-        lacks: Some("machines"),
-        needs: Needs::Drains,
-        by: [
+        capability: Some("machines"),
+        requires: ClusterFeature::Drains,
+        mechanism: [
             "",
-            "the API server, which marks the machine; a process of this machine gives it back if nobody renews",
+            "the API server cordons the cluster node; a process on this host uncordons it if the lease expires",
         ],
-        seen: "the machine takes no pods, and then some again",
+        verification: "the cluster node is unschedulable, and schedulable again after the revert",
     },
-    Entry {
+    FaultEntry {
         step: "machine, how = \"stop\", \"pause\"",
-        lacks: Some("machines"),
-        needs: Needs::Outages,
-        by: [
+        capability: Some("machines"),
+        requires: ClusterFeature::Outages,
+        mechanism: [
             "",
-            "docker, which kills or pauses the container of a kind cluster's machine; a process of this machine starts it if nobody renews",
+            "docker kills or pauses the container of a kind cluster node; a process on this host restores it if the \
+             lease expires",
         ],
-        seen: "the state of the container, RPC is silent",
+        verification: "the container's state, and RPC does not respond",
     },
-    Entry {
+    FaultEntry {
         step: "kill, how = \"evict\", or drain, with refused = true",
-        lacks: Some("pods"),
-        needs: Needs::Nothing,
-        by: ["", "the API server, which keeps to the disruption budget; nothing dies"],
-        seen: "its refusal, again and again",
+        capability: Some("pods"),
+        requires: ClusterFeature::Nothing,
+        mechanism: ["", "the API server enforces the disruption budget; no pod is evicted"],
+        verification: "repeated eviction requests are rejected",
     },
-    Entry {
+    FaultEntry {
         step: "api_outage",
-        lacks: Some("machines"),
-        needs: Needs::ApiOutages,
-        by: [
+        capability: Some("machines"),
+        requires: ClusterFeature::ApiOutages,
+        mechanism: [
             "",
-            "docker, which runs a shell beside the API server of a kind cluster that halts it, and lets it go on when the time is over",
+            "docker runs a shell on a kind control plane that pauses the API server and resumes it after the duration",
         ],
-        seen: "no question to it is answered, then one is",
+        verification: "the API server stops responding, then responds again",
     },
 ];
 
-/// What a backend makes of a fault.
+/// A backend's support for one fault.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-struct Offer {
+struct FaultSupport {
     step: &'static str,
     #[serde(flatten)]
-    how: How,
+    how: Support,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum How {
+enum Support {
     Offered {
         by: &'static str,
         seen: &'static str,
-        /// What this cluster has for it.
+        /// Details about this cluster's support.
         #[serde(skip_serializing_if = "Option::is_none")]
         here: Option<String>,
     },
@@ -275,18 +284,22 @@ enum How {
     },
 }
 
-/// Prints the catalogue.
+/// Prints the fault catalog.
 pub async fn run(args: &FaultsArgs, ui: &Ui) -> u8 {
     let backend = args.backend.into();
-    let looked = if backend == BackendKind::Kubernetes {
-        Box::pin(offers::look(&(&args.cluster).into(), provider::ANSWER_LIMIT)).await
+    let probed = if backend == BackendKind::Kubernetes {
+        Box::pin(capabilities::detect(
+            &(&args.cluster).into(),
+            provider::API_SERVER_TIMEOUT,
+        ))
+        .await
     } else {
         Ok(None)
     };
-    let cluster = match looked {
+    let cluster = match probed {
         Ok(cluster) => cluster,
-        Err(trouble) => {
-            ui.error(&trouble, None);
+        Err(error) => {
+            ui.error(&error, None);
             return exit::INFRASTRUCTURE;
         }
     };
@@ -299,55 +312,64 @@ pub async fn run(args: &FaultsArgs, ui: &Ui) -> u8 {
     exit::PASSED
 }
 
-/// What a backend offers, and this cluster where it is known.
-fn offers(backend: BackendKind, cluster: Option<&Offers>) -> impl Iterator<Item = Offer> {
-    let capabilities = capabilities(backend);
-    CATALOGUE.iter().map(move |entry| {
-        let refused = entry.lacks.and_then(|lacks| capabilities.lacks.get(lacks));
-        let here = cluster.and_then(|cluster| entry.needs.of(cluster)).cloned().transpose();
+/// Returns the backend's support for each fault, refined by `cluster` if given.
+fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> impl Iterator<Item = FaultSupport> {
+    let capabilities = run::capabilities(backend);
+    CATALOG.iter().map(move |entry| {
+        let refused = entry.capability.and_then(|lacks| capabilities.unsupported.get(lacks));
+        let here = cluster
+            .and_then(|cluster| entry.requires.support_in(cluster))
+            .cloned()
+            .transpose();
         let how = match (refused, here) {
-            (Some(why), _) => How::Refused {
+            (Some(why), _) => Support::Refused {
                 refused: (*why).to_owned(),
             },
-            (None, Err(refused)) => How::Refused { refused },
-            (None, Ok(here)) => How::Offered {
-                by: entry.by[usize::from(backend == BackendKind::Kubernetes)],
-                seen: entry.seen,
+            (None, Err(refused)) => Support::Refused { refused },
+            (None, Ok(here)) => Support::Offered {
+                by: entry.mechanism[usize::from(backend == BackendKind::Kubernetes)],
+                seen: entry.verification,
                 here,
             },
         };
-        Offer { step: entry.step, how }
+        FaultSupport { step: entry.step, how }
     })
 }
 
-/// The catalogue for programs.
+/// Renders the catalog as JSON.
 #[must_use]
-pub fn json(backend: BackendKind, cluster: Option<&Offers>) -> String {
-    let offers: Vec<Offer> = offers(backend, cluster).collect();
-    serde_json::to_string_pretty(&offers).expect("strings alone")
+pub fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
+    let offers: Vec<FaultSupport> = fault_support(backend, cluster).collect();
+    serde_json::to_string_pretty(&offers).expect("the catalog contains only strings")
 }
 
-/// The catalogue for people, with colours.
+/// Renders the catalog as colored text.
 #[must_use]
-pub fn render(backend: BackendKind, cluster: Option<&Offers>) -> String {
-    let place = match (backend, cluster) {
+pub fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
+    let location = match (backend, cluster) {
         (BackendKind::Kubernetes, Some(cluster)) => format!(", in the cluster {}", cluster.context),
-        (BackendKind::Kubernetes, None) => "; no cluster answers, so this is what most offer".to_owned(),
+        (BackendKind::Kubernetes, None) => {
+            "; no cluster is reachable, so this shows what most clusters support".to_owned()
+        }
         _ => String::new(),
     };
-    let mut text = format!("on the {} backend{place}\n", capabilities(backend).backend);
-    for Offer { step, how } in offers(backend, cluster) {
+    let mut text = format!("on the {} backend{location}\n", run::capabilities(backend).backend);
+    for FaultSupport { step, how } in fault_support(backend, cluster) {
         let step = paint::bold(step);
-        let words = match how {
-            How::Refused { refused } => format!("\n{step}\n    {} {refused}\n", paint::warn("refused:")),
-            How::Offered { by, seen, here } => {
-                let here = here.map_or_else(String::new, |here| format!("    here  {here}\n"));
-                format!("\n{step}\n    by    {by}\n    seen  {seen}\n{here}")
+        let entry = match how {
+            Support::Refused { refused } => format!("\n{step}\n    {} {refused}\n", paint::warn("unsupported:")),
+            Support::Offered { by, seen, here } => {
+                let here = here.map_or_else(String::new, |here| format!("    cluster    {here}\n"));
+                format!("\n{step}\n    mechanism  {by}\n    check      {seen}\n{here}")
             }
         };
-        text.push_str(&words);
+        text.push_str(&entry);
     }
-    text.push_str("\nWhat a run does to processes, links, disks and machines is held under a lease, and reverts by itself when trialnet is silent. A devnode misbehaves until it is healed or ends; what `inject` does stays until `heal`; what is done to data is never taken back.");
+    text.push_str(
+        "\nFaults on processes, links, disks and cluster nodes are held under a lease, and revert automatically if \
+         trialnet stops renewing it. A devnode misbehaves until it is healed or exits. Faults from `inject` stay \
+         active until `heal`. Changes to data are never reverted.",
+    );
     text
 }
 
@@ -356,7 +378,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_catalogue_of_each_backend() {
+    fn renders_catalog_for_each_backend() {
         for (name, backend) in [("local", BackendKind::Local), ("kubernetes", BackendKind::Kubernetes)] {
             let (ui, captured) = Ui::memory();
             ui.out(&render(backend, None));
@@ -365,11 +387,11 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_told_the_same() {
+    fn json_matches_text() {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
             let (text, offers) = (render(backend, None), json(backend, None));
             let offers: Vec<serde_json::Value> = serde_json::from_str(&offers).unwrap();
-            assert_eq!(offers.len(), CATALOGUE.len());
+            assert_eq!(offers.len(), CATALOG.len());
             for offer in &offers {
                 let word = |key: &str| offer[key].as_str();
                 assert!(text.contains(word("step").unwrap()), "{offer}");
@@ -383,9 +405,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_answers_says_what_it_can() {
+    fn reachable_cluster_refines_support() {
         let few = Err("one machine is too few".to_owned());
-        let cluster = Offers {
+        let cluster = ClusterCapabilities {
             context: "kind-small".to_owned(),
             agents: Ok("the agents may be made".to_owned()),
             drains: few.clone(),
@@ -406,15 +428,15 @@ mod tests {
         };
         assert_eq!(of("loss")["here"], "the agents may be made");
         assert_eq!(of("api_outage")["here"], "docker has the-plane");
-        for struck in ["drain", "cordon", "machine"] {
-            assert_eq!(of(struck)["refused"], "one machine is too few");
-            assert!(of(struck)["by"].is_null());
+        for fault in ["drain", "cordon", "machine"] {
+            assert_eq!(of(fault)["refused"], "one machine is too few");
+            assert!(of(fault)["by"].is_null());
         }
         assert!(of("kill")["here"].is_null());
     }
 
-    /// What the language has beside faults.
-    const OTHERS: [&str; 16] = [
+    /// Step keys that are not faults.
+    const NON_FAULT_KEYS: [&str; 16] = [
         "start",
         "scale",
         "upgrade",
@@ -438,9 +460,9 @@ mod tests {
         let schema: serde_json::Value =
             serde_json::from_str(include_str!("../../../fixtures/scenario.schema.json")).unwrap();
         let steps = schema["$defs"]["Step"]["properties"].as_object().unwrap();
-        let says_what = |word: &&String| !OTHERS.contains(&word.as_str());
-        for word in steps.keys().filter(says_what) {
-            let listed = CATALOGUE
+        let is_fault = |word: &&String| !NON_FAULT_KEYS.contains(&word.as_str());
+        for word in steps.keys().filter(is_fault) {
+            let listed = CATALOG
                 .iter()
                 .any(|entry| entry.step.split([',', ' ']).any(|part| part == word));
             assert!(listed, "{word}");
@@ -448,11 +470,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_offered_says_by_whom() {
+    fn supported_faults_have_a_mechanism() {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
-            let offers = capabilities(backend);
-            for Entry { step, lacks, by, .. } in &CATALOGUE {
-                let refused = lacks.is_some_and(|lacks| offers.lacks.contains_key(lacks));
+            let offers = run::capabilities(backend);
+            for FaultEntry {
+                step,
+                capability: lacks,
+                mechanism: by,
+                ..
+            } in &CATALOG
+            {
+                let refused = lacks.is_some_and(|lacks| offers.unsupported.contains_key(lacks));
                 let by = by[usize::from(backend == BackendKind::Kubernetes)];
                 assert_eq!(refused, by.is_empty(), "{step} on {}", offers.backend);
             }

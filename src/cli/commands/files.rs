@@ -1,26 +1,27 @@
-//! Which scenario files a command line names.
+//! Expands command-line paths into scenario files.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 
-/// Why the files cannot be told.
+/// An error while searching for scenario files.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// There is nothing at a path.
-    #[error("there is no file or folder {}", .0.display())]
+    /// The path does not exist.
+    #[error("no such file or directory: {}", .0.display())]
     Missing(PathBuf),
-    /// The system says no; the cause names the path.
-    #[error("look for scenario files")]
+    /// An I/O error; the source names the path.
+    #[error("cannot search for scenario files")]
     Io(#[source] std::io::Error),
 }
 
-/// Files as they are given; of a folder, every `*.toml` below it in the order of their paths. Each once. Folders that are hidden, that
-/// are caches (by their `CACHEDIR.TAG`, as Cargo's `target` is) or that are links are passed over, unless they are given themselves.
+/// Returns the given files and every `*.toml` under the given directories, sorted by path within each directory and
+/// without duplicates. Hidden directories, caches (marked by `CACHEDIR.TAG`, like Cargo's `target`) and symlinked
+/// directories are skipped unless given explicitly.
 ///
 /// # Errors
-/// When a path does not exist or cannot be read.
+/// If a path does not exist or cannot be read.
 pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>, FilesError> {
     let mut files = Vec::new();
     for path in paths {
@@ -29,7 +30,7 @@ pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>, FilesError> {
             _ => FilesError::Io(error),
         })?;
         if kind.is_dir() {
-            below(path, &mut files).map_err(FilesError::Io)?;
+            collect_toml_files(path, &mut files).map_err(FilesError::Io)?;
         } else {
             files.push(path.clone());
         }
@@ -39,18 +40,18 @@ pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>, FilesError> {
     Ok(files)
 }
 
-fn below(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    let mut entries = fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>()?;
+fn collect_toml_files(dir: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
+    let mut entries = fs::read_dir(dir)?.collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
-        let path = match folder == Path::new(".") {
+        let path = match dir == Path::new(".") {
             true => PathBuf::from(entry.file_name()),
             false => entry.path(),
         };
         let hidden = entry.file_name().to_string_lossy().starts_with('.');
         let kind = entry.file_type()?;
         if kind.is_dir() && !hidden && !path.join("CACHEDIR.TAG").exists() {
-            below(&path, files)?;
+            collect_toml_files(&path, files)?;
         } else if !kind.is_dir()
             && !hidden
             && path.extension().is_some_and(|extension| extension == "toml")
@@ -94,18 +95,18 @@ mod tests {
     }
 
     #[test]
-    fn folders_give_every_toml_below() {
+    fn directories_expand_recursively() {
         let temp = tree();
         assert_eq!(expanded(&temp, &[""]), ["a.toml", "b.toml", "sub/c.toml"]);
         assert_eq!(
             expanded(&temp, &["target"]),
             ["target/e.toml"],
-            "a folder that is given is looked into"
+            "an explicitly given directory is searched"
         );
     }
 
     #[test]
-    fn given_files_keep_their_order_and_come_once() {
+    fn files_keep_order_without_duplicates() {
         let temp = tree();
         assert_eq!(
             expanded(&temp, &["sub/readme.md", "b.toml", "", "b.toml"]),
@@ -114,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_path_is_named() {
+    fn error_names_missing_path() {
         let error = expand(&[PathBuf::from("no/such.toml")]).unwrap_err();
-        assert_eq!(error.to_string(), "there is no file or folder no/such.toml");
+        assert_eq!(error.to_string(), "no such file or directory: no/such.toml");
     }
 }

@@ -1,30 +1,30 @@
-//! `trialnet image`: an image as a file, for clusters into which nothing can be loaded from here.
+//! `trialnet image`: writes an image archive, for clusters that trialnet cannot load images into.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use trialnet_kubernetes::image;
-use trialnet_kubernetes::image::Made;
-use trialnet_model::error::Trouble;
+use trialnet_kubernetes::image::BuiltImage;
+use trialnet_model::error::InfraError;
 use trialnet_report::ui::Ui;
 
 use super::ImageArgs;
 use crate::exit;
 
-/// Writes the image of a program, or that of trialnet itself. `exe` is the latter.
+/// Writes the image of a binary, by default that of trialnet itself (`exe`).
 #[must_use]
 pub fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> u8 {
-    let made = match make(args, exe) {
-        Ok(made) => made,
-        Err(trouble) => {
-            ui.error(&trouble, None);
+    let built = match build_image(args, exe) {
+        Ok(built) => built,
+        Err(error) => {
+            ui.error(&error, None);
             return exit::INFRASTRUCTURE;
         }
     };
-    match write(&made, &args.output) {
+    match write_archive(&built, &args.output) {
         Ok(()) => {
-            ui.out(&words(args, &made));
+            ui.out(&usage_hint(args, &built));
             exit::PASSED
         }
         Err(error) => {
@@ -34,62 +34,61 @@ pub fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> u8 {
     }
 }
 
-fn make(args: &ImageArgs, exe: &Path) -> Result<Made, Trouble> {
+fn build_image(args: &ImageArgs, exe: &Path) -> Result<BuiltImage, InfraError> {
     let ImageArgs {
         program,
         called,
         name,
         output: _,
     } = args;
-    let made = match program {
-        Some(program) => image::of_program_called(program, called.as_deref())?,
-        None => image::of_self(exe)?.made,
+    let built = match program {
+        Some(program) => image::from_binary_named(program, called.as_deref())?,
+        None => image::from_trialnet(exe)?.image,
     };
     Ok(match name {
-        Some(name) => made.named(name.clone()),
-        None => made,
+        Some(name) => built.with_tag(name.clone()),
+        None => built,
     })
 }
 
-/// A reader sees the whole file or none.
-fn write(made: &Made, path: &Path) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".draft");
-    let draft = Path::new(&draft);
+/// Writes the archive atomically.
+fn write_archive(built: &BuiltImage, path: &Path) -> io::Result<()> {
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".draft");
+    let temp_path = Path::new(&temp_path);
     let write = || {
-        let mut out = BufWriter::new(File::create(draft)?);
-        made.write(&mut out)?;
+        let mut out = BufWriter::new(File::create(temp_path)?);
+        built.write(&mut out)?;
         out.into_inner().map_err(io::IntoInnerError::into_error)?.flush()?;
-        std::fs::rename(draft, path)
+        std::fs::rename(temp_path, path)
     };
     write().map_err(|error| {
-        // It may not be there at all.
-        drop(std::fs::remove_file(draft));
-        io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
+        // The temporary file may not exist.
+        drop(std::fs::remove_file(temp_path));
+        io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
     })
 }
 
-fn words(args: &ImageArgs, made: &Made) -> String {
-    let (file, name) = (args.output.display(), &made.tag);
-    let said = if args.program.is_some() {
-        format!("of a version, [versions.\"…\"] image = \"{name}\"")
+fn usage_hint(args: &ImageArgs, built: &BuiltImage) -> String {
+    let (file, name) = (args.output.display(), &built.tag);
+    let setting = if args.program.is_some() {
+        format!("[versions.\"…\"] image = \"{name}\"")
     } else {
         format!("[backend.kubernetes] own_image = \"{name}\"")
     };
     format!(
-        "{file} is the image {name} ({} in it)\n\
-         docker load --input {file} && docker push {name}    or: skopeo copy docker-archive:{file} docker://{name}\n\
-         in the scenario: {said}",
-        made.program
+        "wrote {file}: image {name}, containing {}\ndocker load --input {file} && docker push {name}    or: skopeo \
+         copy docker-archive:{file} docker://{name}\nin the scenario: {setting}",
+        built.program
     )
 }
 
-/// The name of an image on the command line: with a tag, so that it is known which one is meant.
-pub(super) fn name(text: &str) -> Result<String, String> {
+/// Parses an image name. A tag is required, so that the reference is unambiguous.
+pub(super) fn parse_image_name(text: &str) -> Result<String, String> {
     let (path, tag) = text
         .rsplit_once(':')
         .filter(|(_, tag)| !tag.contains('/'))
-        .ok_or("write it with its tag, as REGISTRY/NAME:TAG")?;
+        .ok_or("missing tag; expected REGISTRY/NAME:TAG")?;
     // https://github.com/distribution/reference: a host may have a port, path components are in lower case.
     let (host, rest) = path.split_once('/').unwrap_or(("", path));
     let host_good = host.chars().all(|c| c.is_ascii_alphanumeric() || "-.:_".contains(c));
@@ -99,7 +98,7 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     if host_good && rest_good && tag_good && !path.starts_with('/') {
         Ok(text.to_owned())
     } else {
-        Err("an image is called REGISTRY/NAME:TAG, its path in lower case".to_owned())
+        Err("expected REGISTRY/NAME:TAG with a lower-case path".to_owned())
     }
 }
 
@@ -108,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_a_tag() {
+    fn image_name_requires_tag() {
         for good in [
             "trialnet:1",
             "registry.example/trialnet:0.1.0",
             "127.0.0.1:5000/a/b_c:x-1",
             "team/chain:V2",
         ] {
-            assert_eq!(name(good).as_deref(), Ok(good));
+            assert_eq!(parse_image_name(good).as_deref(), Ok(good));
         }
         for bad in [
             "trialnet",
@@ -128,12 +127,12 @@ mod tests {
             ":1",
             "a:b/c",
         ] {
-            assert!(name(bad).is_err(), "{bad}");
+            assert!(parse_image_name(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn what_cannot_be_written_leaves_nothing() {
+    fn writes_archive_or_reports_write_error() {
         let folder = tempfile::tempdir().unwrap();
         let args = ImageArgs {
             program: Some("/bin/sh".into()),
@@ -162,7 +161,7 @@ mod tests {
         let (ui, captured) = Ui::memory();
         assert_eq!(run(&args, &ui, Path::new("/no/such")), exit::INFRASTRUCTURE);
         assert!(
-            captured.err().contains("shell.tar cannot be written"),
+            captured.err().contains("cannot write") && captured.err().contains("shell.tar"),
             "{}",
             captured.err()
         );

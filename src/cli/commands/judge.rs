@@ -1,27 +1,27 @@
-//! `trialnet judge`: the same verdict again, from a run folder alone.
+//! `trialnet judge`: recomputes a verdict from a run directory.
 
 use std::path::Path;
 
 use trialnet_model::verdict::Report;
-use trialnet_report::folder::FolderError;
+use trialnet_report::run_dir::RunDirError;
 use trialnet_report::summary::Context;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::{folder, summary};
+use trialnet_report::{run_dir, summary};
 
 use super::JudgeArgs;
 use crate::exit;
 
-/// Judges the records of a folder again and shows the verdict; the exit code is the verdict's. Says when the run itself had come to
-/// another verdict, or to none.
+/// Judges the records in a run directory, prints the verdict and returns its exit code. Adds a note if the stored
+/// verdict differs or is missing.
 #[must_use]
 pub fn run(args: &JudgeArgs, ui: &Ui) -> u8 {
-    match judged(&args.folder) {
-        Ok((report, former)) => {
+    match load_reports(&args.folder) {
+        Ok((report, stored)) => {
             show(args, ui, &report);
-            if let Some(note) = note(&report, former.as_ref()) {
+            if let Some(note) = mismatch_note(&report, stored.as_ref()) {
                 ui.err(&format!("{} {note}", paint::warn("note:")));
             }
-            exit::of(&report)
+            exit::for_report(&report)
         }
         Err(error) => {
             ui.error(&error, Some(error.help()));
@@ -30,8 +30,8 @@ pub fn run(args: &JudgeArgs, ui: &Ui) -> u8 {
     }
 }
 
-fn judged(path: &Path) -> Result<(Report, Option<Report>), FolderError> {
-    Ok((folder::judge_again(path)?, folder::verdict(path)?))
+fn load_reports(path: &Path) -> Result<(Report, Option<Report>), RunDirError> {
+    Ok((run_dir::judge_again(path)?, run_dir::verdict(path)?))
 }
 
 fn show(args: &JudgeArgs, ui: &Ui, report: &Report) {
@@ -39,15 +39,15 @@ fn show(args: &JudgeArgs, ui: &Ui, report: &Report) {
         let text = serde_json::to_string_pretty(report).expect("a report has only text keys and finite numbers");
         return ui.out(&text);
     }
-    let plan = folder::read(&args.folder).ok().map(|(plan, _)| plan);
+    let plan = run_dir::read(&args.folder).ok().map(|(plan, _)| plan);
     let logs = summary::logs(report, &args.folder);
     ui.out(&summary::summary(
         report,
         &Context {
             plan: plan.as_ref(),
-            folder: Some(&args.folder),
-            again: Some(summary::again(
-                &args.folder.join(folder::SCENARIO),
+            run_dir: Some(&args.folder),
+            reproduce: Some(summary::reproduce_command(
+                &args.folder.join(run_dir::SCENARIO),
                 report,
                 plan.as_ref(),
             )),
@@ -56,23 +56,20 @@ fn show(args: &JudgeArgs, ui: &Ui, report: &Report) {
     ));
 }
 
-/// What is to be said when the verdict is not the one that the run came to.
-fn note(report: &Report, former: Option<&Report>) -> Option<String> {
-    let Some(former) = former else {
-        return Some(format!(
-            "there is no {}: the run was cut off before its end",
-            folder::VERDICT
-        ));
+/// Returns a note if the recomputed report differs from the stored one, or if none was stored.
+fn mismatch_note(report: &Report, stored: Option<&Report>) -> Option<String> {
+    let Some(stored) = stored else {
+        return Some(format!("{} is missing: the run did not finish", run_dir::VERDICT));
     };
-    if former.verdict != report.verdict {
+    if stored.verdict != report.verdict {
         return Some(format!(
-            "{} says {}, the records say {}",
-            folder::VERDICT,
-            former.verdict,
+            "{} has the verdict \"{}\", but the records give \"{}\"",
+            run_dir::VERDICT,
+            stored.verdict,
             report.verdict
         ));
     }
-    (former.findings != report.findings).then(|| format!("the findings differ from those in {}", folder::VERDICT))
+    (stored.findings != report.findings).then(|| format!("the findings differ from those in {}", run_dir::VERDICT))
 }
 
 #[cfg(test)]
@@ -102,18 +99,18 @@ mod tests {
     }
 
     #[test]
-    fn another_verdict_is_said() {
+    fn notes_a_different_verdict() {
         let passed = report(Verdict::Passed);
-        assert_eq!(note(&passed, Some(&passed)), None);
+        assert_eq!(mismatch_note(&passed, Some(&passed)), None);
         assert_eq!(
-            note(&report(Verdict::SafetyViolated), Some(&passed)).as_deref(),
-            Some("verdict.json says passed, the records say safety violated")
+            mismatch_note(&report(Verdict::SafetyViolated), Some(&passed)).as_deref(),
+            Some("verdict.json has the verdict \"passed\", but the records give \"safety violated\"")
         );
-        assert!(note(&passed, None).unwrap().contains("cut off"));
+        assert!(mismatch_note(&passed, None).unwrap().contains("did not finish"));
     }
 
     #[test]
-    fn what_is_no_run_folder_is_a_bad_command_line() {
+    fn invalid_run_directory_is_a_usage_error() {
         let temp = tempfile::tempdir().unwrap();
         let (ui, captured) = Ui::memory();
         let args = JudgeArgs {
@@ -122,7 +119,10 @@ mod tests {
         };
         assert_eq!(run(&args, &ui), exit::USAGE);
         let err = captured.err();
-        assert!(err.contains("holds no plan.json") && err.contains("\n help: "), "{err}");
+        assert!(
+            err.contains("contains no plan.json") && err.contains("\n help: "),
+            "{err}"
+        );
         assert_eq!(captured.out(), "");
     }
 }

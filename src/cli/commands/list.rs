@@ -1,25 +1,25 @@
-//! `trialnet list`: which scenarios there are.
+//! `trialnet list`: lists scenario files.
 
 use std::path::PathBuf;
 
 use fs_err as fs;
+use trialnet_report::describe::{count, ellipsize};
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::words::{count, cut};
 use trialnet_scenario::run_names;
 
 use super::ListArgs;
 use super::files::{FilesError, expand};
 use crate::exit;
 
-/// What a scenario is about is cut here.
-const ABOUT: usize = 96;
+/// Maximum width of a scenario's description, in characters.
+const DESCRIPTION_WIDTH: usize = 96;
 
-/// A scenario file that was found.
+/// A scenario file in the listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct ListedScenario {
     /// The file.
     pub path: PathBuf,
-    /// Its `name`, or what is wrong with the file.
+    /// Its `name`, or the problem with the file.
     pub name: Result<String, String>,
     /// Its `network.chain`.
     pub chain: Option<String>,
@@ -29,7 +29,7 @@ pub struct Found {
     pub runs: Vec<String>,
 }
 
-/// Lists the scenarios in the given files and folders.
+/// Lists the scenarios in the given files and directories.
 #[must_use]
 pub fn run(args: &ListArgs, ui: &Ui) -> u8 {
     match find(&args.paths) {
@@ -48,26 +48,26 @@ pub fn run(args: &ListArgs, ui: &Ui) -> u8 {
     }
 }
 
-/// The scenarios among the files; other TOML files (a `Cargo.toml`) are passed over. Nothing is validated.
+/// Finds the scenarios under `paths` without validating them. Other TOML files, such as `Cargo.toml`, are skipped.
 ///
 /// # Errors
-/// When a path does not exist or cannot be read.
-pub fn find(paths: &[PathBuf]) -> Result<Vec<Found>, FilesError> {
+/// If a path does not exist or cannot be read.
+pub fn find(paths: &[PathBuf]) -> Result<Vec<ListedScenario>, FilesError> {
     let files = expand(paths)?;
     let mut found = Vec::new();
     for path in files {
         let text = fs::read_to_string(&path).map_err(FilesError::Io)?;
-        found.extend(look(path, &text));
+        found.extend(parse_entry(path, &text));
     }
     Ok(found)
 }
 
-fn look(path: PathBuf, text: &str) -> Option<Found> {
+fn parse_entry(path: PathBuf, text: &str) -> Option<ListedScenario> {
     let table: toml::Table = match toml::from_str(text) {
         Ok(table) => table,
-        // Broken, but meant as a scenario, as far as can be told.
+        // Invalid TOML that appears to be a scenario.
         Err(error) if text.lines().any(|line| line.starts_with("[network")) => {
-            return Some(Found {
+            return Some(ListedScenario {
                 path,
                 name: Err(format!("not valid TOML: {}", error.message())),
                 chain: None,
@@ -78,21 +78,21 @@ fn look(path: PathBuf, text: &str) -> Option<Found> {
         Err(_) => return None,
     };
     let network = table.get("network").filter(|_| table.contains_key("format"))?;
-    let word = |value: Option<&toml::Value>| value.and_then(toml::Value::as_str).map(str::to_owned);
-    Some(Found {
+    let as_string = |value: Option<&toml::Value>| value.and_then(toml::Value::as_str).map(str::to_owned);
+    Some(ListedScenario {
         path,
-        name: word(table.get("name")).ok_or_else(|| "without a name".to_owned()),
-        chain: word(network.get("chain")),
-        about: word(table.get("about")),
+        name: as_string(table.get("name")).ok_or_else(|| "unnamed".to_owned()),
+        chain: as_string(network.get("chain")),
+        about: as_string(table.get("about")),
         runs: run_names(text),
     })
 }
 
-/// The list for people, with colours.
+/// Renders the list as colored text.
 #[must_use]
-pub fn render(found: &[Found]) -> String {
+pub fn render(found: &[ListedScenario]) -> String {
     let mut lines = Vec::new();
-    for Found {
+    for ListedScenario {
         path,
         name,
         chain,
@@ -106,7 +106,11 @@ pub fn render(found: &[Found]) -> String {
         };
         let chain = chain.as_ref().map(|chain| format!("  {chain}")).unwrap_or_default();
         lines.push(format!("{name}{chain}  {}", paint::dim(&path.display().to_string())));
-        lines.extend(about.as_ref().map(|about| format!("    {}", cut(about, ABOUT))));
+        lines.extend(
+            about
+                .as_ref()
+                .map(|about| format!("    {}", ellipsize(about, DESCRIPTION_WIDTH))),
+        );
         lines.extend(runs.iter().map(|run| format!("    - {run}")));
     }
     let files = count(found.len(), "scenario");
@@ -124,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scenarios_are_told_from_other_files() {
+    fn lists_scenarios_and_skips_other_files() {
         let temp = tempfile::tempdir().unwrap();
         let files = [
             (
@@ -133,7 +137,8 @@ mod tests {
             ),
             (
                 "sizes.toml",
-                "format = 1\nname = \"sizes\"\n[network]\nchain = \"devnode\"\n[matrix]\nseed = [1, 2]\nversion = [\"a\", \"b\"]\n",
+                "format = 1\nname = \"sizes\"\n[network]\nchain = \"devnode\"\n[matrix]\nseed = [1, 2]\nversion = \
+                 [\"a\", \"b\"]\n",
             ),
             ("Cargo.toml", "[package]\nname = \"x\"\n"),
             ("broken.toml", "format = \n[network]\n"),
@@ -153,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_folder_selects_nothing() {
+    fn empty_directory_selects_nothing() {
         let temp = tempfile::tempdir().unwrap();
         let (ui, captured) = Ui::memory();
         let paths = vec![temp.path().to_owned()];

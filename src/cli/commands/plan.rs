@@ -1,15 +1,15 @@
-//! `trialnet plan`: what a scenario would make and do, for people to read.
+//! Text output of `trialnet plan`.
 
-use trialnet_model::quorum::Forecast;
+use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::verdict::Verdict;
-use trialnet_model::{Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, Step, Timed};
+use trialnet_model::{Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScheduledFault, Step};
+use trialnet_report::describe;
+use trialnet_report::describe::{count, format_node_names, invariant_keyword, table, title, wrap};
 use trialnet_report::ui::paint;
-use trialnet_report::words;
-use trialnet_report::words::{count, invariant, names, table, title, wrap};
 
 const WIDTH: usize = 100;
 
-/// The plan as text, with colours; ends without a line end.
+/// Renders a plan as colored text, without a trailing newline.
 #[must_use]
 pub fn render_plan(plan: &Plan) -> String {
     let mut text = vec![paint::bold(&plan.scenario)];
@@ -17,72 +17,72 @@ pub fn render_plan(plan: &Plan) -> String {
         text.extend(indented(about));
     }
     text.push(String::new());
-    text.push(table("  ", &facts(plan)));
+    text.push(table("  ", &overview_rows(plan)));
     text.push(String::new());
     text.push(paint::bold(&format!("nodes ({})", plan.network.nodes.len())));
-    text.push(nodes(&plan.network));
+    text.push(node_table(&plan.network));
     if plan.network.attach.is_none() {
         text.push(format!("  {}", count(plan.network.links.len(), "link")));
     }
     text.push(String::new());
     text.push(paint::bold(&format!("steps ({})", plan.steps.len())));
-    text.extend(steps(plan));
+    text.extend(step_lines(plan));
     if let Some(chaos) = &plan.chaos {
         text.push(String::new());
-        text.extend(rehearsal(chaos));
+        text.extend(chaos_lines(chaos));
     }
     if let Some(outcome) = &plan.outcome {
         text.push(String::new());
-        text.extend(indented(&expected(outcome)));
+        text.extend(indented(&format_outcome(outcome)));
     }
     text.join("\n")
 }
 
-fn facts(plan: &Plan) -> Vec<[String; 2]> {
+fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     let network = &plan.network;
     let persistence = match network.persistence {
-        Persistence::Volume => "data outlives a process",
-        Persistence::Memory => "data goes with the pod",
-        Persistence::Ephemeral => "data goes with the process",
+        Persistence::Volume => "data survives restarts",
+        Persistence::Memory => "data is lost with the pod",
+        Persistence::Ephemeral => "data is lost with the process",
     };
     let limits = &plan.limits;
-    let judged = &plan.invariants;
-    let mut facts: Vec<[String; 2]> = settings(&plan.matrix)
-        .map(|values| fact("matrix", values))
+    let invariants = &plan.invariants;
+    let mut facts: Vec<[String; 2]> = format_settings(&plan.matrix)
+        .map(|values| overview_row("matrix", values))
         .into_iter()
         .collect();
     facts.extend([
-        fact(
+        overview_row(
             "chain",
             format!(
-                "{} {}, a block each {}",
-                word(network.chain),
+                "{} {}, block time {}",
+                keyword(network.chain),
                 network.version,
                 network.block_time
             ),
         ),
-        fact("backend", format!("{}; {persistence}", word(plan.backend))),
-        fact("seed", plan.seed.to_string()),
-        fact(
-            "limits",
+        overview_row("backend", format!("{}; {persistence}", keyword(plan.backend))),
+        overview_row("seed", plan.seed.to_string()),
+        overview_row(
+            "timeouts",
             format!("start {}, run {}, settle {}", limits.start, limits.run, limits.settle),
         ),
-        fact(
-            "always",
+        overview_row(
+            "invariants",
             format!(
                 "stall at most {}, lag at most {}",
-                judged.max_stall,
-                blocks(judged.max_lag)
+                invariants.max_stall,
+                blocks(invariants.max_lag)
             ),
         ),
     ]);
-    if !judged.off.is_empty() {
-        let off: Vec<&str> = judged.off.iter().copied().map(invariant).collect();
-        facts.push(fact("not judged", off.join(", ")));
+    if !invariants.off.is_empty() {
+        let off: Vec<&str> = invariants.off.iter().copied().map(invariant_keyword).collect();
+        facts.push(overview_row("disabled", off.join(", ")));
     }
     for (name, version) in &plan.versions {
         let is = [
-            ("program", &version.binary),
+            ("binary", &version.binary),
             ("image", &version.image),
             ("reports", &version.reports),
         ];
@@ -91,35 +91,35 @@ fn facts(plan: &Plan) -> Vec<[String; 2]> {
             .filter_map(|(what, is)| Some(format!("{what} {}", is.as_ref()?)))
             .collect();
         if !is.is_empty() {
-            facts.push(fact("version", format!("{name}: {}", is.join(", "))));
+            facts.push(overview_row("version", format!("{name}: {}", is.join(", "))));
         }
     }
-    facts.extend(more_facts(network));
-    facts.extend(settings(&network.config).map(|config| fact("config", config)));
+    facts.extend(optional_rows(network));
+    facts.extend(format_settings(&network.config).map(|config| overview_row("config", config)));
     facts
 }
 
-/// What not every network has.
-fn more_facts(network: &Network) -> Vec<[String; 2]> {
+/// Returns the rows for optional network settings.
+fn optional_rows(network: &Network) -> Vec<[String; 2]> {
     let mut facts = Vec::new();
     if let Some(height @ 2..) = network.initial_height {
-        facts.push(fact("first block", format!("height {height}")));
+        facts.push(overview_row("first block", format!("height {height}")));
     }
     if let Some(attach) = &network.attach {
         let port = attach
             .rpc_port
-            .map(|port| format!(", RPC at {port}"))
+            .map(|port| format!(", RPC port {port}"))
             .unwrap_or_default();
         let with = |selector: &str| match selector {
             "" => String::new(),
-            selector => format!(" with {selector}"),
+            selector => format!(" matching {selector}"),
         };
-        let pods = format!("found: pods of {}{}{port}", attach.namespace, with(&attach.selector));
-        facts.push(fact("nodes", pods));
+        let pods = format!("attached: pods in {}{}{port}", attach.namespace, with(&attach.selector));
+        facts.push(overview_row("nodes", pods));
         for part in &attach.parts {
-            facts.push(fact(
+            facts.push(overview_row(
                 "nodes",
-                format!("{}: those{}", part.nodes.join(", "), with(&part.selector)),
+                format!("{}: pods{}", part.nodes.join(", "), with(&part.selector)),
             ));
         }
     }
@@ -128,21 +128,21 @@ fn more_facts(network: &Network) -> Vec<[String; 2]> {
         let image = app
             .image
             .as_ref()
-            .map(|image| format!(" of {image}"))
+            .map(|image| format!(" from {image}"))
             .unwrap_or_default();
         let program = program.map(String::as_str).unwrap_or_default();
-        facts.push(fact("app", format!("{program}{image} {}", app.args.join(" "))));
+        facts.push(overview_row("app", format!("{program}{image} {}", app.args.join(" "))));
     }
     if let Some(custom) = &network.custom {
-        facts.push(fact("args", custom.args.join(" ")));
+        facts.push(overview_row("args", custom.args.join(" ")));
     }
     if network.keys == Keys::InPlace {
-        facts.push(fact("keys", "made where the nodes run".to_owned()));
+        facts.push(overview_row("keys", "generated where the nodes run".to_owned()));
     }
     facts
 }
 
-fn fact(name: &str, value: String) -> [String; 2] {
+fn overview_row(name: &str, value: String) -> [String; 2] {
     [name.to_owned(), value]
 }
 
@@ -150,22 +150,22 @@ fn blocks(number: u64) -> String {
     count(usize::try_from(number).unwrap_or(usize::MAX), "block")
 }
 
-/// The word of the scenario language.
-fn word(value: impl serde::Serialize) -> String {
+/// Returns a value's keyword in the scenario language.
+fn keyword(value: impl serde::Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         other => format!("{other:?}"),
     }
 }
 
-/// `key = value, …`; `None` if there are none.
-fn settings<'a>(of: impl IntoIterator<Item = (&'a String, &'a serde_json::Value)>) -> Option<String> {
+/// Formats settings as `key = value, …`; `None` if there are none.
+fn format_settings<'a>(of: impl IntoIterator<Item = (&'a String, &'a serde_json::Value)>) -> Option<String> {
     let keys: Vec<String> = of.into_iter().map(|(key, value)| format!("{key} = {value}")).collect();
     (!keys.is_empty()).then(|| keys.join(", "))
 }
 
-/// One row for nodes that follow each other and differ only by name.
-fn nodes(network: &Network) -> String {
+/// Renders the node table. Consecutive nodes that differ only by name share a row.
+fn node_table(network: &Network) -> String {
     let mut rows = vec![["name", "role", "power", "version", "starts", "config"].map(str::to_owned)];
     let same = |a: &Node, b: &Node| {
         let key = |node: &Node| {
@@ -187,12 +187,12 @@ fn nodes(network: &Network) -> String {
             Role::Full => "full node",
         };
         rows.push([
-            names(&all),
+            format_node_names(&all),
             role.to_owned(),
             first.power.to_string(),
             first.version.clone(),
-            words::start(first.start).to_owned(),
-            settings(&first.config).unwrap_or_default(),
+            describe::describe_start(first.start).to_owned(),
+            format_settings(&first.config).unwrap_or_default(),
         ]);
     }
     if rows.iter().skip(1).all(|row| row[5].is_empty()) {
@@ -201,58 +201,64 @@ fn nodes(network: &Network) -> String {
     table("  ", &rows)
 }
 
-fn steps(plan: &Plan) -> Vec<String> {
+fn step_lines(plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut former = None;
+    let mut previous = None;
     for step in &plan.steps {
         lines.push(format!("  {:>2}. {}", step.index + 1, title(step)));
-        let details = details(plan, step);
-        lines.extend(details.into_iter().flat_map(|detail| under(&detail)));
+        let details = step_details(plan, step);
+        lines.extend(details.into_iter().flat_map(|detail| detail_lines(&detail)));
         let sum = plan
             .sums
             .iter()
             .find(|sum| sum.step == step.index)
             .map(|sum| (sum.forecast, sum.why.as_str()));
-        // Said where it changes.
-        if let Some((forecast, why)) = sum.filter(|sum| former != Some(*sum)) {
+        // Show the quorum analysis only where it changes.
+        if let Some((forecast, why)) = sum.filter(|sum| previous != Some(*sum)) {
             let painted = match forecast {
-                Forecast::MustGoOn => paint::good,
-                Forecast::MustHalt | Forecast::Undetermined => paint::warn,
+                ExpectedLiveness::MustGoOn => paint::good,
+                ExpectedLiveness::MustHalt | ExpectedLiveness::Undetermined => paint::warn,
             };
-            let mut sum = under(&format!("{forecast}: {why}"));
+            let mut sum = detail_lines(&format!("{forecast}: {why}"));
             if let Some(first) = sum.first_mut() {
                 *first = first.replacen(&forecast.to_string(), &painted(&forecast.to_string()), 1);
             }
             lines.extend(sum);
         }
-        former = sum.or(former);
+        previous = sum.or(previous);
     }
     lines
 }
 
-/// The schedule beside the steps.
-fn rehearsal(chaos: &Chaos) -> Vec<String> {
+/// Renders the chaos schedule.
+fn chaos_lines(chaos: &Chaos) -> Vec<String> {
     let budget = match (chaos.most, chaos.halts) {
-        (None, _) => "as much as the chain tolerates".to_owned(),
+        (None, _) => "as many nodes as the chain tolerates".to_owned(),
         (Some(most), true) => format!("{}, and the chain may halt", count(most, "node")),
-        (Some(most), false) => format!("{}, and no more than the chain tolerates", count(most, "node")),
+        (Some(most), false) => format!("{}, within what the chain tolerates", count(most, "node")),
     };
     let mut lines = vec![paint::bold(&format!(
-        "rehearsal ({})",
+        "chaos schedule ({})",
         count(chaos.schedule.len(), "fault")
     ))];
     lines.extend(indented(&format!(
-        "beside the steps, from ready; at once at most {budget}; the nodes are back within {}",
+        "runs alongside the steps, timed from ready; affects at most {budget}; nodes must recover within {}",
         chaos.recovery
     )));
-    let row = |timed: &Timed| [timed.at.to_string(), timed.fault.id.clone(), words::fault(&timed.fault)];
+    let row = |timed: &ScheduledFault| {
+        [
+            timed.at.to_string(),
+            timed.fault.id.clone(),
+            describe::describe_fault(&timed.fault),
+        ]
+    };
     let rows: Vec<[String; 3]> = chaos.schedule.iter().map(row).collect();
     lines.push(table("  ", &rows));
     lines
 }
 
-/// What the title does not say already.
-fn details(plan: &Plan, step: &Step) -> Vec<String> {
+/// Returns the details of a step that its title omits.
+fn step_details(plan: &Plan, step: &Step) -> Vec<String> {
     let mut details = Vec::new();
     if let Some(name) = &step.name {
         let id = step
@@ -261,16 +267,16 @@ fn details(plan: &Plan, step: &Step) -> Vec<String> {
             .filter(|id| *id != name)
             .map(|id| format!("{id}: "))
             .unwrap_or_default();
-        details.push(format!("{id}{}", words::action(&step.action)));
+        details.push(format!("{id}{}", describe::describe_action(&step.action)));
     }
-    details.extend(step.when.as_ref().map(words::when));
-    let again = plan
-        .repeated(step.index)
+    details.extend(step.when.as_ref().map(describe::describe_when));
+    let repetition = plan
+        .repetitions(step.index)
         .zip(plan.repeats.iter().find(|repeat| repeat.step == step.index));
-    details.extend(again.map(|((more, last), next)| {
+    details.extend(repetition.map(|((more, last), next)| {
         let every = next.after;
         format!(
-            "{} times, one every {every}; the last begins {last} after the first",
+            "{} times, every {every}; the last starts {last} after the first",
             more + 1
         )
     }));
@@ -278,12 +284,12 @@ fn details(plan: &Plan, step: &Step) -> Vec<String> {
         details.push("in the background".to_owned());
     }
     if step.go_on {
-        details.push("goes on even if it fails".to_owned());
+        details.push("continues on failure".to_owned());
     }
     details
 }
 
-fn expected(outcome: &Outcome) -> String {
+fn format_outcome(outcome: &Outcome) -> String {
     let code = outcome
         .code
         .as_ref()
@@ -295,12 +301,15 @@ fn expected(outcome: &Outcome) -> String {
         .map(|node| format!(" on {node}"))
         .unwrap_or_default();
     let verdict: Verdict = outcome.verdict;
-    let says = outcome.says.as_ref().map(|says| format!(", saying \"{says}\""));
+    let says = outcome
+        .says
+        .as_ref()
+        .map(|says| format!(", message containing \"{says}\""));
     let says = says.unwrap_or_default();
     let also = match outcome.also.as_deref() {
         None => String::new(),
-        Some([]) => ", and nothing else".to_owned(),
-        Some(codes) => format!(", and nothing else but {}", codes.join(", ")),
+        Some([]) => ", and no other findings".to_owned(),
+        Some(codes) => format!(", and no other findings except {}", codes.join(", ")),
     };
     format!("Test runners expect: {verdict}{code}{node}{says}{also}.")
 }
@@ -312,7 +321,7 @@ fn indented(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn under(text: &str) -> Vec<String> {
+fn detail_lines(text: &str) -> Vec<String> {
     wrap(text, WIDTH - 6, 9)
         .into_iter()
         .map(|line| format!("      {line}"))
@@ -330,12 +339,12 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_as_text() {
+    fn renders_plan_as_text() {
         insta::assert_snapshot!(plain(&sample::plan()));
     }
 
     #[test]
-    fn many_nodes_are_few_rows() {
+    fn similar_nodes_share_a_row() {
         let text = plain(&sample::wide_plan());
         let nodes = text.split("nodes (100)").nth(1).unwrap().split("steps").next().unwrap();
         insta::assert_snapshot!(nodes);

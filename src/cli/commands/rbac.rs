@@ -1,7 +1,7 @@
-//! `trialnet rbac`: the role that runs on a cluster need, for whoever administers it.
+//! `trialnet rbac`: prints the RBAC role that runs need, for a cluster administrator to apply.
 
 use trialnet_kubernetes::access;
-use trialnet_kubernetes::access::{Need, Runs, Who};
+use trialnet_kubernetes::access::{Permission, RoleOptions, RoleSubject};
 use trialnet_model::PullSecret;
 use trialnet_report::ui::Ui;
 
@@ -21,29 +21,29 @@ pub fn run(args: &RbacArgs, ui: &Ui) -> u8 {
         attach,
         pull_secrets,
     } = args;
-    let who = match (user, group) {
-        (Some(user), _) => Who::User(user.clone()),
-        (None, Some(group)) => Who::Group(group.clone()),
+    let subject = match (user, group) {
+        (Some(user), _) => RoleSubject::User(user.clone()),
+        (None, Some(group)) => RoleSubject::Group(group.clone()),
         (None, None) => {
             let (namespace, name) = service_account;
-            Who::ServiceAccount(namespace.clone(), name.clone())
+            RoleSubject::ServiceAccount(namespace.clone(), name.clone())
         }
     };
-    let beside = *packets && attach.is_some();
+    let attached_agents = *packets && attach.is_some();
     let more = [
-        (*packets, access::PACKETS),
-        (beside, access::BESIDE),
-        (*machines, access::MACHINES),
+        (*packets, access::NODE_AGENTS),
+        (attached_agents, access::ATTACH_AGENTS),
+        (*machines, access::KUBE_NODES),
     ];
-    let more: Vec<&[Need]> = (more.into_iter())
+    let more: Vec<&[Permission]> = (more.into_iter())
         .filter_map(|(wanted, needs)| wanted.then_some(needs))
         .collect();
-    let runs = Runs {
+    let runs = RoleOptions {
         attach: attach.as_deref(),
-        more: &more,
+        extra: &more,
         pull_secrets,
     };
-    let objects = access::role(name, &who, runs);
+    let objects = access::role(name, &subject, runs);
     let documents: Result<Vec<_>, _> = objects.iter().map(serde_saphyr::to_string).collect();
     match documents {
         Ok(documents) => {
@@ -57,21 +57,21 @@ pub fn run(args: &RbacArgs, ui: &Ui) -> u8 {
     }
 }
 
-/// A service account on the command line: `NAMESPACE/NAME`.
-pub(super) fn service_account(text: &str) -> Result<(String, String), String> {
+/// Parses a service account: `NAMESPACE/NAME`.
+pub(super) fn parse_service_account(text: &str) -> Result<(String, String), String> {
     match text.split_once('/') {
         Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() && !name.contains('/') => {
             Ok((namespace.to_owned(), name.to_owned()))
         }
-        _ => Err("write it as NAMESPACE/NAME".to_owned()),
+        _ => Err("expected NAMESPACE/NAME".to_owned()),
     }
 }
 
-/// A Secret on the command line: `[NAMESPACE/]NAME`.
-pub(super) fn pull_secret(text: &str) -> Result<PullSecret, String> {
+/// Parses a Secret reference: `[NAMESPACE/]NAME`.
+pub(super) fn parse_pull_secret(text: &str) -> Result<PullSecret, String> {
     let secret = PullSecret::of(text);
     if secret.namespace.is_empty() || secret.name.is_empty() || secret.name.contains('/') {
-        return Err("write it as NAMESPACE/NAME, or as NAME in the namespace default".to_owned());
+        return Err("expected NAMESPACE/NAME, or NAME for the `default` namespace".to_owned());
     }
     Ok(secret)
 }
@@ -98,12 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn the_role_as_it_is_printed() {
+    fn prints_role() {
         insta::assert_snapshot!(printed(|args| args.pull_secrets = vec![PullSecret::of("registry")]));
     }
 
     #[test]
-    fn the_role_for_found_pods_is_of_their_namespace() {
+    fn attach_role_is_namespaced() {
         insta::assert_snapshot!(printed(|args| args.attach = Some("chain".into())));
         let text = printed(|args| {
             args.attach = Some("chain".into());
@@ -122,10 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn service_accounts_have_a_namespace() {
-        assert_eq!(service_account("ci/trialnet"), Ok(("ci".into(), "trialnet".into())));
+    fn service_account_requires_namespace() {
+        assert_eq!(
+            parse_service_account("ci/trialnet"),
+            Ok(("ci".into(), "trialnet".into()))
+        );
         for wrong in ["trialnet", "/trialnet", "ci/", "a/b/c"] {
-            assert!(service_account(wrong).is_err(), "{wrong}");
+            assert!(parse_service_account(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `trialnet render`: the objects of a network, without a cluster.
+//! `trialnet render`: prints a network's Kubernetes objects without contacting a cluster.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,33 +8,33 @@ use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
 use trialnet_kubernetes::objects::images::Images;
 use trialnet_kubernetes::objects::{Image, Object, Options};
-use trialnet_kubernetes::{objects, packets};
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_kubernetes::{node_agents, objects};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider};
 use trialnet_report::ui::Ui;
-use trialnet_scenario::Loaded;
+use trialnet_scenario::LoadedScenario;
 
 use super::{RenderArgs, runs};
 use crate::{exit, run};
 
-/// Prints the objects of a scenario's network, in the order of applying. `exe` is trialnet itself.
+/// Prints the objects of a scenario's network in the order they are applied. `exe` is the trialnet binary.
 #[must_use]
 pub fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> u8 {
     let plan = match runs::load_one(&args.file, BackendKind::Kubernetes, args.seed, &args.only, ui) {
-        Ok(Loaded { plan, .. }) => plan,
+        Ok(LoadedScenario { plan, .. }) => plan,
         Err(code) => return code,
     };
-    let needs_agents = plan.duties().any();
-    let stream = objects_of(&plan, args.namespace.as_deref(), exe).and_then(|(objects, options)| {
+    let needs_agents = plan.agent_requirements().any();
+    let stream = plan_objects(&plan, args.namespace.as_deref(), exe).and_then(|(objects, options)| {
         if args.agents && !needs_agents {
             return Ok(String::new());
         }
         if args.agents {
-            let agents = packets::objects(&packets::Making {
-                own: options.own.clone(),
+            let agents = node_agents::objects(&node_agents::AgentConfig {
+                agent_command: options.agent_command.clone(),
                 image: options.own_image.clone(),
-                secrets: objects::copies(&options, packets::SYSTEM),
+                secrets: objects::pull_secret_copies(&options, node_agents::SYSTEM),
             });
             return agents.iter().map(Manifest::yaml).collect::<Result<String, _>>();
         }
@@ -43,27 +43,28 @@ pub fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> u8 {
     });
     let stream = match stream {
         Ok(stream) => stream,
-        Err(trouble) => {
-            ui.error(&trouble, None);
+        Err(error) => {
+            ui.error(&error, None);
             return exit::INFRASTRUCTURE;
         }
     };
     ui.out(&stream);
     if needs_agents && !args.agents {
-        ui.err("a run of it needs agents in a namespace of their own besides; `--agents` prints them");
+        ui.err("this scenario also needs node agents in a separate namespace; print them with `--agents`");
     }
     exit::PASSED
 }
 
-/// The objects of a plan as a run of it would apply them, except that nobody owns the namespace and it never expires; with what they depend on.
-fn objects_of(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<Object>, Options), Trouble> {
+/// Returns the objects that a run of the plan would apply, and the options used to render them. Unlike in a run, the
+/// namespace has no owner and never expires.
+fn plan_objects(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<Object>, Options), InfraError> {
     objects_with_images(plan, namespace, |specs| {
         let settings = &plan.kubernetes;
-        let made = Images::of(specs, settings, settings.provider != Some(Provider::Existing), exe)?;
+        let built = Images::resolve(specs, settings, settings.provider != Some(Provider::Existing), exe)?;
         Ok(PodImages {
-            own_command: made.own.command,
-            own: made.own_image,
-            components: made.images,
+            own_command: built.own.command,
+            own: built.own_image,
+            components: built.images,
         })
     })
 }
@@ -86,18 +87,18 @@ pub struct PodImages {
 pub fn objects_with_images(
     plan: &Plan,
     namespace: Option<&str>,
-    images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, Trouble>,
-) -> Result<(Vec<Object>, Options), Trouble> {
+    images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, InfraError>,
+) -> Result<(Vec<Object>, Options), InfraError> {
     let adapter = adapter(plan.network.chain);
     let links = trialnet_engine::all_links(plan);
-    let addresses = objects::addresses(&trialnet_engine::wanted(plan, adapter), &links)?;
-    // What jobs would make is there only in a run.
-    let render = |plan: &Plan| adapter.render(plan, &addresses, &adapter.stand_ins(plan));
-    let failed = |error: ChainError| trouble("infra/render", "the network can be rendered", error.to_string());
+    let addresses = objects::addresses(&trialnet_engine::node_requests(plan, adapter), &links)?;
+    // Job outputs exist only in a real run, so use placeholders.
+    let render = |plan: &Plan| adapter.render(plan, &addresses, &adapter.placeholder_outputs(plan));
+    let failed = |error: ChainError| infra_error("infra/render", "cannot render the network", error.to_string());
     let rendered = render(plan).map_err(failed)?;
     // Like a run, fail if an upgrade cannot be rendered.
-    trialnet_engine::later(plan, &rendered, adapter.halt_key(), render).map_err(failed)?;
-    // A run draws its id; here the same file and seed give the same text.
+    trialnet_engine::render_upgrades(plan, &rendered, adapter.halt_key(), render).map_err(failed)?;
+    // A real run has a random ID; derive it from the seed to make the output reproducible.
     let run = format!("{:08x}", plan.seed & 0xffff_ffff);
     let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.scenario, &run), str::to_owned);
     let settings = &plan.kubernetes;
@@ -111,15 +112,15 @@ pub fn objects_with_images(
         settings: settings.clone(),
         persistence: plan.network.persistence,
         lease: Ms::secs(10),
-        own: images.own_command,
+        agent_command: images.own_command,
         own_image: images.own,
         images: images.components,
-        // No cluster is asked.
+        // Pull secrets would have to be read from a cluster.
         credentials: Credentials::new(),
         voting: voting.unwrap_or_default(),
         min_available,
-        alone: plan.alone(),
-        kept: Vec::new(),
+        dedicated: plan.dedicated_nodes(),
+        reserved_kube_nodes: Vec::new(),
         pinned_to: None,
         shapes: Vec::new(),
         token_digest: String::new(),

@@ -1,19 +1,19 @@
-//! `trialnet report`: the page of a run, or several runs side by side, from their folders alone.
+//! `trialnet report`: the HTML report of one run, or a comparison of several, from their run directories.
 
 use std::path::Path;
 
-use trialnet_report::folder::FolderError;
+use trialnet_report::run_dir::RunDirError;
 use trialnet_report::ui::Ui;
 use trialnet_report::{compare, page};
 
 use super::ReportArgs;
 use crate::exit;
 
-/// Of one folder the page is written, also of a run that was cut off, and where it is gets printed. Of several a table is printed as Markdown, or written as a
-/// page.
+/// Writes the HTML report of one run, even an incomplete one, and prints its path. For several runs, outputs a
+/// comparison as Markdown or HTML.
 #[must_use]
 pub fn run(args: &ReportArgs, ui: &Ui) -> u8 {
-    match made(args) {
+    match build_report(args) {
         Ok((text, None)) => {
             ui.out(text.trim_end());
             exit::PASSED
@@ -24,7 +24,7 @@ pub fn run(args: &ReportArgs, ui: &Ui) -> u8 {
                 exit::PASSED
             }
             Err(error) => {
-                ui.error(&error, Some("name another file with --out"));
+                ui.error(&error, Some("choose another file with --out"));
                 exit::USAGE
             }
         },
@@ -35,8 +35,8 @@ pub fn run(args: &ReportArgs, ui: &Ui) -> u8 {
     }
 }
 
-/// The text, and the file that it belongs into.
-fn made(args: &ReportArgs) -> Result<(String, Option<std::path::PathBuf>), FolderError> {
+/// Returns the report and the file to write it to; `None` means stdout.
+fn build_report(args: &ReportArgs) -> Result<(String, Option<std::path::PathBuf>), RunDirError> {
     if let [folder] = args.folders.as_slice() {
         let file = args.out.clone().unwrap_or_else(|| folder.join(page::FILE));
         return Ok((page::page(folder)?, Some(file)));

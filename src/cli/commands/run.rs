@@ -1,4 +1,4 @@
-//! `trialnet run`: scenarios, one after the other or side by side, once or many times.
+//! `trialnet run`: runs scenarios sequentially or concurrently, once or repeatedly.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -7,30 +7,30 @@ use tokio::task::JoinSet;
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_model::verdict::Report;
-use trialnet_report::folder::{FolderError, RunDirs};
-use trialnet_report::repeated::Once;
-use trialnet_report::summary::{left_behind, of_several};
+use trialnet_report::describe::count;
+use trialnet_report::repeated::Repetition;
+use trialnet_report::run_dir::{RunDirAllocator, RunDirError};
+use trialnet_report::summary::{format_leftovers, summarize_runs};
 use trialnet_report::terminal::{Options, Terminal};
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::words::count;
 use trialnet_report::{compare, repeated};
-use trialnet_scenario::Loaded;
+use trialnet_scenario::LoadedScenario;
 
-use super::runs::{self, Named};
-use super::validate::LOOK;
+use super::runs::{self, FileRun};
+use super::validate::DIAGNOSTIC_STYLE;
 use super::{Backend, Keep, RunArgs, watch};
 use crate::exit;
 use crate::run::{self, RunOptions};
 
-/// Runs scenarios; the exit code is the worst of all. `exe` answers the hidden subcommands.
+/// Runs scenarios and returns the worst exit code. `exe` is the binary that implements the hidden subcommands.
 pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
-        let why = "--keep is for networks on this machine: in a cluster the nodes' data go with their namespace";
-        let help = "`trialnet up FILE --backend kubernetes` leaves a network to look at";
+        let why = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
+        let help = "use `trialnet up FILE --backend kubernetes` to keep a network for inspection";
         ui.err(&format!("{} {why}; {help}", paint::bad("error:")));
         return exit::USAGE;
     }
-    // All files are checked before anything starts: a typo in the last one should not cost the time of the first.
+    // Validate all files first, so that a typo in the last one is reported before the first one runs.
     let first = match runs::load(&args.files, args.backend.into(), args.seed, &args.only, ui) {
         Ok(runs) => runs,
         Err(code) => return code,
@@ -42,9 +42,12 @@ pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     };
     let repeated = times > 1;
     let several = first.len() > 1 || (repeated && args.jobs.get() > 1);
-    let mut dirs = args.run_dir.as_ref().map(|dir| RunDirs::new(dir, several || repeated));
-    let mut waiting: VecDeque<Named> = first.iter().cloned().collect();
-    let mut time = 1;
+    let mut dirs = args
+        .run_dir
+        .as_ref()
+        .map(|dir| RunDirAllocator::new(dir, several || repeated));
+    let mut waiting: VecDeque<FileRun> = first.iter().cloned().collect();
+    let mut repetition = 1;
     let mut running = JoinSet::new();
     let mut worst = exit::PASSED;
     let (mut ended, mut compared) = (Vec::new(), Vec::new());
@@ -52,14 +55,14 @@ pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         let enough = (args.fail_fast || args.until_fail) && worst != exit::PASSED;
         let stop = cancel.stop.is_cancelled() || enough;
         while running.len() < args.jobs.get() && !stop {
-            if waiting.is_empty() && time < times {
-                time += 1;
-                match first.iter().map(|run| again(run, args)).collect() {
+            if waiting.is_empty() && repetition < times {
+                repetition += 1;
+                match first.iter().map(|run| reload(run, args)).collect() {
                     Ok(runs) => waiting = runs,
                     Err(diagnostics) => {
-                        ui.err(&diagnostics.render(LOOK));
+                        ui.err(&diagnostics.render(DIAGNOSTIC_STYLE));
                         worst = exit::worst([worst, exit::SCENARIO_INVALID]);
-                        times = time;
+                        times = repetition;
                     }
                 }
             }
@@ -67,7 +70,7 @@ pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
                 break;
             };
             let options = RunOptions {
-                folder: dirs.as_mut().map(|dirs| dirs.give(&loaded.plan.scenario)),
+                run_dir: dirs.as_mut().map(|dirs| dirs.allocate(&loaded.plan.scenario)),
                 keep: args.keep.into(),
                 exe: exe.to_owned(),
                 cluster: Flags {
@@ -76,16 +79,20 @@ pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
                 },
                 cancel: cancel.clone(),
             };
-            let shown = Shown {
+            let display = DisplayOptions {
                 ui: ui.clone(),
-                several,
-                time: repeated.then_some(time),
+                prefix_lines: several,
+                repetition: repeated.then_some(repetition),
                 serve: args.serve,
             };
-            running.spawn(Box::pin(one(file, loaded, options, shown)));
+            running.spawn(Box::pin(run_one(file, loaded, options, display)));
         }
         match running.join_next().await {
-            Some(Ok(Ended { code, report, once })) => {
+            Some(Ok(RunResult {
+                code,
+                report,
+                metrics: once,
+            })) => {
                 worst = exit::worst([worst, code]);
                 ended.extend(report);
                 compared.extend(once);
@@ -97,55 +104,55 @@ pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     if !waiting.is_empty() {
         ui.err(&format!("{} not started", count(waiting.len(), "scenario")));
     }
-    if cancel.stop.is_cancelled() && (!waiting.is_empty() || time < times) {
+    if cancel.stop.is_cancelled() && (!waiting.is_empty() || repetition < times) {
         worst = exit::worst([worst, exit::INTERRUPTED]);
     }
     if repeated {
         ui.out(&format!("\n{}", repeated::summary(&compared)));
     } else if ended.len() > 1 {
-        ui.out(&format!("\n{}", of_several(&ended)));
+        ui.out(&format!("\n{}", summarize_runs(&ended)));
     }
     worst
 }
 
-/// What became of a run.
+/// The result of one run.
 #[derive(Default)]
-struct Ended {
+struct RunResult {
     code: u8,
-    /// Its folder and its report, where it runs once.
+    /// The run directory and report, if the run is not repeated.
     report: Option<(PathBuf, Report)>,
-    /// What is compared of it, where it is one of several times.
-    once: Option<Once>,
+    /// The metrics to compare, if the run is repeated.
+    metrics: Option<Repetition>,
 }
 
-/// The same run once more, from the same text: without a given seed, with another one.
-fn again((file, loaded): &Named, args: &RunArgs) -> Result<Named, trialnet_scenario::Diagnostics> {
+/// Reloads a run from the same text for another repetition. It gets a new seed unless one is set.
+fn reload((file, loaded): &FileRun, args: &RunArgs) -> Result<FileRun, trialnet_scenario::Diagnostics> {
     let options = run::options(args.backend.into(), args.seed);
     let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
-    let same = |run: &Loaded| run.plan.scenario == loaded.plan.scenario;
+    let same = |run: &LoadedScenario| run.plan.scenario == loaded.plan.scenario;
     let run = runs.into_iter().find(same).unwrap_or_else(|| loaded.clone());
     Ok((file.clone(), run))
 }
 
-/// How a run is shown.
-struct Shown {
+/// Display options for a run.
+struct DisplayOptions {
     ui: Ui,
-    /// Others may go beside it.
-    several: bool,
-    /// Which time it is of several.
-    time: Option<usize>,
-    /// The port of its live page.
+    /// Whether there are several runs, so that output lines need a prefix.
+    prefix_lines: bool,
+    /// The repetition number, from 1; `None` if the run is not repeated.
+    repetition: Option<usize>,
+    /// The port for the live report.
     serve: Option<u16>,
 }
 
 /// Runs a scenario.
-async fn one(file: PathBuf, loaded: Loaded, options: RunOptions, shown: Shown) -> Ended {
-    let Shown {
+async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, display: DisplayOptions) -> RunResult {
+    let DisplayOptions {
         ui,
-        several,
-        time,
+        prefix_lines: several,
+        repetition: time,
         serve,
-    } = shown;
+    } = display;
     let mut terminal = None;
     let mut live = None;
     let mut plan = loaded.plan.clone();
@@ -154,12 +161,12 @@ async fn one(file: PathBuf, loaded: Loaded, options: RunOptions, shown: Shown) -
     }
     let watch = |folder: &Path, event: &trialnet_model::record::Event| {
         if let Some(port) = serve {
-            live.get_or_insert_with(|| tokio::spawn(watch::beside(folder.to_owned(), port, ui.clone())));
+            live.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(folder.to_owned(), port, ui.clone())));
         }
         let options = || Options {
-            several,
+            prefix_lines: several,
             file: file.clone(),
-            folder: Some(shorter(folder)),
+            run_dir: Some(relative_path(folder)),
         };
         terminal
             .get_or_insert_with(|| Terminal::new(&ui, &plan, options()))
@@ -169,58 +176,61 @@ async fn one(file: PathBuf, loaded: Loaded, options: RunOptions, shown: Shown) -
     if let Some(live) = live
         && let Err(panic) = live.await
     {
-        tracing::warn!("the live page: {panic}");
+        tracing::warn!("the live report task failed: {panic}");
     }
     match done {
         Ok(done) => {
-            if let Some(text) = left_behind(&done.leftovers) {
+            if let Some(text) = format_leftovers(&done.leftovers) {
                 ui.err(&paint::bad(&text));
             }
-            let (code, folder) = (exit::of(&done.report), shorter(&done.folder));
+            let (code, folder) = (exit::for_report(&done.report), relative_path(&done.run_dir));
             if time.is_none() {
                 let report = Some((folder, done.report));
-                return Ended {
+                return RunResult {
                     code,
                     report,
-                    once: None,
+                    metrics: None,
                 };
             }
-            Ended {
+            RunResult {
                 code,
                 report: None,
-                once: figures(folder).await,
+                metrics: read_metrics(folder).await,
             }
         }
         Err(error) => {
             ui.error(&error, Some(error.help()));
-            Ended {
-                code: refused(&error),
-                ..Ended::default()
+            RunResult {
+                code: run_dir_exit_code(&error),
+                ..RunResult::default()
             }
         }
     }
 }
 
-/// Reads a run's folder beside the runs that go on.
-async fn figures(folder: PathBuf) -> Option<Once> {
+/// Reads a run's metrics on a blocking thread, so that concurrent runs are not delayed.
+async fn read_metrics(folder: PathBuf) -> Option<Repetition> {
     let read = move || {
         let figures = compare::read(&[&folder]).ok()?.pop()?;
-        Some(Once { folder, figures })
+        Some(Repetition {
+            run_dir: folder,
+            metrics: figures,
+        })
     };
     tokio::task::spawn_blocking(read).await.ok().flatten()
 }
 
-/// The exit code of a run that had no folder to write to.
-pub(super) const fn refused(error: &FolderError) -> u8 {
+/// Returns the exit code for a run whose directory could not be created.
+pub(super) const fn run_dir_exit_code(error: &RunDirError) -> u8 {
     match error {
-        // Only `--run-dir` can name a folder that is not new.
-        FolderError::Exists(_) => exit::USAGE,
+        // Only `--run-dir` can name an existing directory.
+        RunDirError::Exists(_) => exit::USAGE,
         _ => exit::INFRASTRUCTURE,
     }
 }
 
-/// Relative to the current directory where it is below it.
-pub(super) fn shorter(path: &Path) -> PathBuf {
+/// Returns `path` relative to the current directory if it is inside it, otherwise unchanged.
+pub(super) fn relative_path(path: &Path) -> PathBuf {
     let here = std::env::current_dir().unwrap_or_default();
     path.strip_prefix(&here).unwrap_or(path).to_owned()
 }
@@ -240,13 +250,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_folder_in_use_is_a_bad_command_line() {
+    fn non_empty_run_directory_is_a_usage_error() {
         let used = tempfile::tempdir().unwrap();
         std::fs::write(used.path().join("evidence"), "").unwrap();
         let plan = trialnet_report::sample::plan();
-        let error = trialnet_report::folder::Folder::create(used.path(), &plan, "").unwrap_err();
-        assert_eq!(refused(&error), exit::USAGE, "{error}");
+        let error = trialnet_report::run_dir::RunDir::create(used.path(), &plan, "").unwrap_err();
+        assert_eq!(run_dir_exit_code(&error), exit::USAGE, "{error}");
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-        assert_eq!(refused(&full.into()), exit::INFRASTRUCTURE);
+        assert_eq!(run_dir_exit_code(&full.into()), exit::INFRASTRUCTURE);
     }
 }

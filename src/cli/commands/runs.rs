@@ -1,25 +1,26 @@
-//! The runs that a command line names: those of its scenario files, or the few that `--only` lets through.
+//! Loads the runs of the scenario files on the command line, filtered by `--only`.
 
 use std::path::PathBuf;
 
 use trialnet_model::BackendKind;
+use trialnet_report::describe::count;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::words::count;
-use trialnet_scenario::Loaded;
+use trialnet_scenario::LoadedScenario;
 
 use super::OnlyArgs;
 use super::files::expand;
-use super::validate::LOOK;
+use super::validate::DIAGNOSTIC_STYLE;
 use crate::exit;
 use crate::run::load_all;
 
-/// At most so many names are listed.
-const NAMES: usize = 20;
+/// Maximum number of run names in a message.
+const MAX_NAMES: usize = 20;
 
-/// A run, and the file that it is of.
-pub(super) type Named = (PathBuf, Loaded);
+/// A run and its scenario file.
+pub(super) type FileRun = (PathBuf, LoadedScenario);
 
-/// The scenario files that these paths name, at least one. Otherwise the exit code; why was said.
+/// Returns the scenario files under `paths`. On error, or if there are none, prints the reason and returns the exit
+/// code.
 pub(super) fn files(paths: &[PathBuf], ui: &Ui) -> Result<Vec<PathBuf>, u8> {
     match expand(paths) {
         Ok(files) if files.is_empty() => {
@@ -28,20 +29,20 @@ pub(super) fn files(paths: &[PathBuf], ui: &Ui) -> Result<Vec<PathBuf>, u8> {
         }
         Ok(files) => Ok(files),
         Err(error) => {
-            ui.error(&error, Some("name scenario files, or folders that hold them"));
+            ui.error(&error, Some("pass scenario files, or directories that contain them"));
             Err(exit::USAGE)
         }
     }
 }
 
-/// The runs of all these files, if every file is sound. Otherwise the exit code; what is wrong was said of each.
+/// Loads the selected runs. If any file is invalid, prints the diagnostics of all files and returns the exit code.
 pub(super) fn load(
     paths: &[PathBuf],
     backend: BackendKind,
     seed: Option<u64>,
     only: &OnlyArgs,
     ui: &Ui,
-) -> Result<Vec<Named>, u8> {
+) -> Result<Vec<FileRun>, u8> {
     let mut runs = Vec::new();
     let mut invalid = false;
     for file in files(paths, ui)? {
@@ -49,7 +50,7 @@ pub(super) fn load(
             Ok(loaded) => runs.extend(loaded.into_iter().map(|loaded| (file.clone(), loaded))),
             Err(diagnostics) => {
                 invalid = true;
-                ui.err(&diagnostics.render(LOOK));
+                ui.err(&diagnostics.render(DIAGNOSTIC_STYLE));
             }
         }
     }
@@ -57,40 +58,40 @@ pub(super) fn load(
         return Err(exit::SCENARIO_INVALID);
     }
     match &only.only {
-        Some(name) => chosen(runs, name, ui),
+        Some(name) => select_runs(runs, name, ui),
         None => Ok(runs),
     }
 }
 
-/// The only run of a file, for commands that bring up one network.
+/// Loads exactly one run, for commands that work on a single network.
 pub(super) fn load_one(
     file: &PathBuf,
     backend: BackendKind,
     seed: Option<u64>,
     only: &OnlyArgs,
     ui: &Ui,
-) -> Result<Loaded, u8> {
+) -> Result<LoadedScenario, u8> {
     let mut runs = load(std::slice::from_ref(file), backend, seed, only, ui)?;
     match (runs.pop(), runs.is_empty()) {
         (Some((_, loaded)), true) => Ok(loaded),
         (last, _) => {
             runs.extend(last);
             ui.err(&format!(
-                "{} {} has {}, and one is wanted here\n{} choose one with --only: {}",
+                "{} {} has {}, but this command needs exactly one\n{} choose one with --only: {}",
                 paint::bad("error:"),
                 file.display(),
                 count(runs.len(), "run"),
                 paint::good(" help:"),
-                names(&runs)
+                list_names(&runs)
             ));
             Err(exit::USAGE)
         }
     }
 }
 
-/// The runs with this name; where there is none, those whose names contain it.
-fn chosen(mut runs: Vec<Named>, name: &str, ui: &Ui) -> Result<Vec<Named>, u8> {
-    let there = names(&runs);
+/// Selects the runs with this name or, if there are none, those whose names contain it.
+fn select_runs(mut runs: Vec<FileRun>, name: &str, ui: &Ui) -> Result<Vec<FileRun>, u8> {
+    let available = list_names(&runs);
     let exactly = runs.iter().any(|(_, loaded)| loaded.plan.scenario == name);
     runs.retain(|(_, loaded)| {
         let run = &loaded.plan.scenario;
@@ -98,7 +99,7 @@ fn chosen(mut runs: Vec<Named>, name: &str, ui: &Ui) -> Result<Vec<Named>, u8> {
     });
     if runs.is_empty() {
         ui.err(&format!(
-            "{} no run is called {name}\n{} there are: {there}",
+            "{} no run matches {name}\n{} available runs: {available}",
             paint::bad("error:"),
             paint::good(" help:")
         ));
@@ -107,9 +108,9 @@ fn chosen(mut runs: Vec<Named>, name: &str, ui: &Ui) -> Result<Vec<Named>, u8> {
     Ok(runs)
 }
 
-fn names(runs: &[Named]) -> String {
+fn list_names(runs: &[FileRun]) -> String {
     let names: Vec<&str> = runs.iter().map(|(_, loaded)| loaded.plan.scenario.as_str()).collect();
-    let more = names.len().saturating_sub(NAMES);
+    let more = names.len().saturating_sub(MAX_NAMES);
     let shown = names[..names.len() - more].join(", ");
     match more {
         0 => shown,
@@ -138,25 +139,25 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_chosen_by_its_name_or_a_part_of_it() {
+    fn only_matches_name_or_substring() {
         let all = vec!["sized-v-1".to_owned(), "sized-v-10".to_owned()];
         assert_eq!(names_of(None).0, Ok(all.clone()));
         assert_eq!(names_of(Some("v-1")).0, Ok(all.clone()));
         assert_eq!(names_of(Some("sized-v-1")).0, Ok(all[..1].to_vec()));
-        let (none, words) = names_of(Some("v-4"));
+        let (none, stderr) = names_of(Some("v-4"));
         assert_eq!(none, Err(exit::NOTHING_SELECTED));
         assert_eq!(
-            words,
-            "error: no run is called v-4\n help: there are: sized-v-1, sized-v-10\n"
+            stderr,
+            "error: no run matches v-4\n help: available runs: sized-v-1, sized-v-10\n"
         );
     }
 
     #[test]
-    fn a_path_that_is_not_there_is_a_bad_command_line() {
+    fn missing_path_is_a_usage_error() {
         let (ui, captured) = Ui::memory();
         let paths = [PathBuf::from("no/such.toml")];
         let none = load(&paths, BackendKind::Local, None, &OnlyArgs::default(), &ui);
         assert_eq!(none.map(|_| ()), Err(exit::USAGE));
-        assert!(captured.err().contains("there is no file or folder no/such.toml"));
+        assert!(captured.err().contains("no such file or directory: no/such.toml"));
     }
 }

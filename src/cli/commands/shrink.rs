@@ -1,23 +1,23 @@
-//! `trialnet shrink`: the smallest rehearsal that still fails.
+//! `trialnet shrink`: finds the smallest chaos schedule that still fails.
 
 use std::path::{Path, PathBuf};
 
 use trialnet_engine::Cancel;
-use trialnet_model::Timed;
-use trialnet_report::folder::HOME;
+use trialnet_model::ScheduledFault;
+use trialnet_report::describe;
+use trialnet_report::describe::{count, table};
+use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::words;
-use trialnet_report::words::{count, table};
 
 use super::ShrinkArgs;
 use crate::exit;
-use crate::shrink::{self, Failure, ShrinkError, ShrinkOptions, Smallest};
+use crate::shrink::{self, Failure, ShrinkError, ShrinkOptions, ShrinkResult};
 
-/// Shrinks a failed run. Exit code 0: the file that was written was seen to fail in the same way.
+/// Shrinks a failed run. Exit code 0 means that the written scenario reproduced the failure.
 pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
-    let failure = match shrink::failure(&args.folder, args.code.as_deref()) {
+    let failure = match shrink::read_failure(&args.folder, args.code.as_deref()) {
         Ok(failure) => failure,
-        Err(error) => return refused(ui, &error),
+        Err(error) => return report_error(ui, &error),
     };
     let output = args
         .output
@@ -25,7 +25,7 @@ pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 
         .unwrap_or_else(|| PathBuf::from(format!("{}-smallest.toml", failure.plan.scenario)));
     if output.exists() {
         ui.err(&format!(
-            "{} {} exists\n help: name another file with -o",
+            "{} {} already exists\n help: choose another file with -o",
             paint::bad("error:"),
             output.display()
         ));
@@ -34,7 +34,7 @@ pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 
     let options = ShrinkOptions {
         tries: args.tries.get(),
         repeat: args.repeat.get(),
-        // Two runs never strike the same pods.
+        // Concurrent runs would inject faults into the same attached pods.
         jobs: if failure.plan.network.attach.is_some() {
             1
         } else {
@@ -42,62 +42,68 @@ pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 
         },
         exe: exe.to_owned(),
         cluster: args.cluster.flags(),
-        folder: Path::new(HOME).join(format!("shrink-{}", crate::run::run_id())),
+        dir: Path::new(HOME).join(format!("shrink-{}", crate::run::run_id())),
         cancel: cancel.clone(),
     };
     ui.err(&format!(
-        "{} of {} end in {}; looking for the fewest",
+        "shrinking {} of {}, which failed with {}",
         count(failure.schedule.len(), "fault"),
         failure.plan.scenario,
         failure.code
     ));
     let done = Box::pin(shrink::shrink(&failure, &options, &mut |line| ui.err(&line))).await;
-    if options.folder.exists()
-        && let Err(error) = fs_err::remove_dir_all(&options.folder)
+    if options.dir.exists()
+        && let Err(error) = fs_err::remove_dir_all(&options.dir)
     {
         ui.err(&format!("{} {error}", paint::warn("left behind:")));
     }
     match done {
-        Ok(smallest) => written(ui, &failure, &smallest, &output),
-        Err(error) => refused(ui, &error),
+        Ok(smallest) => write_result(ui, &failure, &smallest, &output),
+        Err(error) => report_error(ui, &error),
     }
 }
 
-fn written(ui: &Ui, failure: &Failure, smallest: &Smallest, output: &Path) -> u8 {
+fn write_result(ui: &Ui, failure: &Failure, smallest: &ShrinkResult, output: &Path) -> u8 {
     if let Err(error) = fs_err::write(output, &smallest.text) {
-        ui.error(&error, Some("name another file with -o"));
+        ui.error(&error, Some("choose another file with -o"));
         return exit::USAGE;
     }
     let runs = count(smallest.runs, "run");
     let left = count(smallest.schedule.len(), "fault");
-    ui.out(&format!("{left} of {}, after {runs}:", failure.schedule.len()));
-    let row = |timed: &Timed| [timed.at.to_string(), timed.fault.id.clone(), words::fault(&timed.fault)];
+    ui.out(&format!("kept {left} of {}, after {runs}:", failure.schedule.len()));
+    let row = |timed: &ScheduledFault| {
+        [
+            timed.at.to_string(),
+            timed.fault.id.clone(),
+            describe::describe_fault(&timed.fault),
+        ]
+    };
     ui.out(&table("  ", &smallest.schedule.iter().map(row).collect::<Vec<_>>()));
-    let how = if smallest.ordinary {
+    let how = if smallest.steps_only {
         "as ordinary steps"
     } else {
-        "as a schedule, since steps alone did not show it"
+        "as a chaos schedule, because ordinary steps did not reproduce the failure"
     };
     ui.out(&format!("written to {} {how}", output.display()));
     if smallest.confirmed {
-        ui.out(&format!("run again, it ended in {}", failure.code));
+        ui.out(&format!("confirmed: the new scenario fails with {}", failure.code));
         return exit::PASSED;
     }
     ui.err(&format!(
-        "{} as a file it did not end in {} again: the failure is flaky, or --tries was too small",
+        "{} the written scenario did not reproduce {}: the failure is flaky, or --tries was too low",
         paint::warn("note:"),
         failure.code
     ));
     exit::INCONCLUSIVE
 }
 
-fn refused(ui: &Ui, error: &ShrinkError) -> u8 {
+fn report_error(ui: &Ui, error: &ShrinkError) -> u8 {
     ui.error(error, Some(error.help()));
     match error {
-        ShrinkError::Folder(_) | ShrinkError::NoRehearsal | ShrinkError::NotFailed(_) | ShrinkError::NoFaults => {
+        ShrinkError::RunDir(_) | ShrinkError::NoChaos | ShrinkError::NotFailed(_) | ShrinkError::NoFaults => {
             exit::USAGE
         }
-        ShrinkError::NotAgain { .. } | ShrinkError::Unwritable(_) => exit::INCONCLUSIVE,
+        ShrinkError::NotReproduced { .. } | ShrinkError::Unwritable(_) => exit::INCONCLUSIVE,
         ShrinkError::Interrupted => exit::INTERRUPTED,
     }
 }

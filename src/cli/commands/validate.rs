@@ -1,9 +1,9 @@
-//! `trialnet validate` and `trialnet plan`: everything that can be said without starting anything.
+//! `trialnet validate` and `trialnet plan`: static checks that start nothing.
 
 use trialnet_model::Plan;
+use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
-use trialnet_report::words::count;
-use trialnet_scenario::{Loaded, Look};
+use trialnet_scenario::{LoadedScenario, RenderStyle};
 
 use super::{PlanArgs, ValidateArgs, plan, runs};
 use crate::{exit, run};
@@ -18,9 +18,9 @@ pub fn run(args: &ValidateArgs, ui: &Ui) -> u8 {
     let mut code = exit::PASSED;
     for file in files {
         match run::load_all(&file, args.backend.into(), None) {
-            Ok(runs) => ui.out(&format!("{}: {}", file.display(), valid(&runs))),
+            Ok(runs) => ui.out(&format!("{}: {}", file.display(), format_valid(&runs))),
             Err(diagnostics) => {
-                ui.err(&diagnostics.render(LOOK));
+                ui.err(&diagnostics.render(DIAGNOSTIC_STYLE));
                 code = exit::SCENARIO_INVALID;
             }
         }
@@ -28,24 +28,24 @@ pub fn run(args: &ValidateArgs, ui: &Ui) -> u8 {
     code
 }
 
-/// `valid (4 nodes, 5 steps)`; of a file with a `[matrix]` how many runs it has, and each in a line of its own.
-fn valid(runs: &[Loaded]) -> String {
+/// Formats `valid (4 nodes, 5 steps)`; for a `[matrix]`, the number of runs and then one line per run.
+fn format_valid(runs: &[LoadedScenario]) -> String {
     let size = |plan: &Plan| {
         let (nodes, steps) = (plan.network.nodes.len(), plan.steps.len());
         format!("({}, {})", count(nodes, "node"), count(steps, "step"))
     };
     match runs {
-        [Loaded { plan, .. }] if plan.matrix.is_empty() => format!("valid {}", size(plan)),
+        [LoadedScenario { plan, .. }] if plan.matrix.is_empty() => format!("valid {}", size(plan)),
         runs => {
             let each = runs
                 .iter()
-                .map(|Loaded { plan, .. }| format!("\n  {} {}", plan.scenario, size(plan)));
+                .map(|LoadedScenario { plan, .. }| format!("\n  {} {}", plan.scenario, size(plan)));
             format!("valid ({}){}", count(runs.len(), "run"), each.collect::<String>())
         }
     }
 }
 
-/// Shows what the runs of a scenario would make and do.
+/// Prints the plan of each run of a scenario.
 #[must_use]
 pub fn plan(args: &PlanArgs, ui: &Ui) -> u8 {
     let files = std::slice::from_ref(&args.file);
@@ -53,7 +53,7 @@ pub fn plan(args: &PlanArgs, ui: &Ui) -> u8 {
         Ok(runs) => runs,
         Err(code) => return code,
     };
-    for (at, (_, Loaded { plan, .. })) in runs.iter().enumerate() {
+    for (at, (_, LoadedScenario { plan, .. })) in runs.iter().enumerate() {
         if args.json {
             ui.out(&serde_json::to_string_pretty(plan).expect("a plan has only text keys and finite numbers"));
             continue;
@@ -66,8 +66,8 @@ pub fn plan(args: &PlanArgs, ui: &Ui) -> u8 {
     exit::PASSED
 }
 
-/// How diagnostics are drawn here; the printer takes the colours out where none are wanted.
-pub(super) const LOOK: Look = Look {
+/// The style of diagnostics. [`Ui`] strips the colors when they are disabled.
+pub(super) const DIAGNOSTIC_STYLE: RenderStyle = RenderStyle {
     color: true,
-    ..Look::PLAIN
+    ..RenderStyle::PLAIN
 };

@@ -1,22 +1,23 @@
-//! `trialnet watch`: the live page of a run, whosever process it is; and the same beside a run of this process.
+//! `trialnet watch` and `trialnet run --serve`: serve the live report of a run.
 
 use std::path::{Path, PathBuf};
 
 use trialnet_engine::Cancel;
-use trialnet_report::folder::FolderError;
+use trialnet_report::run_dir::RunDirError;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::{folder, live, page};
+use trialnet_report::{live, page, run_dir};
 
 use super::WatchArgs;
-use super::run::shorter;
+use super::run::relative_path;
 use crate::exit;
 
-/// Serves the page of a run until it is over, or until it is asked to end. Says the verdict then, but its own exit code is not that of the run.
+/// Serves a run's live report until the run ends or the command is interrupted. Prints the verdict, but does not use it
+/// as the exit code.
 pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
-    match over(&args.folder) {
+    match ended_message(&args.folder) {
         Ok(None) => {}
-        Ok(Some(words)) => {
-            ui.err(&words);
+        Ok(Some(message)) => {
+            ui.err(&message);
             return exit::PASSED;
         }
         Err(error) => {
@@ -36,9 +37,9 @@ pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
     let Some(finished) = cancel.stop.run_until_cancelled(finished).await else {
         return exit::PASSED;
     };
-    match finished.and_then(|()| over(&args.folder)) {
-        Ok(words) => {
-            ui.err(&words.unwrap_or_default());
+    match finished.and_then(|()| ended_message(&args.folder)) {
+        Ok(message) => {
+            ui.err(&message.unwrap_or_default());
             exit::PASSED
         }
         Err(error) => {
@@ -48,40 +49,40 @@ pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
     }
 }
 
-/// What there is to say of a run that is over; `None`: it goes on.
-fn over(path: &Path) -> Result<Option<String>, FolderError> {
-    let (_, records) = folder::read(path)?;
-    // In this order: a verdict may come in between, but nobody writes without holding the records.
-    let written = records.are_written();
-    Ok(match folder::verdict(path)? {
+/// Returns the message for a run that has ended; `None` if it is still in progress.
+fn ended_message(path: &Path) -> Result<Option<String>, RunDirError> {
+    let (_, records) = run_dir::read(path)?;
+    // Check the lock first: the verdict may appear between the two checks, but never after the lock is released.
+    let written = records.is_being_written();
+    Ok(match run_dir::verdict(path)? {
         Some(report) => Some(format!(
-            "the run is over: {}; its page is {}",
+            "the run has finished: {}; report: {}",
             report.verdict,
             path.join(page::FILE).display()
         )),
         None if written => None,
         None => Some(format!(
-            "the run was cut off before its verdict; `trialnet report {}` makes its page",
+            "the run ended without a verdict; `trialnet report {}` writes its report",
             path.display()
         )),
     })
 }
 
-/// Serves the page beside a run of this process, and says where; returns when the run is over and everybody who looks knows it. That it cannot be served is said and
-/// does not concern the run.
-pub(super) async fn beside(folder: PathBuf, port: u16, ui: Ui) {
-    let served = match live::serve(&folder, port).await {
+/// Serves the live report of a run in this process and prints its URL. Returns once the run has ended and all clients
+/// are notified. An error is printed and does not affect the run.
+pub(super) async fn serve_live_report(run_dir: PathBuf, port: u16, ui: Ui) {
+    let served = match live::serve(&run_dir, port).await {
         Ok(live) => {
-            ui.err(&format!("{} {}", paint::bold("live page:"), live.url));
+            ui.err(&format!("{} {}", paint::bold("live report:"), live.url));
             live.finished().await.map_err(Into::into)
         }
         Err(error) => Err(error),
     };
     if let Err(error) = served {
         ui.err(&format!(
-            "{} {} has no live page: {error}",
+            "{} cannot serve the live report of {}: {error}",
             paint::warn("note:"),
-            shorter(&folder).display()
+            relative_path(&run_dir).display()
         ));
     }
 }

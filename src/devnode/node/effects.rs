@@ -1,5 +1,4 @@
-//! What the consensus core asks for: time-outs, signatures, the log, messages to the others, and
-//! at last the committed block.
+//! Handlers for the consensus core's effects: timeouts, signatures, the write-ahead log, broadcasts and commits.
 
 use arc_malachitebft_core_consensus::{Effect, Input, LivenessMsg, Resumable as _, Resume, SignedConsensusMsg};
 use arc_malachitebft_core_types::{CommitCertificate, Round, SignedMessage, SignedVote, Timeout, TimeoutKind};
@@ -10,10 +9,10 @@ use trialnet_model::misbehave::Misbehaviour;
 use super::Host;
 use crate::Error;
 use crate::codec::{Gossip, ProposalRecord, StoredBlock};
-use crate::types::{Ctx, Height, enough_signers, proposal_sign_bytes, vote_sign_bytes};
+use crate::types::{Ctx, Height, proposal_sign_bytes, quorum_signers, vote_sign_bytes};
 
 impl Host {
-    pub(super) fn effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {
+    pub(super) fn handle_effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {
         match effect {
             Effect::CancelAllTimeouts(r) => {
                 self.timers.clear();
@@ -58,7 +57,7 @@ impl Host {
                 r.resume_with(())
             }
             Effect::RepublishVote(vote, r) => {
-                let vote = self.signed_at_last(vote);
+                let vote = self.sign_withheld_vote(vote);
                 self.publish(Gossip::Vote((&vote).into()), true);
                 r.resume_with(())
             }
@@ -68,7 +67,7 @@ impl Host {
             }
             Effect::GetValue(height, round, _, r) => {
                 if self.misbehaves(Misbehaviour::StallAsProposer) {
-                    tracing::warn!(%height, %round, "stalls as proposer, as told");
+                    tracing::warn!(%height, %round, "not proposing (misbehavior)");
                 } else {
                     self.wants_block = Some((height, round));
                 }
@@ -97,8 +96,8 @@ impl Host {
                 r.resume_with(())
             }
             Effect::WalAppend(height, input, r) => {
-                // Only votes of our own can ever conflict with the log.
-                if self.active && height > self.ledger.height() {
+                // Only this node's own votes can conflict with the log.
+                if self.is_validator && height > self.ledger.height() {
                     self.wait_for_disk();
                     if let Err(error) = self.wal.append(height, &input) {
                         self.fatal = Some(error.into());
@@ -108,13 +107,13 @@ impl Host {
             }
             Effect::ExtendVote(.., r) => r.resume_with(None),
             Effect::VerifyVoteExtension(.., r) => r.resume_with(Ok(())),
-            other => self.signature_effect(other),
+            other => self.handle_signature_effect(other),
         }
     }
 
-    /// A vote that was not signed out of misbehaviour is signed once the node behaves again: the
-    /// core takes it for cast, and the others may be waiting for it.
-    pub(super) fn signed_at_last(&mut self, mut vote: SignedVote<Ctx>) -> SignedVote<Ctx> {
+    /// Signs a vote that the `silent` misbehavior left unsigned, once the misbehavior is cleared. The core considers
+    /// the vote cast, and peers may be waiting for it.
+    pub(super) fn sign_withheld_vote(&mut self, mut vote: SignedVote<Ctx>) -> SignedVote<Ctx> {
         if vote.signature != unsigned() || self.misbehaves(Misbehaviour::Silent) {
             return vote;
         }
@@ -128,7 +127,7 @@ impl Host {
         vote
     }
 
-    pub(super) fn signature_effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {
+    pub(super) fn handle_signature_effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {
         match effect {
             Effect::SignVote(vote, r) => {
                 let signature = if self.misbehaves(Misbehaviour::Silent) {
@@ -148,22 +147,22 @@ impl Host {
                 };
                 r.resume_with(SignedMessage::new(proposal, signature))
             }
-            Effect::VerifySignature(message, key, r) => r.resume_with(self.checked.message(&message, &key)),
+            Effect::VerifySignature(message, key, r) => r.resume_with(self.verifier.verify_message(&message, &key)),
             Effect::VerifyCommitCertificate(certificate, set, thresholds, r) => {
-                r.resume_with(self.checked.commit(&certificate, &set, thresholds))
+                r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds))
             }
             Effect::VerifyExtendedCommitCertificate(certificate, set, thresholds, _, r) => {
                 let certificate = certificate.trim_vote_extensions();
-                r.resume_with(self.checked.commit(&certificate, &set, thresholds))
+                r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds))
             }
             Effect::VerifyPolkaCertificate(certificate, set, thresholds, r) => {
-                r.resume_with(self.checked.polka(&certificate, &set, thresholds))
+                r.resume_with(self.verifier.verify_polka(&certificate, &set, thresholds))
             }
             Effect::VerifyRoundCertificate(certificate, set, thresholds, r) => {
-                r.resume_with(self.checked.round(&certificate, &set, thresholds))
+                r.resume_with(self.verifier.verify_round(&certificate, &set, thresholds))
             }
             other => {
-                // Unreachable: the other effects are handled before.
+                // Unreachable: the caller handles all other effects.
                 tracing::error!(?other, "unknown effect");
                 Resume::Continue
             }
@@ -175,12 +174,12 @@ impl Host {
             TimeoutKind::FinalizeHeight(duration) => duration,
             _ => self.timeouts.duration_for(timeout),
         };
-        let height = self.working;
+        let height = self.current_height;
         self.timers.retain(|(_, _, t)| *t != timeout);
         self.timers.push((Instant::now() + duration, height, timeout));
     }
 
-    /// Writes the decided block and tells the others.
+    /// Writes the decided block and announces the new height.
     pub(super) fn commit(&mut self, certificate: &CommitCertificate<Ctx>) {
         let height = certificate.height;
         let Some(block) = self.blocks.get(&certificate.value_id).cloned() else {
@@ -192,37 +191,37 @@ impl Host {
         };
         let mut stored = StoredBlock::new(&block, certificate);
         let set = self.ledger.app().validators(height);
-        stored.signers = enough_signers(set, stored.signers, |signer| signer.address);
+        stored.signers = quorum_signers(set, stored.signers, |signer| signer.address);
         self.wait_for_disk();
         let written = self.ledger.commit(&stored, &block);
-        if let Err(error) = written.and_then(|()| self.wal.height_done()) {
+        if let Err(error) = written.and_then(|()| self.wal.finish_height()) {
             self.fatal = Some(error.into());
             return;
         }
         self.mempool.remove(block.txs());
         self.recent = self.recent.split_off(&Height(height.0 + 1));
-        self.aside = self.aside.split_off(&Height(height.0 + 1));
+        self.private_messages = self.private_messages.split_off(&Height(height.0 + 1));
         self.forged.clear();
         let (hash, round, txs) = (block.hash(), certificate.round, block.txs().len());
         tracing::info!(%height, %hash, %round, txs, "committed");
-        self.tell_tip();
+        self.broadcast_tip();
         if let Some(mib) = self.misbehaviours.count(Misbehaviour::LeakMemory, height.0) {
             let bytes = usize::try_from(mib.saturating_mul(1024 * 1024)).unwrap_or(usize::MAX);
-            // Written to, or the kernel would not give it.
+            // Fill the memory, or the kernel would not allocate it.
             self.leaked.push(vec![1; bytes]);
         }
         if self.misbehaves(Misbehaviour::Crash) {
-            self.fatal = Some(self.crashed());
+            self.fatal = Some(self.crash_error());
         }
     }
 
-    /// That the node was told to crash.
-    pub(super) fn crashed(&self) -> Error {
+    /// Returns the error for a crash misbehavior.
+    pub(super) fn crash_error(&self) -> Error {
         let height = self.ledger.height().0;
         Error::Crash { height }
     }
 
-    /// The whole node waits for a slow disk, as one does that writes before it answers.
+    /// Blocks the whole node for the `slow-disk` delay, like a synchronous write.
     fn wait_for_disk(&self) {
         if let Some(time) = self.misbehaviours.time(Misbehaviour::SlowDisk, self.ledger.height().0) {
             std::thread::sleep(time);
@@ -230,8 +229,8 @@ impl Host {
     }
 }
 
-/// In place of a signature that a misbehaving node does not make. The core finds it bad and drops
-/// the message, as if there were none.
+/// Returns a placeholder for a signature that a misbehaving node withholds. The core finds it invalid and drops the
+/// message.
 fn unsigned() -> Signature {
     Signature::from_bytes([0; 64])
 }

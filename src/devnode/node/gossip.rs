@@ -1,4 +1,4 @@
-//! Links to the others, and what goes over them.
+//! Peer link management and gossip.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use trialnet_model::misbehave::Misbehaviour;
 
-use super::{Host, Peer, RECENT};
+use super::{Host, Peer, RECENT_LIMITS};
 use crate::codec::{Base64, Flood, Gossip, Message, VoteRecord};
 use crate::net::{Connected, Frame, Link};
 use crate::types::{Address, Height, sha256};
 
-/// The most links.
+/// The maximum number of links.
 const MAX_LINKS: usize = 256;
-/// Two links to one peer that begin within this time come from both having dialled.
+/// Two links to one peer that open within this window count as a simultaneous dial from both sides.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
 
 impl Host {
     pub(super) fn on_connected(&mut self, connected: Connected) {
         let address = connected.peer.address;
         if let Some(peer) = self.peers.get(&address) {
-            // Both ends must keep the same link. A second one that the same side dialled means
-            // that it lost the first. Of two dialled at the same time from both sides, that of the
-            // smaller id is kept; later on, the new one, for the other side had none.
+            // Both ends must keep the same link. A second link from the same dialer means that it lost the first. After
+            // a simultaneous dial, keep the link dialed by the smaller ID. Otherwise keep the new link, because the
+            // other side had none.
             let old = &peer.link;
             let ours_is_smaller = self.identity.address < address;
             let both_dialed = old.dialed != connected.dialed && old.since.elapsed() < SIMULTANEOUS;
@@ -41,18 +41,18 @@ impl Host {
         if before.is_none() {
             tracing::info!(peer = %name, links = self.peers.len(), "linked");
         }
-        if let Some(gate) = self.gates.get(&address) {
-            gate.send_replace(true);
+        if let Some(link_watch) = self.link_watches.get(&address) {
+            link_watch.send_replace(true);
         }
         self.greet(&address);
-        if self.begin.is_some() && self.peers.len() * 3 >= self.config.peers.len() * 2 {
-            self.begin_first();
+        if self.start_at.is_some() && self.peers.len() * 3 >= self.config.peers.len() * 2 {
+            self.begin_first_height();
         }
     }
 
-    /// Tells a new peer what it may have missed.
+    /// Sends a new peer the messages that it may have missed.
     pub(super) fn greet(&mut self, to: &Address) {
-        self.send(to, &Message::Tip(self.told_tip()));
+        self.send(to, &Message::Tip(self.announced_tip()));
         if self.misbehaves(Misbehaviour::Freeze) {
             return;
         }
@@ -62,12 +62,12 @@ impl Host {
         }
     }
 
-    /// After a freeze: tells all what was kept from them, and asks for what was not listened to.
+    /// Recovers from `freeze`: sends all peers the withheld messages and requests the ignored ones.
     pub(super) fn thaw(&mut self) {
         for peer in self.peers.keys().copied().collect::<Vec<_>>() {
             self.greet(&peer);
         }
-        self.send_all(&Message::WantRecent(self.working), None);
+        self.send_all(&Message::WantRecent(self.current_height), None);
     }
 
     pub(super) fn send_recent(&mut self, to: &Address, from: Height) {
@@ -80,9 +80,9 @@ impl Host {
     pub(super) fn drop_link(&mut self, address: &Address, why: &str) {
         if let Some(peer) = self.peers.remove(address) {
             let (name, links) = (&peer.link.peer.name, self.peers.len());
-            tracing::info!(peer = %name, links, why, "link ended");
-            if let Some(gate) = self.gates.get(address) {
-                gate.send_replace(false);
+            tracing::info!(peer = %name, links, why, "link closed");
+            if let Some(link_watch) = self.link_watches.get(address) {
+                link_watch.send_replace(false);
             }
         }
     }
@@ -96,7 +96,7 @@ impl Host {
 
     pub(super) fn send_frame(&mut self, to: &Address, frame: &Frame) {
         if self.peers.get(to).is_some_and(|peer| !peer.link.send(frame)) {
-            self.drop_link(to, "it does not keep up");
+            self.drop_link(to, "the peer cannot keep up");
         }
     }
 
@@ -114,32 +114,32 @@ impl Host {
             }
         }
         for address in slow {
-            self.drop_link(&address, "it does not keep up");
+            self.drop_link(&address, "the peer cannot keep up");
         }
     }
 
-    /// Sends something of our own to all nodes.
+    /// Broadcasts one of this node's own messages.
     pub(super) fn flood(&mut self, flood: &Flood) {
         if self.misbehaves(Misbehaviour::Freeze) {
             return;
         }
         let message = Message::Flood(flood.clone());
         if let Ok(payload) = serde_json::to_vec(&message) {
-            self.seen.note(&payload);
+            self.seen_frames.insert(&payload);
             self.send_all_frame(&Frame::new(&payload), None);
         }
     }
 
-    pub(super) fn tell_tip(&mut self) {
-        self.send_all(&Message::Tip(self.told_tip()), None);
+    pub(super) fn broadcast_tip(&mut self) {
+        self.send_all(&Message::Tip(self.announced_tip()), None);
     }
 
     pub(super) fn on_frame(&mut self, from: Address, payload: &[u8]) {
         if self.misbehaves(Misbehaviour::Freeze) {
             return;
         }
-        // Most of what comes came before from another: not worth parsing.
-        if payload.starts_with(b"{\"Flood\":") && !self.seen.note(payload) {
+        // Most broadcasts are duplicates, so drop them before parsing.
+        if payload.starts_with(b"{\"Flood\":") && !self.seen_frames.insert(payload) {
             return;
         }
         let message: Message = match serde_json::from_slice(payload) {
@@ -155,7 +155,7 @@ impl Host {
                 if let Some(peer) = self.peers.get_mut(&from) {
                     peer.tip = tip;
                 }
-                self.send_late();
+                self.send_delayed();
                 self.sync_if_behind();
             }
             Message::Flood(Flood::Tx(tx)) => self.on_tx(from, tx.0, payload),
@@ -163,7 +163,7 @@ impl Host {
                 self.on_gossip(from, gossip, Some(payload));
             }
             Message::Recent(gossip) => self.on_gossip(from, gossip, None),
-            Message::Aside(gossip) => self.on_aside(gossip),
+            Message::Aside(gossip) => self.on_private_message(gossip),
             Message::WantRecent(height) => self.send_recent(&from, height),
             Message::WantBlocks(first, _) if self.denies_blocks(&from, first) => {}
             Message::WantBlocks(first, last) => self.send_blocks(&from, first, last),
@@ -178,15 +178,15 @@ impl Host {
         }
     }
 
-    /// Passes on and takes in a message of consensus; without a payload it was for this node.
+    /// Forwards and processes a consensus message. `payload` is `None` if the message was sent directly to this node.
     pub(super) fn on_gossip(&mut self, from: Address, gossip: Gossip, payload: Option<&[u8]>) {
         let height = gossip.height();
         let committed = self.ledger.height();
         if height <= committed {
             return;
         }
-        // The validators are settled up to the next height but one.
-        if height.0 <= committed.0 + 2 && !self.is_of_validator(&gossip) {
+        // The validator sets are final up to two heights ahead.
+        if height.0 <= committed.0 + 2 && !self.is_from_validator(&gossip) {
             return;
         }
         let frame = match payload {
@@ -194,22 +194,22 @@ impl Host {
             None => {
                 let message = Message::Flood(Flood::Consensus(0, gossip.clone()));
                 let payload = serde_json::to_vec(&message).unwrap_or_default();
-                let new = self.seen.note(&payload);
+                let new = self.seen_frames.insert(&payload);
                 new.then(|| Frame::new(&payload))
             }
         };
         if let Some(frame) = frame {
             self.send_all_frame(&frame, Some(&from));
         }
-        if height.0 <= committed.0 + RECENT.0 {
+        if height.0 <= committed.0 + RECENT_LIMITS.0 {
             self.keep_recent(&gossip);
-            if !self.held() {
+            if !self.is_suspended() {
                 self.feed(gossip);
             }
         }
     }
 
-    pub(super) fn is_of_validator(&self, gossip: &Gossip) -> bool {
+    pub(super) fn is_from_validator(&self, gossip: &Gossip) -> bool {
         let set = self.ledger.app().validators(gossip.height());
         match gossip {
             Gossip::Vote(VoteRecord { voter, .. }) => set.get(voter).is_some(),
@@ -220,23 +220,23 @@ impl Host {
     }
 }
 
-/// Frames that were passed on; two generations, so that it stays small.
+/// The frames that were already forwarded. Two generations bound its size.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct SeenFrames {
     hasher: RandomState,
-    now: HashSet<u64>,
-    before: HashSet<u64>,
+    current: HashSet<u64>,
+    previous: HashSet<u64>,
 }
 
-impl Seen {
-    /// Notes a frame; false if it was noted already.
-    pub(super) fn note(&mut self, payload: &[u8]) -> bool {
+impl SeenFrames {
+    /// Records a frame. Returns `false` if it was already recorded.
+    pub(super) fn insert(&mut self, payload: &[u8]) -> bool {
         let hash = self.hasher.hash_one(payload);
-        if self.before.contains(&hash) || !self.now.insert(hash) {
+        if self.previous.contains(&hash) || !self.current.insert(hash) {
             return false;
         }
-        if self.now.len() >= 8_192 {
-            self.before = std::mem::take(&mut self.now);
+        if self.current.len() >= 8_192 {
+            self.previous = std::mem::take(&mut self.current);
         }
         true
     }
@@ -246,17 +246,17 @@ impl Seen {
 mod tests {
     use super::*;
     #[test]
-    pub(super) fn seen_frames_are_not_passed_on_again() {
-        let mut seen = Seen::default();
-        assert!(seen.note(b"a"));
-        assert!(!seen.note(b"a"));
+    pub(super) fn seen_frames_are_not_forwarded_again() {
+        let mut seen = SeenFrames::default();
+        assert!(seen.insert(b"a"));
+        assert!(!seen.insert(b"a"));
         for number in 0..9_000_u32 {
-            seen.note(&number.to_be_bytes());
+            seen.insert(&number.to_be_bytes());
         }
-        assert!(!seen.note(b"a"), "the generation before counts too");
+        assert!(!seen.insert(b"a"), "the previous generation still counts");
         for number in 9_000..20_000_u32 {
-            seen.note(&number.to_be_bytes());
+            seen.insert(&number.to_be_bytes());
         }
-        assert!(seen.note(b"a"), "it does not grow for ever");
+        assert!(seen.insert(b"a"), "old frames are forgotten");
     }
 }

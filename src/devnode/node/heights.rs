@@ -1,59 +1,63 @@
-//! Heights, blocks, and the messages of consensus on their way to the core.
+//! Height transitions, block building and validation, and routing of consensus messages to the core.
 
 use std::time::SystemTime;
 
 use arc_malachitebft_core_consensus::{ConsensusMsg, Input, ProposedValue};
 use arc_malachitebft_core_types::{SignedProposal, Validity, ValueOrigin, VoteExtensionPolicy};
 use tokio::time::Instant;
-use trialnet_model::misbehave::{DEADLOCK, Misbehaviour};
+use trialnet_model::misbehave::{DEADLOCK_WINDOW, Misbehaviour};
 
-use super::{Host, LINGER, RECENT, millis};
+use super::{Host, LINGER, RECENT_LIMITS, millis};
 use crate::app::{MAX_BLOCK_BYTES, MAX_BLOCK_TXS};
 use crate::codec::{Flood, Gossip, Message, ProposalRecord};
 use crate::types::{Address, Block, Ctx, Hash, Header, Height, ValidatorSet, hash_parts};
 
 impl Host {
     pub(super) fn misbehaves(&self, kind: Misbehaviour) -> bool {
-        self.misbehaviours.is(kind, self.ledger.height().0)
+        self.misbehaviours.is_active(kind, self.ledger.height().0)
     }
 
-    /// The node takes part no more once it has its last block.
-    pub(super) fn end_at_last(&mut self) {
+    /// Stops consensus and schedules the exit once the node has reached its halt height.
+    pub(super) fn check_halt_height(&mut self) {
         let height = self.ledger.height();
-        if self.ends.is_none() && self.config.halt_height.is_some_and(|last| height.0 >= last) {
+        if self.exit_at.is_none() && self.config.halt_height.is_some_and(|last| height.0 >= last) {
             tracing::info!(%height, "halting, as configured");
-            self.ends = Some(Instant::now() + LINGER);
+            self.exit_at = Some(Instant::now() + LINGER);
         }
     }
 
-    /// Consensus is held up by a misbehaviour, or over.
-    pub(super) fn held(&self) -> bool {
-        self.ends.is_some()
+    /// Returns whether consensus is suspended by a misbehavior or by the halt height.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.exit_at.is_some()
             || self.deadlocked
             || self.misbehaves(Misbehaviour::Freeze)
             || self.misbehaves(Misbehaviour::Lag)
     }
 
-    /// A link was lost: where this node is told to deadlock, and both of its pair were lost within a second, it does.
-    pub(super) fn lost(&mut self, from: Address) {
+    /// Handles a lost link. With the `deadlock` misbehavior, deadlocks if the links to both named validators were lost
+    /// within a second.
+    pub(super) fn on_link_lost(&mut self, from: Address) {
         let Some((one, other)) = self.misbehaviours.deadlock_pair(self.ledger.height().0) else {
             return;
         };
         let now = Instant::now();
-        self.lost.insert(from, now);
-        let lost = |place: usize| {
-            let when = self.genesis_order.get(place).and_then(|address| self.lost.get(address));
-            when.is_some_and(|when| now.duration_since(*when) <= DEADLOCK)
+        self.link_lost_at.insert(from, now);
+        let lost = |index: usize| {
+            let when = self
+                .genesis_order
+                .get(index)
+                .and_then(|address| self.link_lost_at.get(address));
+            when.is_some_and(|when| now.duration_since(*when) <= DEADLOCK_WINDOW)
         };
         if !self.deadlocked && lost(one) && lost(other) {
-            tracing::warn!(one, other, "deadlocked, as told");
+            tracing::warn!(one, other, "deadlocked (misbehavior)");
             self.deadlocked = true;
         }
     }
 
-    /// The first height after the start.
-    pub(super) fn begin_first(&mut self) {
-        if self.begin.take().is_some() {
+    /// Starts the first height after startup.
+    pub(super) fn begin_first_height(&mut self) {
+        if self.start_at.take().is_some() {
             self.begin_height(Height(self.ledger.height().0 + 1));
         }
     }
@@ -66,13 +70,13 @@ impl Host {
             Some(own) if self.misbehaves(Misbehaviour::Alone) => ValidatorSet::new(vec![own]),
             _ => set,
         };
-        if active != self.active {
+        if active != self.is_validator {
             tracing::info!(%height, validator = active, "role");
         }
-        self.active = active;
-        self.working = height;
+        self.is_validator = active;
+        self.current_height = height;
         self.blocks.clear();
-        self.checked.good.clear();
+        self.verifier.valid.clear();
         self.syncing = None;
         self.wants_block = None;
         self.forged.clear();
@@ -85,18 +89,18 @@ impl Host {
         self.feed_sync();
         self.sync_if_behind();
         if self.sync.caught_up && self.sync.blocks.is_empty() && self.best_tip() < height {
-            // What the others said of this height passed while this node was behind.
+            // This node missed the messages of this height while it was behind.
             self.sync.caught_up = false;
-            if self.active {
+            if self.is_validator {
                 self.send_all(&Message::WantRecent(height), None);
             }
         }
     }
 
-    /// Begins the height in work anew, unless it is decided: the validators are others than before.
-    pub(super) fn begin_again(&mut self) {
-        if self.begin.is_none() && self.working > self.ledger.height() {
-            self.begin_height(self.working);
+    /// Restarts the current height after a change of the validator set, unless the height is already decided.
+    pub(super) fn restart_height(&mut self) {
+        if self.start_at.is_none() && self.current_height > self.ledger.height() {
+            self.begin_height(self.current_height);
         }
     }
 
@@ -125,7 +129,7 @@ impl Host {
         Block::new(header, txs)
     }
 
-    /// The state's hash after the last committed block, as this node has it.
+    /// Returns this node's application hash after the last committed block.
     pub(super) fn app_hash(&self) -> Hash {
         let hash = self.ledger.app().hash();
         if self.misbehaves(Misbehaviour::Diverge) {
@@ -135,15 +139,15 @@ impl Host {
         }
     }
 
-    /// The next block must be later.
+    /// Returns the time of the last block, which the next block must exceed.
     pub(super) fn last_time(&self) -> u64 {
         self.ledger
             .last()
             .map_or(self.genesis_time, |block| block.header().time_ms)
     }
 
-    /// Whether a block may follow the last committed one.
-    pub(super) fn may_follow(&self, block: &Block) -> bool {
+    /// Returns whether a block is a valid successor of the last committed block.
+    pub(super) fn is_valid_successor(&self, block: &Block) -> bool {
         let Header {
             chain_id,
             height,
@@ -169,7 +173,7 @@ impl Host {
             && bytes <= MAX_BLOCK_BYTES
     }
 
-    /// Sends a message of our own to all, and keeps it for links to come.
+    /// Broadcasts one of this node's own messages and keeps it for future peers.
     pub(super) fn publish(&mut self, gossip: Gossip, again: bool) {
         let suppressed = match &gossip {
             Gossip::Proposal(proposal) => {
@@ -186,7 +190,7 @@ impl Host {
         } else {
             0
         };
-        if self.misinform(number, &gossip) {
+        if self.send_misbehaving(number, &gossip) {
             return;
         }
         self.keep_recent(&gossip);
@@ -195,7 +199,7 @@ impl Host {
 
     pub(super) fn keep_recent(&mut self, gossip: &Gossip) {
         let list = self.recent.entry(gossip.height()).or_default();
-        if list.len() < RECENT.1 && !list.contains(gossip) {
+        if list.len() < RECENT_LIMITS.1 && !list.contains(gossip) {
             list.push(gossip.clone());
         }
     }
@@ -204,16 +208,16 @@ impl Host {
         for gossip in self.recent.get(&height).cloned().unwrap_or_default() {
             self.feed(gossip);
         }
-        for gossip in self.aside.get(&height).cloned().unwrap_or_default() {
-            self.feed_aside(gossip);
+        for gossip in self.private_messages.get(&height).cloned().unwrap_or_default() {
+            self.feed_private_message(gossip);
         }
     }
 
-    /// Queues a message of the height in work for the core, if this node takes part.
+    /// Queues a message of the current height for the core, if this node participates in consensus.
     pub(super) fn feed(&mut self, gossip: Gossip) {
         let height = gossip.height();
-        let ready = height == self.working && height > self.ledger.height();
-        if !self.active || !ready || self.misbehaves(Misbehaviour::Alone) {
+        let ready = height == self.current_height && height > self.ledger.height();
+        if !self.is_validator || !ready || self.misbehaves(Misbehaviour::Alone) {
             return;
         }
         match gossip {
@@ -224,7 +228,7 @@ impl Host {
         }
     }
 
-    /// A proposal and the verdict on its block; of the right proposer only.
+    /// Queues a proposal with the validity of its block, if it comes from the expected proposer.
     pub(super) fn feed_proposal(&mut self, record: ProposalRecord) {
         let signed: SignedProposal<Ctx> = record.into();
         let proposal = &signed.message;
@@ -232,11 +236,11 @@ impl Host {
         let proposer = set.proposer(proposal.height, proposal.round);
         let key = proposer.key;
         let message = signed.clone().map(ConsensusMsg::Proposal);
-        if proposer.address != proposal.proposer || !self.checked.message(&message, &key) {
+        if proposer.address != proposal.proposer || !self.verifier.verify_message(&message, &key) {
             tracing::warn!(height = %proposal.height, from = %proposal.proposer, "bad proposal");
             return;
         }
-        let good = self.may_follow(&proposal.block);
+        let good = self.is_valid_successor(&proposal.block);
         if !good {
             tracing::warn!(
                 height = %proposal.height,

@@ -1,4 +1,4 @@
-//! Catching up: asking those that are ahead for blocks.
+//! Block sync: requests blocks from peers that are ahead.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use trialnet_model::misbehave::Misbehaviour;
 use super::Host;
 use crate::codec::{Message, StoredBlock};
 use crate::net::Frame;
-use crate::types::{Address, Block, Ctx, Height, enough_signers};
+use crate::types::{Address, Block, Ctx, Height, quorum_signers};
 
-/// A validator that is one block behind waits so long for its own consensus before it syncs.
-const PATIENCE: Duration = Duration::from_millis(150);
-/// How long a peer may take to send blocks before another is asked.
-const SYNC_LIMIT: Duration = Duration::from_secs(1);
-/// Blocks asked for at a time, and the most bytes sent at a time.
+/// How long a validator that is one block behind waits for its own consensus before syncing.
+const SYNC_DELAY: Duration = Duration::from_millis(150);
+/// How long a peer may take to send blocks before another peer is tried.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of blocks per request, and the maximum number of bytes per response.
 const SYNC_BATCH: (u64, u64) = (100, 1024 * 1024);
 
 impl Host {
@@ -24,47 +24,47 @@ impl Host {
         self.peers.values().map(|p| p.tip).max().unwrap_or_default()
     }
 
-    /// Asks a peer for blocks when one is ahead and nobody is being asked.
+    /// Requests blocks if a peer is ahead and no request is pending.
     pub(super) fn sync_if_behind(&mut self) {
         let now = Instant::now();
         let committed = self.ledger.height();
         let best = self.best_tip();
         if best <= committed {
             self.sync.behind_since = None;
-            self.sync.check = None;
+            self.sync.next_check = None;
             return;
         }
-        if self.held() || !self.sync.blocks.is_empty() || self.misbehaves(Misbehaviour::Alone) {
+        if self.is_suspended() || !self.sync.blocks.is_empty() || self.misbehaves(Misbehaviour::Alone) {
             return;
         }
-        if let Some(rest) = self.sync.rest.filter(|rest| now < *rest) {
-            self.sync.check = Some(rest);
+        if let Some(paused_until) = self.sync.paused_until.filter(|paused_until| now < *paused_until) {
+            self.sync.next_check = Some(paused_until);
             return;
         }
         let since = *self.sync.behind_since.get_or_insert(now);
-        if self.active && best.0 == committed.0 + 1 && now < since + PATIENCE {
-            self.sync.check = Some(since + PATIENCE);
+        if self.is_validator && best.0 == committed.0 + 1 && now < since + SYNC_DELAY {
+            self.sync.next_check = Some(since + SYNC_DELAY);
             return;
         }
-        if let Some((peer, at)) = self.sync.asked {
-            if now < at + SYNC_LIMIT && self.peers.contains_key(&peer) {
-                self.sync.check = Some(at + SYNC_LIMIT);
+        if let Some((peer, at)) = self.sync.pending_request {
+            if now < at + SYNC_TIMEOUT && self.peers.contains_key(&peer) {
+                self.sync.next_check = Some(at + SYNC_TIMEOUT);
                 return;
             }
-            self.sync.shunned.insert(peer, now + SYNC_LIMIT);
+            self.sync.avoided.insert(peer, now + SYNC_TIMEOUT);
         }
-        self.sync.shunned.retain(|_, until| *until > now);
-        let shunned = &self.sync.shunned;
+        self.sync.avoided.retain(|_, until| *until > now);
+        let avoided = &self.sync.avoided;
         let ahead = self.peers.iter().filter(|(_, peer)| peer.tip > committed);
         let chosen = ahead
-            .max_by_key(|(address, peer)| (!shunned.contains_key(*address), peer.tip))
+            .max_by_key(|(address, peer)| (!avoided.contains_key(*address), peer.tip))
             .map(|(address, _)| *address);
-        self.sync.asked = None;
+        self.sync.pending_request = None;
         if let Some(peer) = chosen {
             let first = Height(committed.0 + 1);
             let last = Height(committed.0 + SYNC_BATCH.0);
-            self.sync.asked = Some((peer, now));
-            self.sync.check = Some(now + SYNC_LIMIT);
+            self.sync.pending_request = Some((peer, now));
+            self.sync.next_check = Some(now + SYNC_TIMEOUT);
             self.send(&peer, &Message::WantBlocks(first, last));
         }
     }
@@ -78,17 +78,17 @@ impl Host {
                 return;
             }
         };
-        // The lines are what a `Message::Blocks` holds: no need to take them apart.
+        // The lines are already the elements of a `Message::Blocks`, so they need no parsing.
         let payload = [br#"{"Blocks":["#.as_slice(), &lines.join(&b','), b"]}".as_slice()];
         self.send_frame(to, &Frame::new(&payload.concat()));
     }
 
     pub(super) fn on_blocks(&mut self, from: Address, blocks: Vec<StoredBlock>) {
-        if self.sync.asked.is_none_or(|(peer, _)| peer != from) {
+        if self.sync.pending_request.is_none_or(|(peer, _)| peer != from) {
             return;
         }
-        self.sync.asked = None;
-        self.sync.check = None;
+        self.sync.pending_request = None;
+        self.sync.next_check = None;
         let mut next = self.ledger.height().0 + 1;
         for block in blocks {
             if block.block.header.height.0 == next {
@@ -97,13 +97,13 @@ impl Host {
             }
         }
         if self.sync.blocks.is_empty() {
-            self.sync.shunned.insert(from, Instant::now() + SYNC_LIMIT);
+            self.sync.avoided.insert(from, Instant::now() + SYNC_TIMEOUT);
         }
-        self.begin_first();
+        self.begin_first_height();
         self.feed_sync();
     }
 
-    /// Queues the next block that came by sync, if the core is ready for it.
+    /// Queues the next synced block if the core is ready for it.
     pub(super) fn feed_sync(&mut self) {
         let next = Height(self.ledger.height().0 + 1);
         while let Some((_, stored)) = self.sync.blocks.front() {
@@ -112,7 +112,7 @@ impl Host {
             }
             self.sync.blocks.pop_front();
         }
-        if self.working != next || self.syncing.is_some() || self.held() {
+        if self.current_height != next || self.syncing.is_some() || self.is_suspended() {
             return;
         }
         let Some((_, stored)) = self.sync.blocks.front() else {
@@ -120,7 +120,7 @@ impl Host {
         };
         let mut stored = stored.clone();
         let set = self.ledger.app().validators(next);
-        stored.signers = enough_signers(set, stored.signers, |signer| signer.address);
+        stored.signers = quorum_signers(set, stored.signers, |signer| signer.address);
         let block = Block::from(stored.block.clone());
         let certificate = stored.certificate(block.hash());
         self.blocks.insert(block.hash(), block.clone());
@@ -130,12 +130,12 @@ impl Host {
         self.queue.push_back(Input::SyncValueResponse(response));
     }
 
-    /// The certificate of the block in `syncing` is good; is the block?
+    /// Validates the block in `syncing` after the core has verified its certificate.
     pub(super) fn on_synced(&mut self, response: &ValueResponse<Ctx>, proposer: Address) {
         let Some(block) = self.syncing.clone() else {
             return;
         };
-        let good = self.may_follow(&block);
+        let good = self.is_valid_successor(&block);
         if !good {
             tracing::error!(
                 height = %response.certificate.height,
@@ -155,25 +155,25 @@ impl Host {
         self.queue.push_back(Input::ProposedValue(value, ValueOrigin::Sync));
     }
 
-    /// Forgets the blocks of a peer that sent a bad one, and asks others for a while.
+    /// Discards the blocks of a peer that sent an invalid one, and avoids that peer for a while.
     pub(super) fn drop_synced(&mut self) {
         self.syncing = None;
         if let Some((peer, _)) = self.sync.blocks.front() {
-            let until = Instant::now() + 10 * SYNC_LIMIT;
-            self.sync.shunned.insert(*peer, until);
+            let until = Instant::now() + 10 * SYNC_TIMEOUT;
+            self.sync.avoided.insert(*peer, until);
         }
         self.sync.blocks.clear();
         let now = Instant::now();
-        if self.peers.keys().all(|peer| self.sync.shunned.contains_key(peer)) {
-            self.sync.rest = Some(now + SYNC_LIMIT);
+        if self.peers.keys().all(|peer| self.sync.avoided.contains_key(peer)) {
+            self.sync.paused_until = Some(now + SYNC_TIMEOUT);
         }
-        self.sync.check = Some(now);
+        self.sync.next_check = Some(now);
     }
 }
 
-/// The core wants to know which peer sent a block; this node remembers that itself.
+/// Returns a placeholder peer ID for the core. This node tracks the senders of blocks itself.
 fn core_peer() -> PeerId {
-    // An identity multihash of nothing.
+    // An empty identity multihash.
     PeerId::from_bytes(&[0, 0]).expect("a valid multihash")
 }
 
@@ -181,7 +181,7 @@ fn core_peer() -> PeerId {
 mod tests {
     use super::*;
     #[test]
-    pub(super) fn the_peer_that_the_core_gets_is_valid() {
+    pub(super) fn placeholder_peer_id_is_valid() {
         let _peer = core_peer();
     }
 }

@@ -4,29 +4,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::{FaultKind, Ms, NodeName, Plan};
 
-use super::super::probe::{Force, Prober};
-use super::{Active, Want, filters, is_locked, shapes, stresses, tell, want};
+use super::super::probe::{ActiveRules, Prober};
+use super::{
+    ActiveFault, DesiredRunState, desired_run_state, filters, is_read_only, set_misbehavior, shapes, stressors,
+};
 
 /// The faults that were active when a change was queued. Changes to a resource are applied in the order of their
 /// snapshots, so the last one leaves it in the current state.
 pub(super) struct DesiredState {
     pub(super) plan: Arc<Plan>,
     pub(super) prober: Prober,
-    pub(super) force: Force,
-    pub(super) on: Vec<Active>,
+    pub(super) rules: ActiveRules,
+    pub(super) active: Vec<ActiveFault>,
     pub(super) present: BTreeSet<NodeName>,
 }
 
 impl DesiredState {
     /// Applies the state that a fault of this kind shares with other faults: all links, or the stressors of `nodes`.
-    pub(super) async fn apply_shared(&self, kind: &FaultKind, nodes: &[NodeName]) -> Result<(), Trouble> {
-        if kind.is_of_links() {
+    pub(super) async fn apply_shared(&self, kind: &FaultKind, nodes: &[NodeName]) -> Result<(), InfraError> {
+        if kind.is_link_fault() {
             self.shape().await
-        } else if kind.beside().is_some() {
+        } else if kind.stressor().is_some() {
             self.stress(nodes).await
         } else {
             Ok(())
@@ -34,36 +36,38 @@ impl DesiredState {
     }
 
     /// Ends a fault on one target of which a pod or container was replaced, including in the containers that remain.
-    pub(super) async fn drop_target(&self, kind: &FaultKind, node: &NodeName) -> Result<(), Trouble> {
+    pub(super) async fn drop_target(&self, kind: &FaultKind, node: &NodeName) -> Result<(), InfraError> {
         let ops = &self.prober.ops;
         match kind {
-            FaultKind::ReadOnly if !is_locked(&self.on, node) => ops.lock_volume(node, false).await,
-            FaultKind::Pause if want(&self.on, &self.present, node) != Want::Paused => ops.resume(node).await,
+            FaultKind::ReadOnly if !is_read_only(&self.active, node) => ops.lock_volume(node, false).await,
+            FaultKind::Pause if desired_run_state(&self.active, &self.present, node) != DesiredRunState::Paused => {
+                ops.resume(node).await
+            }
             _ => self.apply_shared(kind, std::slice::from_ref(node)).await,
         }
     }
 
-    /// Makes all links and packets what the set of faults says.
-    async fn shape(&self) -> Result<(), Trouble> {
-        self.prober.ops.shape(&shapes(&self.plan, &self.on)).await?;
-        let filters = filters(&self.plan, &self.on);
-        self.force.coming(filters.clone());
+    /// Applies the link shapes and packet rules of the active faults.
+    async fn shape(&self) -> Result<(), InfraError> {
+        self.prober.ops.shape(&shapes(&self.plan, &self.active)).await?;
+        let filters = filters(&self.plan, &self.active);
+        self.rules.begin_update(filters.clone());
         self.prober.ops.filter(&filters).await?;
-        self.force.arrived();
+        self.rules.commit_update();
         Ok(())
     }
 
-    /// Makes what is used beside the programs of nodes what the set of faults says.
-    async fn stress(&self, nodes: &[NodeName]) -> Result<(), Trouble> {
+    /// Applies the stressors of the active faults to `nodes`.
+    async fn stress(&self, nodes: &[NodeName]) -> Result<(), InfraError> {
         let set = nodes.iter().map(|node| async move {
-            let all = stresses(&self.on, node);
+            let all = stressors(&self.active, node);
             self.prober.ops.stress(node, &all).await
         });
         try_join_all(set).await.map(drop)
     }
 
-    /// Makes the targets of a fault what the set of faults says.
-    pub(super) async fn settle(&self, active: &Active) -> Result<(), Trouble> {
+    /// Brings the targets of an ended fault into the state that the remaining faults require.
+    pub(super) async fn reconcile(&self, active: &ActiveFault) -> Result<(), InfraError> {
         match &active.fault.kind {
             FaultKind::Partition { .. }
             | FaultKind::Isolate
@@ -72,25 +76,29 @@ impl DesiredState {
             | FaultKind::Bandwidth { .. } => self.shape().await,
             FaultKind::Stress(_) | FaultKind::Fill(_) => self.stress(&active.targets).await,
             FaultKind::ReadOnly => {
-                let free = active.targets.iter().filter(|node| !is_locked(&self.on, node));
+                let free = active.targets.iter().filter(|node| !is_read_only(&self.active, node));
                 let open = free.map(|node| self.prober.ops.lock_volume(node, false));
                 try_join_all(open).await.map(drop)
             }
-            _ if active.comes_back => Ok(()),
+            _ if active.auto_restarts => Ok(()),
             FaultKind::Drain | FaultKind::Cordon | FaultKind::Machine(_) => {
-                self.prober.ops.restore_machines(&active.fault.id).await
+                self.prober.ops.restore_kube_nodes(&active.fault.id).await
             }
             FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {
                 let up = |node: &&NodeName| {
-                    let down = matches!(want(&self.on, &self.present, node), Want::Absent | Want::Down);
+                    let down = matches!(
+                        desired_run_state(&self.active, &self.present, node),
+                        DesiredRunState::Absent | DesiredRunState::Down
+                    );
                     !active.started.contains(*node) && !down
                 };
-                try_join_all(active.targets.iter().filter(up).map(|node| self.raise(node)))
+                try_join_all(active.targets.iter().filter(up).map(|node| self.ensure_started(node)))
                     .await
                     .map(drop)
             }
             FaultKind::Pause => {
-                let awake = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running;
+                let awake =
+                    |node: &&NodeName| desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running;
                 try_join_all(
                     active
                         .targets
@@ -102,18 +110,25 @@ impl DesiredState {
                 .map(drop)
             }
             FaultKind::Misbehave { .. } => {
-                let up = |node: &&NodeName| want(&self.on, &self.present, node) == Want::Running;
-                // A node that hangs cannot be told, so a process of it that misbehaves no more is as good.
-                try_join_all(active.targets.iter().filter(up).map(|node| self.tame(node)))
-                    .await
-                    .map(drop)
+                let up =
+                    |node: &&NodeName| desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running;
+                // A hung node cannot receive the command, so it is restarted instead.
+                try_join_all(
+                    active
+                        .targets
+                        .iter()
+                        .filter(up)
+                        .map(|node| self.clear_misbehavior(node)),
+                )
+                .await
+                .map(drop)
             }
             FaultKind::Restart | FaultKind::Upgrade | FaultKind::Halt(_) => Ok(()),
         }
     }
 
-    /// Starts a node that is down, unless an earlier try has started it already. One that another fault halts is halted again.
-    pub(super) async fn raise(&self, node: &str) -> Result<(), Trouble> {
+    /// Starts a node unless an earlier attempt already has, and pauses it if another fault requires that.
+    pub(super) async fn ensure_started(&self, node: &str) -> Result<(), InfraError> {
         let there = |state: NodeState| {
             let mut components = state.components.iter();
             components.all(|component| component.run != RunState::Gone)
@@ -121,15 +136,15 @@ impl DesiredState {
         if !self.prober.ops.state(node).await.is_ok_and(there) {
             self.prober.ops.start(node).await?;
         }
-        if want(&self.on, &self.present, node) == Want::Paused {
+        if desired_run_state(&self.active, &self.present, node) == DesiredRunState::Paused {
             self.prober.ops.pause(node).await?;
         }
         Ok(())
     }
 
-    /// Makes a node behave: by telling it, or by a restart when it does not listen.
-    pub(super) async fn tame(&self, node: &str) -> Result<(), Trouble> {
-        if tell(&self.prober, node, None).await.is_ok() {
+    /// Clears a node's misbehavior over RPC, or by a restart if that fails.
+    pub(super) async fn clear_misbehavior(&self, node: &str) -> Result<(), InfraError> {
+        if set_misbehavior(&self.prober, node, None).await.is_ok() {
             return Ok(());
         }
         self.prober.ops.stop(node, Ms(500)).await?;

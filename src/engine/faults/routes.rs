@@ -1,7 +1,7 @@
 //! Checks that the nodes' own traffic takes the links on which a fault acts.
 //!
 //! The other link probes open connections of their own, so they show only that the injector works. Nodes that find each
-//! other by discovery, or use UDP, do not feel a fault that a proxy injects.
+//! other by discovery, or use UDP, are not affected by a fault that a proxy injects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,12 +9,15 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use trialnet_model::link::LinkId;
 use trialnet_model::traffic::{Bypass, Traffic, Transport};
-use trialnet_model::{FaultKind, Ms, NodeName, Plan, SyncBy};
+use trialnet_model::{FaultKind, Ms, NodeName, Plan, SyncMode};
 
-use super::super::probe::{Miss, Prober};
-use super::{Active, Keeper, Want, concerns, joins, links_of, shapes, want};
+use super::super::probe::{ProbeFailure, Prober};
+use super::{
+    ActiveFault, DesiredRunState, FaultController, affects_pair, connects, desired_run_state, links_of, shapes,
+};
 
-/// How long the nodes may take to dial a link. A fault can be injected before they have connected, or just after a restart.
+/// How long the nodes may take to dial a link. A fault can be injected before they have connected, or just after a
+/// restart.
 const DIAL_TIMEOUT: Ms = Ms::secs(15);
 const POLL_INTERVAL: Ms = Ms(200);
 
@@ -35,15 +38,15 @@ pub(super) struct RouteCheck {
     targets: Vec<NodeName>,
 }
 
-impl Keeper {
+impl FaultController {
     /// The route check of a fault; `None` if it is not a link fault, or if packet rules cover all of its pairs.
-    pub(super) fn route_check(&self, active: &Active) -> Option<RouteCheck> {
+    pub(super) fn route_check(&self, active: &ActiveFault) -> Option<RouteCheck> {
         let kind = &active.fault.kind;
-        if !kind.is_of_links() || self.plan.has_packet_links() {
+        if !kind.is_link_fault() || self.plan.has_packet_links() {
             return None;
         }
         // On Kubernetes the node agent injects these, whatever route the packets of a planned pair take.
-        let by_packets = kind.loses_packets() && !self.streams();
+        let by_packets = kind.loses_packets() && !self.uses_stream_probes();
         let is_cut = matches!(kind, FaultKind::Partition { .. } | FaultKind::Isolate);
         let all = &self.plan.network.nodes;
         let planned: BTreeSet<_> = (self.plan.network.links.iter())
@@ -53,12 +56,12 @@ impl Keeper {
         for (a, from) in all.iter().map(|node| &node.name).enumerate() {
             for (b, to) in all.iter().map(|node| &node.name).enumerate() {
                 let is_exposed = if planned.contains(&(a, b)) {
-                    !by_packets && concerns(active, from, to)
+                    !by_packets && affects_pair(active, from, to)
                 } else if is_cut {
-                    concerns(active, from, to)
+                    affects_pair(active, from, to)
                 } else {
                     // Delays and rates list only planned pairs.
-                    active.is_on(from) || active.is_on(to)
+                    active.affects(from) || active.affects(to)
                 };
                 if a != b && is_exposed {
                     exposed.insert((from.clone(), to.clone()));
@@ -68,18 +71,24 @@ impl Keeper {
         if exposed.is_empty() {
             return None;
         }
-        let others = shapes(&self.plan, self.on.iter().filter(|on| on.fault.id != active.fault.id));
-        let mut usable = self.live(links_of(&self.plan, active));
+        let others = shapes(
+            &self.plan,
+            self.active.iter().filter(|on| on.fault.id != active.fault.id),
+        );
+        let mut usable = self.live_links(links_of(&self.plan, active));
         usable.retain(|link| !by_packets && !others.iter().any(|shape| shape.cut && shape.link == *link));
         let exists = |node: &NodeName| {
-            matches!(want(&self.on, &self.present, node), Want::Running | Want::Paused) && !self.awaits_revert(node)
+            matches!(
+                desired_run_state(&self.active, &self.present, node),
+                DesiredRunState::Running | DesiredRunState::Paused
+            ) && !self.awaits_revert(node)
         };
         Some(RouteCheck {
             plan: Arc::clone(&self.plan),
             nodes: all.iter().map(|node| node.name.clone()).filter(exists).collect(),
             exposed,
             usable,
-            targets: active.kept(),
+            targets: active.remaining_targets(),
         })
     }
 }
@@ -89,30 +98,30 @@ impl RouteCheck {
     ///
     /// # Errors
     /// The nodes bypass a link, have not dialled within [`DIAL_TIMEOUT`], or their sockets could not be read.
-    pub(super) async fn wait_for_use(&self, prober: &Prober) -> Result<(), Miss> {
+    pub(super) async fn wait_for_use(&self, prober: &Prober) -> Result<(), ProbeFailure> {
         let deadline = Instant::now() + DIAL_TIMEOUT.duration();
         loop {
-            let miss = match prober.ops.traffic(&self.nodes).await {
+            let failure = match prober.ops.traffic(&self.nodes).await {
                 Ok(Some(traffic)) => {
                     self.reject_bypass(&traffic)?;
                     let Some(links) = self.unused_links(&traffic) else {
                         return Ok(());
                     };
-                    Miss::certain(format!(
+                    ProbeFailure::certain(format!(
                         "{PROBLEM}: no node connected to the proxy of {links} within {DIAL_TIMEOUT}; {REMEDY}"
                     ))
                 }
                 // The built-in adapters turn discovery off, and do not let a scenario turn it on.
                 Ok(None) if self.plan.network.custom.is_none() => return Ok(()),
                 Ok(None) => {
-                    return Err(Miss::blind(
+                    return Err(ProbeFailure::inconclusive(
                         "cannot tell whether the nodes use the link proxies: that needs Linux with socket diagnostics",
                     ));
                 }
-                Err(trouble) => trouble.into(),
+                Err(error) => error.into(),
             };
             if Instant::now() >= deadline {
-                return Err(miss);
+                return Err(failure);
             }
             tokio::time::sleep(POLL_INTERVAL.duration()).await;
         }
@@ -122,14 +131,14 @@ impl RouteCheck {
     ///
     /// # Errors
     /// The nodes bypass a link. Sockets that cannot be read are no evidence of that.
-    pub(super) async fn recheck(&self, prober: &Prober) -> Result<(), Miss> {
+    pub(super) async fn recheck(&self, prober: &Prober) -> Result<(), ProbeFailure> {
         match prober.ops.traffic(&self.nodes).await {
             Ok(Some(traffic)) => self.reject_bypass(&traffic),
             Ok(None) | Err(_) => Ok(()),
         }
     }
 
-    fn reject_bypass(&self, traffic: &Traffic) -> Result<(), Miss> {
+    fn reject_bypass(&self, traffic: &Traffic) -> Result<(), ProbeFailure> {
         let mut bypasses = traffic.bypasses.iter().filter(|bypass| self.is_relevant(bypass));
         let Some(Bypass {
             from,
@@ -153,7 +162,7 @@ impl RouteCheck {
             0 => String::new(),
             more => format!(" (and {more} more)"),
         };
-        Err(Miss::certain(format!("{PROBLEM}: {route}{more}; {REMEDY}")))
+        Err(ProbeFailure::certain(format!("{PROBLEM}: {route}{more}; {REMEDY}")))
     }
 
     fn is_relevant(&self, Bypass { from, to, .. }: &Bypass) -> bool {
@@ -162,7 +171,7 @@ impl RouteCheck {
         };
         // State sync verifies its snapshot over the RPC of other nodes, which is not a link.
         let mut nodes = self.plan.network.nodes.iter();
-        let syncs_state = nodes.any(|node| node.name == *from && node.sync == SyncBy::State);
+        let syncs_state = nodes.any(|node| node.name == *from && node.sync == SyncMode::State);
         !syncs_state && self.exposed.contains(&(from.clone(), to.clone()))
     }
 
@@ -171,7 +180,7 @@ impl RouteCheck {
     /// Not every pair has to connect: a chain may limit its peers, and keeps one connection per pair whichever side
     /// dialled. But one of the fault's pairs must use a proxy, and no target may do without proxies altogether.
     fn unused_links(&self, traffic: &Traffic) -> Option<String> {
-        let is_used = |link: &LinkId| traffic.proxied.iter().any(|used| joins(used, &link.from, &link.to));
+        let is_used = |link: &LinkId| traffic.proxied.iter().any(|used| connects(used, &link.from, &link.to));
         let has_end = |link: &LinkId, node: &NodeName| link.from == *node || link.to == *node;
         let unused: Vec<&LinkId> = if self.usable.iter().any(is_used) {
             let mut idle = self.targets.clone();

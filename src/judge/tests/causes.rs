@@ -19,19 +19,19 @@ fn an_exit_is_reported_with_its_cause_instead_of_the_stack_trace() {
     };
     sim.node(1, event);
     let report = sim.tear_down();
-    let finding = only(&report, "infra/exit-at-start", Class::Infrastructure, Some(1));
+    let finding = assert_only_finding(&report, "infra/exit-at-start", Class::Infrastructure, Some(1));
     assert_eq!(finding.seen, "node exited with code 2; cause: panic: bad duration");
 }
 
 #[test]
-fn startup_failures_distinguish_invalid_responses_from_silence() {
+fn startup_failures_distinguish_invalid_from_missing_responses() {
     let mut sim = Sim::begin(&plan(4));
-    sim.mode[0] = Mode::Mute(Silence::Refused);
-    sim.mode[1..3].fill(Mode::Mute(Silence::Garbage));
+    sim.mode[0] = Mode::Unreachable(RpcFailure::Refused);
+    sim.mode[1..3].fill(Mode::Unreachable(RpcFailure::Garbage));
     sim.run(2000);
     assert_eq!(
         sim.judge.startup_failures().unwrap(),
-        "invalid response from validator-1, validator-2: words; no answer came from validator-0 (words)"
+        "invalid response from validator-1, validator-2: words; no response from validator-0 (words)"
     );
     sim.mode.fill(Mode::Follows);
     sim.run(400);
@@ -50,7 +50,7 @@ fn missing_evidence_quotes_the_invalid_response() {
     });
     sim.run(5000);
     let report = sim.finish();
-    let finding = only(&report, "evidence/app-state", Class::Inconclusive, None);
+    let finding = assert_only_finding(&report, "evidence/app-state", Class::Inconclusive, None);
     assert!(
         finding.seen.ends_with("; invalid response from validator-2: HTTP 404"),
         "{finding:?}"

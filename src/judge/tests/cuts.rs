@@ -1,13 +1,13 @@
-//! Who must not grow, and from when until when; and how long a chain may stand still while faults come and go.
+//! Which nodes must not grow under a cut and when, and how long a chain may stall while faults change.
 
-use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::MembershipState;
 
 use super::*;
 
-/// What is under way may still arrive: for one block and twice the slowest link, and one block more.
+/// In-flight blocks may arrive for one block time plus twice the slowest link delay, and one more block is tolerated.
 #[test]
-fn slow_links_give_a_side_time_to_stand_still() {
+fn link_delay_extends_the_grace_period_after_a_cut() {
     for (grows, found) in [(1200, false), (1400, true)] {
         let mut plan = plan(4);
         let slow = plan.with_delay("slow", 300);
@@ -21,29 +21,30 @@ fn slow_links_give_a_side_time_to_stand_still() {
         sim.run(1000);
         sim.inject(split);
         sim.run(grows);
-        sim.mode[3] = Mode::Stays;
+        sim.mode[3] = Mode::Stalled;
         sim.run(600);
         assert_eq!(sim.codes(), if found { vec!["safety/minority-growth"] } else { vec![] });
     }
 }
 
-/// A cut that lasts two seconds is over then, whoever says so later; and a heal of one fault ends no other.
+/// A two-second cut ends after two seconds even if its revert is recorded later. Healing one fault does not end
+/// another.
 #[test]
-fn a_side_may_grow_from_the_moment_at_which_its_cut_may_be_over() {
+fn a_side_may_grow_once_its_cut_may_have_ended() {
     for (lasts, healed, found) in [
-        (Lasts::For(Ms(2000)), "other", false),
-        (Lasts::UntilHealed, "split", false),
-        (Lasts::UntilHealed, "other", true),
+        (FaultDuration::For(Ms(2000)), "other", false),
+        (FaultDuration::UntilHealed, "split", false),
+        (FaultDuration::UntilHealed, "other", true),
     ] {
         let mut plan = plan(4);
         let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
         plan.fault_mut(split).lasts = lasts;
-        let other = plan.with_fault("other", FaultKind::Pause, &[3], Lasts::UntilHealed);
+        let other = plan.with_fault("other", FaultKind::Pause, &[3], FaultDuration::UntilHealed);
         let heal = plan.with_heal(healed);
         let mut sim = Sim::up(&plan);
         sim.inject(other);
         sim.inject(split);
-        sim.mode[3] = Mode::Stays;
+        sim.mode[3] = Mode::Stalled;
         sim.run(2000);
         sim.began(heal);
         sim.mode[3] = Mode::Follows;
@@ -56,19 +57,19 @@ fn a_side_may_grow_from_the_moment_at_which_its_cut_may_be_over() {
     }
 }
 
-/// Of five validators the last is not started yet, and another is killed: the chain halts until the last one is there.
+/// One of five validators is not started and another is killed, so the chain halts until the first one starts.
 #[test]
-fn a_validator_that_comes_late_makes_the_quorum() {
+fn a_late_validator_restores_the_quorum() {
     for starts in [true, false] {
         let mut plan = plan(5);
         plan.network.nodes[4].start = Start::Manual;
-        let kill = plan.with_fault("k", FaultKind::Kill, &[3], Lasts::UntilHealed);
+        let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
         let start = plan.step(None, Action::Start { nodes: names(&[4]) });
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.kill(kill, 3);
         sim.live = false;
-        // Longer than a chain may stand still that has to go on.
+        // Longer than `max_stall`.
         sim.run(5000);
         assert_eq!(sim.codes(), [""; 0]);
         if starts {
@@ -90,11 +91,11 @@ fn a_validator_that_comes_late_makes_the_quorum() {
     }
 }
 
-/// With a fault the chain has its time anew; with what else is said of that fault it has not.
+/// A new fault resets the stall timer; later state changes of that fault do not.
 #[test]
 fn a_stall_counts_from_the_last_change_of_the_faults() {
     let mut plan = plan(4);
-    let step = plan.with_fault("f", FaultKind::Isolate, &[3], Lasts::UntilHealed);
+    let step = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.live = false;
@@ -106,21 +107,29 @@ fn a_stall_counts_from_the_last_change_of_the_faults() {
     }
     sim.run(1000);
     let stalls: Vec<_> = sim
-        .found
+        .findings
         .iter()
         .map(|finding| (finding.code.as_str(), finding.since_ms))
         .collect();
     assert_eq!(stalls, [("liveness/stall", 2000)]);
 }
 
-/// Faults come and go each second while the chain stands still. Slow links lengthen what that may take if they were on meanwhile, and not if they were before.
+/// Faults change every second during a stall. Link delays extend the allowed time only if they were active during the
+/// stall.
 #[test]
-fn slow_links_lengthen_a_stall_through_all_changes() {
+fn link_delay_extends_the_stall_limit_across_fault_changes() {
     for (meanwhile, stalls) in [(false, true), (true, false)] {
         let mut plan = plan(4);
         let slow = plan.with_delay("slow", 500);
         let cuts: Vec<usize> = (0..7)
-            .map(|at| plan.with_fault(&format!("f{at}"), FaultKind::Isolate, &[3], Lasts::For(Ms(1000))))
+            .map(|at| {
+                plan.with_fault(
+                    &format!("f{at}"),
+                    FaultKind::Isolate,
+                    &[3],
+                    FaultDuration::For(Ms(1000)),
+                )
+            })
             .collect();
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
@@ -140,31 +149,32 @@ fn slow_links_lengthen_a_stall_through_all_changes() {
     }
 }
 
-fn word(answer: &Answer) -> &'static str {
+fn outcome_name(answer: &StepOutcome) -> &'static str {
     match answer {
-        Answer::Failed(_) => "failed",
-        Answer::Inconclusive(_) => "inconclusive",
-        Answer::Met(_) | Answer::Pending(_) => "other",
+        StepOutcome::Failed(_) => "failed",
+        StepOutcome::Inconclusive(_) => "inconclusive",
+        StepOutcome::Met(_) | StepOutcome::Pending(_) => "other",
     }
 }
 
-/// A pause of half of the network for two seconds, and whether it grows before or after that; somebody asks for the halt before or after it grows.
+/// Half of the network is paused for two seconds. The chain grows before or after the pause ends, and the halt
+/// expectation starts before or after that growth.
 #[test]
-fn growth_after_a_timed_fault_says_nothing_of_the_halt() {
-    for (grows, late, seen) in [
+fn growth_after_a_timed_fault_does_not_fail_the_halt() {
+    for (grows, late, expected) in [
         (1000, false, "failed"),
         (2200, false, "inconclusive"),
         (2200, true, "inconclusive"),
     ] {
         let mut plan = plan(4);
-        let pause = plan.with_fault("f", FaultKind::Pause, &[2, 3], Lasts::For(Ms(2000)));
-        let halt = plan.with_expect(What::Halt { of: "f".to_owned() }, None, Window::For(Ms(4000)));
+        let pause = plan.with_fault("f", FaultKind::Pause, &[2, 3], FaultDuration::For(Ms(2000)));
+        let halt = plan.with_expect(Condition::Halt { of: "f".to_owned() }, None, Window::For(Ms(4000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(pause);
         sim.live = false;
-        sim.mode[2] = Mode::Mute(Silence::Timeout);
-        sim.mode[3] = Mode::Mute(Silence::Timeout);
+        sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
+        sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
         if !late {
             sim.began(halt);
         }
@@ -175,14 +185,15 @@ fn growth_after_a_timed_fault_says_nothing_of_the_halt() {
             sim.began(halt);
             sim.run(200);
         }
-        assert_eq!(word(&sim.judge.answer(halt)), seen, "{grows} {late}");
+        assert_eq!(outcome_name(&sim.judge.step_outcome(halt)), expected, "{grows} {late}");
     }
 }
 
-/// A validator that does not run gets so much power that the chain halts, after what was under way on slow links. When somebody starts it the chain may go on.
+/// A stopped validator gets enough power to halt the chain, after the in-flight blocks on slow links. Once it is
+/// started, the chain may resume.
 #[test]
-fn a_change_of_validators_halts_until_something_is_done_about_it() {
-    for (starts, late, seen) in [
+fn a_validator_change_halts_the_chain_until_a_start_step() {
+    for (starts, late, expected) in [
         (true, false, "inconclusive"),
         (true, true, "inconclusive"),
         (false, false, "failed"),
@@ -199,13 +210,13 @@ fn a_change_of_validators_halts_until_something_is_done_about_it() {
             Some("grow"),
             Action::Membership(Membership {
                 id: "grow".to_owned(),
-                by: By::Request,
+                by: ChangeMethod::Request,
                 changes: vec![change],
                 through: names(&[0]),
                 within: Ms::secs(10),
             }),
         );
-        let halt = plan.with_expect(What::Halt { of: "grow".to_owned() }, None, Window::For(Ms(4000)));
+        let halt = plan.with_expect(Condition::Halt { of: "grow".to_owned() }, None, Window::For(Ms(4000)));
         let next = if starts {
             Action::Start { nodes: names(&[4]) }
         } else {
@@ -228,7 +239,7 @@ fn a_change_of_validators_halts_until_something_is_done_about_it() {
         sim.run(800);
         sim.live = false;
         sim.run(1200);
-        assert!(matches!(sim.judge.answer(halt), Answer::Pending(_)));
+        assert!(matches!(sim.judge.step_outcome(halt), StepOutcome::Pending(_)));
         sim.began(next);
         sim.live = true;
         sim.run(1000);
@@ -236,6 +247,6 @@ fn a_change_of_validators_halts_until_something_is_done_about_it() {
             sim.began(halt);
             sim.run(200);
         }
-        assert_eq!(word(&sim.judge.answer(halt)), seen, "{starts} {late}");
+        assert_eq!(outcome_name(&sim.judge.step_outcome(halt)), expected, "{starts} {late}");
     }
 }

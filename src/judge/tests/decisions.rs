@@ -1,28 +1,28 @@
-//! When an expectation is decided, by what, and who is blamed.
+//! When and how an expectation is decided, and which node the finding names.
 
-use trialnet_model::membership::{By, Membership, PowerChange};
-use trialnet_model::record::{BalancesTold, TxEvent};
+use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::record::{BalancesResult, TxEvent};
 
 use super::*;
 
-/// The answer without its words.
-fn word(answer: &Answer) -> &'static str {
+/// Returns the name of the outcome's variant.
+fn outcome_name(answer: &StepOutcome) -> &'static str {
     match answer {
-        Answer::Pending(_) => "pending",
-        Answer::Met(_) => "met",
-        Answer::Failed(_) => "failed",
-        Answer::Inconclusive(_) => "inconclusive",
+        StepOutcome::Pending(_) => "pending",
+        StepOutcome::Met(_) => "met",
+        StepOutcome::Failed(_) => "failed",
+        StepOutcome::Inconclusive(_) => "inconclusive",
     }
 }
 
-/// Lets time pass in which nothing comes in, to the next moment at which the judge wants to be asked.
+/// Advances to the judge's next deadline without any other record.
 fn tick(sim: &mut Sim) {
-    sim.at = sim.judge.next_due().expect("something is awaited").0;
+    sim.at = sim.judge.next_due().expect("a deadline is pending").0;
     sim.push(Record::Tick);
 }
 
-/// A plan with this expectation, in a network that may stand still for long.
-fn asked(what: What, nodes: Option<&[usize]>, window: Window) -> Plan {
+/// Returns a plan with this expectation and a long `max_stall`.
+fn plan_expecting(what: Condition, nodes: Option<&[usize]>, window: Window) -> Plan {
     let mut plan = plan(4);
     plan.invariants.max_stall = Ms::secs(10);
     plan.with_expect(what, nodes, window);
@@ -46,25 +46,25 @@ fn powers(sim: &mut Sim, i: usize, powers: &[u64]) {
 }
 
 #[test]
-fn without_any_record_all_is_decided_in_time() {
-    let height = || What::Height(at_least(10));
-    let halt = || What::Halt { of: "f".to_owned() };
-    let recovery = || What::Recovery { of: "f".to_owned() };
+fn expectations_are_decided_on_time_without_records() {
+    let height = || Condition::Height(at_least(10));
+    let halt = || Condition::Halt { of: "f".to_owned() };
+    let recovery = || Condition::Recovery { of: "f".to_owned() };
     let all: &[usize] = &[0, 1, 2, 3];
-    for (what, window, struck, reverted, after, answer) in [
+    for (what, window, faulted, reverted, after, answer) in [
         (height(), Window::Within(Ms(2000)), &[][..], false, 2001, "inconclusive"),
         (height(), Window::Now, &[], false, 5001, "inconclusive"),
-        // So much longer a last word is waited for.
+        // The judge waits this much longer for a final sample.
         (height(), Window::For(Ms(2000)), &[], false, 5001, "inconclusive"),
-        // One block may have been under way.
+        // One block may have been in flight.
         (halt(), Window::For(Ms(2000)), &[0, 1], false, 5201, "inconclusive"),
         (halt(), Window::For(Ms(2000)), all, false, 2201, "met"),
         (recovery(), Window::Within(Ms(2000)), &[0], true, 2001, "inconclusive"),
     ] {
-        let mut plan = asked(what, None, window);
-        let fault = plan.with_fault("f", FaultKind::Kill, struck, Lasts::UntilHealed);
+        let mut plan = plan_expecting(what, None, window);
+        let fault = plan.with_fault("f", FaultKind::Kill, faulted, FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
-        if !struck.is_empty() {
+        if !faulted.is_empty() {
             sim.inject(fault);
         }
         if reverted {
@@ -72,26 +72,26 @@ fn without_any_record_all_is_decided_in_time() {
         }
         sim.began(0);
         let began = sim.at;
-        while word(&sim.judge.answer(0)) == "pending" {
+        while outcome_name(&sim.judge.step_outcome(0)) == "pending" {
             tick(&mut sim);
         }
-        let seen = (sim.at - began, word(&sim.judge.answer(0)));
-        assert_eq!(seen, (after, answer), "{:?}", plan.steps[0]);
+        let observed = (sim.at - began, outcome_name(&sim.judge.step_outcome(0)));
+        assert_eq!(observed, (after, answer), "{:?}", plan.steps[0]);
     }
 }
 
-/// It has as long after a fault that was taken back meanwhile.
+/// A revert during settling restarts the timeout.
 #[test]
-fn the_recovery_after_the_last_step_ends_without_any_record() {
-    for struck in [false, true] {
+fn the_settle_timeout_expires_without_records() {
+    for faulted in [false, true] {
         let mut plan = plan(4);
         let slow = plan.with_delay("slow", 10);
         let mut sim = Sim::up(&plan);
-        if struck {
+        if faulted {
             sim.inject(slow);
         }
         sim.push(Record::Phase(Phase::Settling));
-        if struck {
+        if faulted {
             sim.at += 3000;
             sim.revert("slow");
         }
@@ -99,15 +99,15 @@ fn the_recovery_after_the_last_step_ends_without_any_record() {
         while !sim.judge.is_settle_over() {
             tick(&mut sim);
         }
-        assert_eq!(sim.at - from, 5001, "{struck}");
+        assert_eq!(sim.at - from, 5001, "{faulted}");
     }
 }
 
 #[test]
-fn patience_with_the_targets_of_a_fault_ends_without_any_record() {
+fn the_recovery_timeout_expires_without_records() {
     let mut plan = plan(4);
     plan.invariants.off.insert(Invariant::MaxStall);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], Lasts::UntilHealed);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
     sim.revert("k");
@@ -123,32 +123,37 @@ fn patience_with_the_targets_of_a_fault_ends_without_any_record() {
 }
 
 #[test]
-fn an_answer_counts_from_the_moment_at_which_it_was_asked_for() {
+fn a_response_is_dated_by_its_request() {
     for (sent, answer) in [(1000, "met"), (1001, "failed")] {
-        let mut sim = Sim::up(&asked(What::Height(at_least(10)), Some(&[0]), Window::Within(Ms(1000))));
+        let mut sim = Sim::up(&plan_expecting(
+            Condition::Height(at_least(10)),
+            Some(&[0]),
+            Window::Within(Ms(1000)),
+        ));
         sim.began(0);
         let began = sim.at;
         sim.at += 1100;
         sim.sample_at(0, 10, began + sent);
-        assert_eq!(word(&sim.judge.answer(0)), answer);
+        assert_eq!(outcome_name(&sim.judge.step_outcome(0)), answer);
     }
 }
 
-type Happens<'a> = &'a dyn Fn(&mut Sim);
+type Events<'a> = &'a dyn Fn(&mut Sim);
 
-/// What happens once the step has begun, for how long it is watched after that, the answer and all that was found.
-type Case<'a> = (Plan, Happens<'a>, u64, &'static str, &'a [&'a str]);
+/// The plan, the events after the step starts, the milliseconds to run afterwards, the expected outcome and the
+/// expected findings.
+type Case<'a> = (Plan, Events<'a>, u64, &'static str, &'a [&'a str]);
 
 #[track_caller]
-fn decided(cases: &[Case]) {
-    for (at, (plan, happens, time, answer, found)) in cases.iter().enumerate() {
+fn check_cases(cases: &[Case]) {
+    for (at, (plan, events, time, answer, found)) in cases.iter().enumerate() {
         let mut sim = Sim::up(plan);
         sim.began(0);
-        happens(&mut sim);
+        events(&mut sim);
         sim.run(*time);
-        let seen = (word(&sim.judge.answer(0)), told(&sim.found));
+        let observed = (outcome_name(&sim.judge.step_outcome(0)), summarize(&sim.findings));
         assert_eq!(
-            seen,
+            observed,
             (*answer, found.iter().map(|&found| found.to_owned()).collect()),
             "case {at}"
         );
@@ -156,26 +161,26 @@ fn decided(cases: &[Case]) {
 }
 
 #[test]
-fn what_is_not_told_is_awaited() {
+fn an_expectation_waits_for_missing_observations() {
     let within = |time| Window::Within(Ms(time));
-    let validators = |count| What::Validators {
+    let validators = |count| Condition::Validators {
         count: Some(count),
         powers: BTreeMap::new(),
     };
-    let log = What::Log {
+    let log = Condition::Log {
         contains: "upgrade".to_owned(),
     };
     let unseen = |sim: &mut Sim, i: usize| {
-        sim.mode[i] = Mode::Unseen;
+        sim.mode[i] = Mode::Unpolled;
         sim.run(3400);
         sim.mode[i] = Mode::Follows;
     };
-    let restarts = || What::Restarts(at_most(0));
-    let height = || What::Height(at_least(1));
-    decided(&[
-        // A set in which nobody has any power is not what a node says of its validators, and takes back what it said.
+    let restarts = || Condition::Restarts(at_most(0));
+    let height = || Condition::Height(at_least(1));
+    check_cases(&[
+        // A set without voting power is ignored, and invalidates the node's earlier report.
         (
-            asked(validators(4), Some(&[0]), within(2000)),
+            plan_expecting(validators(4), Some(&[0]), within(2000)),
             &|sim| {
                 powers(sim, 0, &[10, 10, 10, 10]);
                 powers(sim, 0, &[0, 0, 0, 0]);
@@ -184,77 +189,77 @@ fn what_is_not_told_is_awaited() {
             "failed",
             &["ExpectationFailed expect/validators of 0 at 13 in step 0"],
         ),
-        // Whoever has no power is no validator.
+        // A node without voting power is not a validator.
         (
-            asked(validators(3), Some(&[0]), within(2000)),
+            plan_expecting(validators(3), Some(&[0]), within(2000)),
             &|sim| powers(sim, 0, &[10, 10, 10, 0]),
             1600,
             "met",
             &[],
         ),
-        // A line that is there need not be awaited.
+        // A line that has already appeared decides the expectation at once.
         (
-            asked(log, None, within(1000)),
+            plan_expecting(log, None, within(1000)),
             &|sim| log_line(sim, 1, "upgrade", "an upgrade is needed"),
             0,
             "met",
             &[],
         ),
-        // A process may have been started anew while nobody looked.
+        // A process may have restarted while it was not observed.
         (
-            asked(restarts(), Some(&[2]), Window::For(Ms(8000))),
+            plan_expecting(restarts(), Some(&[2]), Window::For(Ms(8000))),
             &|sim| unseen(sim, 2),
             5000,
             "inconclusive",
             &["Inconclusive evidence/not-evaluated in step 0"],
         ),
-        // What is said of the network has to be seen on all nodes that have to answer.
+        // A network-wide condition must be observed on all nodes that must respond.
         (
-            asked(height(), None, Window::For(Ms(2000))),
-            &|sim| sim.mode[2] = Mode::Unseen,
+            plan_expecting(height(), None, Window::For(Ms(2000))),
+            &|sim| sim.mode[2] = Mode::Unpolled,
             2400,
             "pending",
             &[],
         ),
         (
-            asked(height(), None, Window::For(Ms(2000))),
-            &|sim| sim.mode[2] = Mode::Unseen,
+            plan_expecting(height(), None, Window::For(Ms(2000))),
+            &|sim| sim.mode[2] = Mode::Unpolled,
             5400,
             "inconclusive",
             &["Inconclusive evidence/not-evaluated in step 0"],
         ),
     ]);
 
-    // Nor what was before, nor whoever is down.
-    let mut sim = Sim::up(&asked(restarts(), Some(&[2]), Window::For(Ms(2000))));
+    // Earlier gaps and nodes that are down do not count.
+    let mut sim = Sim::up(&plan_expecting(restarts(), Some(&[2]), Window::For(Ms(2000))));
     unseen(&mut sim, 2);
     sim.run(200);
-    assert_eq!(word(&sim.expect(0, 2400)), "met");
-    let mut plan = asked(height(), None, Window::For(Ms(2000)));
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], Lasts::UntilHealed);
+    assert_eq!(outcome_name(&sim.expect(0, 2400)), "met");
+    let mut plan = plan_expecting(height(), None, Window::For(Ms(2000)));
+    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
-    assert_eq!(word(&sim.expect(0, 2400)), "met");
+    assert_eq!(outcome_name(&sim.expect(0, 2400)), "met");
 }
 
 #[test]
-fn a_log_line_counts_although_something_was_expected_since() {
+fn a_log_line_counts_across_an_earlier_expectation() {
     let mut plan = plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
-    let height = plan.with_expect(What::Height(at_least(1)), None, Window::Now);
+    let height = plan.with_expect(Condition::Height(at_least(1)), None, Window::Now);
     let contains = "upgrade".to_owned();
-    let log = plan.with_expect(What::Log { contains }, None, Window::Within(Ms(1000)));
+    let log = plan.with_expect(Condition::Log { contains }, None, Window::Within(Ms(1000)));
     let mut sim = Sim::up(&plan);
     sim.began(wait);
     log_line(&mut sim, 1, "upgrade", "an upgrade is needed");
     sim.run(200);
     sim.ended(wait);
-    assert_eq!(word(&sim.expect(height, 200)), "met");
-    assert_eq!(word(&sim.expect(log, 200)), "met");
+    assert_eq!(outcome_name(&sim.expect(height, 200)), "met");
+    assert_eq!(outcome_name(&sim.expect(log, 200)), "met");
 }
 
 #[test]
-fn whoever_is_wrong_is_blamed() {
+fn the_finding_names_the_failing_node() {
     let says = |sim: &mut Sim, sums: &[u64]| {
         for (i, sum) in sums.iter().enumerate() {
             let sum = sum.to_string();
@@ -262,20 +267,20 @@ fn whoever_is_wrong_is_blamed() {
                 step: 0,
                 node: format!("validator-{i}"),
                 height: 2,
-                told: BalancesTold::Known {
+                told: BalancesResult::Known {
                     supply: sum.clone(),
                     sum,
                 },
             });
         }
     };
-    let balances = || asked(What::Balances, None, Window::Within(Ms(1000)));
-    let tx = || asked(What::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+    let balances = || plan_expecting(Condition::Balances, None, Window::Within(Ms(1000)));
+    let tx = || plan_expecting(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
     let mut five = plan(5);
-    five.with_expect(What::Balances, None, Window::Within(Ms(1000)));
+    five.with_expect(Condition::Balances, None, Window::Within(Ms(1000)));
     // Slow links between two nodes, or between all.
-    let slowed = |what: What, window: Window, all: bool| {
-        let mut plan = asked(what, None, window);
+    let slowed = |what: Condition, window: Window, all: bool| {
+        let mut plan = plan_expecting(what, None, window);
         plan.with_delay("slow", 50);
         if let Action::Fault(fault) = &mut plan.steps[1].action
             && !all
@@ -284,13 +289,13 @@ fn whoever_is_wrong_is_blamed() {
         }
         plan
     };
-    let lag = || (What::Lag(at_most(2)), Window::For(Ms(2000)));
+    let lag = || (Condition::Lag(at_most(2)), Window::For(Ms(2000)));
     let falls_behind = |sim: &mut Sim| {
         sim.inject(1);
-        sim.mode[3] = Mode::Stays;
+        sim.mode[3] = Mode::Stalled;
     };
-    decided(&[
-        // Two against one of four are not most, and two against two leave it open whose sum is wrong.
+    check_cases(&[
+        // Two of four nodes are not a majority, and a tie does not show whose sum is wrong.
         (balances(), &|sim| says(sim, &[70, 70, 71]), 0, "pending", &[]),
         (
             balances(),
@@ -299,7 +304,7 @@ fn whoever_is_wrong_is_blamed() {
             "failed",
             &["ExpectationFailed expect/balances at 2 in step 0"],
         ),
-        // Three of five are most, whatever the fifth says.
+        // Three of five are a majority, whatever the fifth reports.
         (
             five,
             &|sim| says(sim, &[70, 70, 70, 71]),
@@ -307,7 +312,7 @@ fn whoever_is_wrong_is_blamed() {
             "failed",
             &["ExpectationFailed expect/balances of 3 at 2 in step 0"],
         ),
-        // What was refused will be on no node.
+        // A rejected transaction will not be committed on any node.
         (
             tx(),
             &|sim| {
@@ -322,9 +327,9 @@ fn whoever_is_wrong_is_blamed() {
             "failed",
             &["ExpectationFailed expect/tx of 0 at 2 in step 0"],
         ),
-        // A slow node has to have what all have; how far behind it is, is asked only where all are slow.
+        // A slowed node must still have the transaction. Its lag is checked only if all nodes are slowed.
         (
-            slowed(What::Tx { of: "t".to_owned() }, Window::Within(Ms(1000)), false),
+            slowed(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms(1000)), false),
             &|sim| {
                 sim.inject(1);
                 (0..3).for_each(|i| commit(sim, i, 2));
@@ -344,59 +349,59 @@ fn whoever_is_wrong_is_blamed() {
     ]);
 }
 
-/// A fault that ends too early for a halt to be seen: what grows under it is a violation all the same, counted once, and told of this step, whatever else is
-/// known of the node.
+/// The fault ends too early to observe a halt. Growth under it is still one violation, attributed to this step
+/// regardless of the node's other findings.
 #[test]
-fn growth_is_found_although_the_fault_is_too_short() {
+fn growth_is_detected_under_a_short_fault() {
     let mut plan = plan(4);
-    let halt = plan.with_expect(What::Halt { of: "p".to_owned() }, None, Window::For(Ms(4000)));
-    let pause = plan.with_fault("p", FaultKind::Pause, &[2, 3], Lasts::For(Ms(3000)));
+    let halt = plan.with_expect(Condition::Halt { of: "p".to_owned() }, None, Window::For(Ms(4000)));
+    let pause = plan.with_fault("p", FaultKind::Pause, &[2, 3], FaultDuration::For(Ms(3000)));
     let mut sim = Sim::up(&plan);
     sim.at += 1;
     sim.sample(0, 1);
     sim.inject(pause);
-    sim.mode[2] = Mode::Mute(Silence::Timeout);
-    sim.mode[3] = Mode::Mute(Silence::Timeout);
-    assert_eq!(word(&sim.expect(halt, 1000)), "failed");
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
+    sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
+    assert_eq!(outcome_name(&sim.expect(halt, 1000)), "failed");
     let found = [
         "SafetyViolated safety/height-back of 0 at 1",
         "SafetyViolated safety/grew-without-quorum of 0 at 5 in step 0",
     ];
-    assert_eq!(told(&sim.found), found);
+    assert_eq!(summarize(&sim.findings), found);
     let report = sim.tear_down();
-    assert_eq!(told(&report.findings), found);
-    let seen = &report.findings[1].seen;
-    assert!(seen.ends_with("; and 5 times more, last at height 7"), "{seen}");
+    assert_eq!(summarize(&report.findings), found);
+    let observed = &report.findings[1].seen;
+    assert!(observed.ends_with("; repeated 5 times, last at height 7"), "{observed}");
 }
 
-/// A step that starts a node ends no fault on others.
+/// A `start` step does not end faults on other nodes.
 #[test]
-fn growth_is_found_although_another_node_was_started() {
+fn growth_is_detected_after_another_node_starts() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0, 1, 2], Lasts::UntilHealed);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[0, 1, 2], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[4]) });
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
-    (0..3).for_each(|i| sim.mode[i] = Mode::Mute(Silence::Refused));
+    (0..3).for_each(|i| sim.mode[i] = Mode::Unreachable(RpcFailure::Refused));
     sim.began(start);
     sim.run(1000);
     assert_eq!(
-        told(&sim.found),
+        summarize(&sim.findings),
         ["SafetyViolated safety/grew-without-quorum of 3 at 5"]
     );
 }
 
 #[test]
 fn each_step_that_fails_is_one_finding() {
-    let mut plan = asked(What::Height(at_least(10)), Some(&[1]), Window::Within(Ms(1000)));
+    let mut plan = plan_expecting(Condition::Height(at_least(10)), Some(&[1]), Window::Within(Ms(1000)));
     plan.step(None, Action::Wait(Ms(1)));
     let mut sim = Sim::up(&plan);
     sim.live = false;
     sim.began(0);
     sim.run(1200);
     sim.began(1);
-    // The first says what is known already.
+    // The first failure duplicates an existing finding.
     for (step, code) in [(0, "expect/height"), (0, "run/limit"), (1, "run/limit")] {
         sim.push(Record::Step {
             step,
@@ -409,7 +414,7 @@ fn each_step_that_fails_is_one_finding() {
         });
     }
     assert_eq!(
-        told(&sim.found),
+        summarize(&sim.findings),
         [
             "ExpectationFailed expect/height of 1 at 2 in step 0",
             "ExpectationFailed run/limit in step 0",
@@ -419,30 +424,30 @@ fn each_step_that_fails_is_one_finding() {
 }
 
 #[test]
-fn a_load_that_sent_nothing_or_too_little_is_no_load() {
+fn a_load_that_sends_too_little_is_reported() {
     let mut plan = plan(4);
     let step = plan.with_load(100.0, &[0], 2000);
     let died = |sim: &mut Sim| {
         sim.push(Record::Trouble {
             code: "infra/guard-died".to_owned(),
             node: None,
-            expected: "a guard".to_owned(),
+            expected: "a local supervisor".to_owned(),
             seen: "it was killed".to_owned(),
         });
     };
     let removed = |sim: &mut Sim| sim.push(Record::Phase(Phase::TearingDown));
-    let goes_on = |_: &mut Sim| {};
-    let cases: [(u64, u64, Happens, &[&str]); 7] = [
-        (0, 0, &goes_on, &["Inconclusive evidence/load-short in step 0"]),
-        (99, 99, &goes_on, &["Inconclusive evidence/load-short in step 0"]),
-        (100, 1, &goes_on, &[]),
-        (1, 0, &goes_on, &["ExpectationFailed expect/load in step 0"]),
-        // Whatever it was sent to is gone.
+    let healthy = |_: &mut Sim| {};
+    let cases: [(u64, u64, Events, &[&str]); 7] = [
+        (0, 0, &healthy, &["Inconclusive evidence/load-short in step 0"]),
+        (99, 99, &healthy, &["Inconclusive evidence/load-short in step 0"]),
+        (100, 1, &healthy, &[]),
+        (1, 0, &healthy, &["ExpectationFailed expect/load in step 0"]),
+        // The receiving nodes are gone.
         (99, 0, &died, &["Infrastructure infra/guard-died"]),
         (99, 99, &died, &["Infrastructure infra/guard-died"]),
         (99, 0, &removed, &[]),
     ];
-    for (sent, accepted, happens, found) in cases {
+    for (sent, accepted, events, found) in cases {
         let mut sim = Sim::up(&plan);
         sim.began(step);
         sim.run(1000);
@@ -452,16 +457,17 @@ fn a_load_that_sent_nothing_or_too_little_is_no_load() {
             accepted,
             refused: sent - accepted,
         });
-        happens(&mut sim);
+        events(&mut sim);
         sim.ended(step);
-        assert_eq!(told(&sim.found), found, "{sent} sent, {accepted} accepted");
+        assert_eq!(summarize(&sim.findings), found, "{sent} sent, {accepted} accepted");
     }
 }
 
-/// The load of the whole run lasts until the other steps and all faults are over, here for one second or two. Then it waits for answers.
+/// A load without a duration lasts until all other steps and faults end, here one or two seconds. Then it waits for
+/// responses.
 #[test]
-fn a_load_of_the_whole_run_ends_with_what_is_done_meanwhile() {
-    for (struck, sent, short) in [
+fn an_open_ended_load_ends_with_the_other_steps() {
+    for (faulted, sent, short) in [
         (false, 50, false),
         (false, 49, true),
         (true, 100, false),
@@ -476,14 +482,14 @@ fn a_load_of_the_whole_run_ends_with_what_is_done_meanwhile() {
         }
         let mut sim = Sim::up(&plan);
         sim.began(step);
-        if struck {
+        if faulted {
             sim.inject(slow);
         }
         sim.began(wait);
         sim.run(1000);
         sim.ended(wait);
         sim.run(1000);
-        if struck {
+        if faulted {
             sim.revert("slow");
         }
         sim.run(2000);
@@ -495,13 +501,13 @@ fn a_load_of_the_whole_run_ends_with_what_is_done_meanwhile() {
         });
         sim.ended(step);
         let found: &[&str] = if short { &["evidence/load-short"] } else { &[] };
-        assert_eq!(sim.codes(), found, "{struck} {sent}");
+        assert_eq!(sim.codes(), found, "{faulted} {sent}");
     }
 }
 
-/// A node whose data was removed has to be back at the height of a transaction before it can know it.
+/// A wiped node cannot have a transaction until it reaches that height again.
 #[test]
-fn a_transaction_is_lost_where_its_height_is_not() {
+fn a_transaction_is_lost_only_if_the_node_has_its_height() {
     for (wiped, height, lost) in [(false, 2, true), (true, 3, false), (true, 4, true)] {
         let mut sim = Sim::up(&plan(4));
         commit(&mut sim, 1, 4);
@@ -520,42 +526,40 @@ fn a_transaction_is_lost_where_its_height_is_not() {
         } else {
             &[]
         };
-        assert_eq!(told(&sim.found), found, "{wiped} {height}");
+        assert_eq!(summarize(&sim.findings), found, "{wiped} {height}");
     }
 }
 
 #[test]
-fn nothing_falls_due_while_the_network_is_removed() {
+fn no_deadline_is_pending_during_the_teardown() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.push(Record::Phase(Phase::Settling));
-    sim.mode[3] = Mode::Stays;
+    sim.mode[3] = Mode::Stalled;
     sim.run(1000);
     sim.push(Record::Phase(Phase::TearingDown));
     sim.run(8000);
     sim.push(Record::End);
-    assert_eq!(told(&sim.found), ["Inconclusive evidence/not-evaluated"]);
+    assert_eq!(summarize(&sim.findings), ["Inconclusive evidence/not-evaluated"]);
 }
 
-/// A line by which a program says that it is broken is a part of what was seen; one that the file looks for is an expectation's matter.
+/// A finding quotes a fatal log line, but not a line that an expectation searches for.
 #[test]
-fn a_finding_says_what_the_node_complained_of() {
+fn a_finding_quotes_the_fatal_log_line() {
     let contains = "upgrade".to_owned();
-    let mut sim = Sim::up(&asked(What::Log { contains }, None, Window::Never));
+    let mut sim = Sim::up(&plan_expecting(Condition::Log { contains }, None, Window::Never));
     log_line(&mut sim, 1, "panic", "it is broken");
     log_line(&mut sim, 1, "upgrade", "an upgrade is needed");
     sim.exited(1, false);
-    assert_eq!(told(&sim.found), ["LivenessFailed liveness/exit of 1 at 2"]);
-    assert_eq!(
-        sim.found[0].seen,
-        "node exited with code 13; its log says: it is broken"
-    );
+    assert_eq!(summarize(&sim.findings), ["LivenessFailed liveness/exit of 1 at 2"]);
+    assert_eq!(sim.findings[0].seen, "node exited with code 13; log: it is broken");
 }
 
-/// Where a chain jails, the sums that were made beforehand hold no more: most nodes have to say so, and no step that takes this validator's power.
+/// Jailing invalidates the quorum analysis. It is reported if most nodes show it and no step removes that validator's
+/// power.
 #[test]
-fn a_jailing_that_no_step_says_is_told() {
-    for (jails, speakers, said, found) in [
+fn an_undeclared_jailing_is_reported() {
+    for (jails, reporters, declared, found) in [
         (true, 3, None, true),
         (true, 2, None, false),
         (true, 3, Some((3, 0)), false),
@@ -565,15 +569,15 @@ fn a_jailing_that_no_step_says_is_told() {
     ] {
         let mut plan = plan(4);
         plan.network.jails = jails;
-        // It never had any.
+        // This node never had voting power.
         plan.network.nodes[2].power = 0;
-        if let Some((node, power)) = said {
+        if let Some((node, power)) = declared {
             let validator = format!("validator-{node}");
             plan.step(
                 Some("jailed"),
                 Action::Membership(Membership {
                     id: "jailed".to_owned(),
-                    by: By::Jail,
+                    by: ChangeMethod::Jail,
                     changes: vec![PowerChange { validator, power }],
                     through: Vec::new(),
                     within: Ms::secs(10),
@@ -581,13 +585,13 @@ fn a_jailing_that_no_step_says_is_told() {
             );
         }
         let mut sim = Sim::up(&plan);
-        for node in 0..speakers {
+        for node in 0..reporters {
             powers(&mut sim, node, &[10, 10, 0, 0]);
         }
         assert_eq!(
             sim.codes().contains(&"infra/jailed"),
             found,
-            "{jails} {speakers} {said:?}"
+            "{jails} {reporters} {declared:?}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! A green verdict needs evidence; and which verdict wins.
+//! The evidence that a passing verdict needs, and the precedence of verdicts.
 
 use super::*;
 
@@ -10,12 +10,12 @@ fn a_run_in_which_nothing_grew_does_not_pass() {
     sim.live = false;
     sim.run(1000);
     let report = sim.tear_down();
-    only(&report, "evidence/nothing-grew", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/nothing-grew", Class::Inconclusive, None);
 }
 
 #[test]
-fn heights_that_one_node_gave_are_not_covered() {
-    // Slow links are on all nodes, as between regions, and excuse nobody.
+fn heights_reported_by_one_node_are_not_covered() {
+    // A delay on all links, as between regions, excuses no node.
     for slow in [false, true] {
         let mut plan = plan(4);
         let step = slow.then(|| plan.with_delay("world", 50));
@@ -32,7 +32,7 @@ fn heights_that_one_node_gave_are_not_covered() {
             sim.run(2000);
             sim
         };
-        passes(&played(2000).tear_down());
+        assert_passed(&played(2000).tear_down());
 
         // The hash of height 5 is only known from node 0.
         let strip = |record: &mut Record| match record {
@@ -51,10 +51,10 @@ fn heights_that_one_node_gave_are_not_covered() {
             again.at = stamped.at.0;
             again.push(record);
         }
-        // It is awaited after the last step, as long as somebody asks for it.
-        assert!(again.judge.settled().is_err());
+        // Settling waits for the missing comparison.
+        assert!(again.judge.check_settled().is_err());
         let report = again.tear_down();
-        let finding = only(&report, "evidence/coverage", Class::Inconclusive, None);
+        let finding = assert_only_finding(&report, "evidence/coverage", Class::Inconclusive, None);
         assert_eq!(finding.height, Some(5));
         assert_eq!(report.coverage.compared + 1, report.coverage.of);
         plan.invariants.off.insert(Invariant::Coverage);
@@ -62,7 +62,7 @@ fn heights_that_one_node_gave_are_not_covered() {
         for record in &again.records {
             off.feed(record);
         }
-        assert_eq!(off.settled(), Ok(()));
+        assert_eq!(off.check_settled(), Ok(()));
         assert_eq!(off.report().verdict, Verdict::Passed);
     }
 }
@@ -76,30 +76,30 @@ fn a_network_of_one_node_needs_no_comparison() {
 }
 
 #[test]
-fn a_node_without_a_sample_is_not_left_unsaid() {
+fn a_node_without_a_sample_is_reported() {
     let mut sim = Sim::begin(&plan(4));
-    sim.mode[3] = Mode::Mute(Silence::Timeout);
+    sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(400);
     assert!(!sim.judge.is_ready());
     sim.push(Record::Ready);
     sim.run(1000);
     let report = sim.tear_down();
-    only(&report, "evidence/unreachable", Class::Inconclusive, Some(3));
+    assert_only_finding(&report, "evidence/unreachable", Class::Inconclusive, Some(3));
 }
 
 #[test]
-fn a_network_is_together_when_each_started_node_has_a_block_and_is_within_max_lag() {
+fn a_network_is_caught_up_when_each_started_node_is_within_max_lag() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
     plan.network.nodes[4].power = 0;
     plan.invariants.max_lag = 3;
     let together = |plan: &Plan, tip: u64, late: u64| {
         let mut sim = Sim::begin(plan);
-        sim.mode[3] = Mode::Unseen;
+        sim.mode[3] = Mode::Unpolled;
         sim.run(tip * BLOCK);
         sim.sample(3, late);
         assert!(sim.judge.is_ready());
-        sim.judge.is_together()
+        sim.judge.is_caught_up()
     };
     assert!(together(&plan, 1, 1) && !together(&plan, 1, 0));
     assert!(together(&plan, 10, 7) && !together(&plan, 10, 6));
@@ -108,51 +108,51 @@ fn a_network_is_together_when_each_started_node_has_a_block_and_is_within_max_la
 }
 
 #[test]
-fn an_exit_is_the_chains_doing_once_all_have_answered_and_there_is_a_block() {
+fn an_exit_after_startup_is_a_liveness_failure() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
     plan.network.nodes[4].power = 0;
     for (late, blocks, code) in [
-        (Mode::Stays, true, "liveness/exit"),
-        (Mode::Unseen, true, "infra/exit-at-start"),
-        (Mode::Stays, false, "infra/exit-at-start"),
+        (Mode::Stalled, true, "liveness/exit"),
+        (Mode::Unpolled, true, "infra/exit-at-start"),
+        (Mode::Stalled, false, "infra/exit-at-start"),
     ] {
         let mut sim = Sim::begin(&plan);
         (sim.mode[3], sim.live) = (late, blocks);
         sim.run(BLOCK);
         sim.exited(0, false);
-        assert_eq!(sim.found[0].code, code);
+        assert_eq!(sim.findings[0].code, code);
     }
 }
 
 #[test]
-fn a_node_that_nobody_started_needs_no_sample() {
+fn an_unstarted_node_needs_no_sample() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
     plan.network.nodes[4].power = 0;
     let mut sim = Sim::up(&plan);
     sim.run(1000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
 #[test]
-fn no_sample_no_verdict() {
+fn a_run_without_samples_is_inconclusive() {
     let mut sim = Sim::begin(&plan(2));
     sim.push(Record::Ready);
     sim.at += 1000;
     let report = sim.tear_down();
-    only(&report, "evidence/no-samples", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/no-samples", Class::Inconclusive, None);
 }
 
 #[test]
 fn without_ready_and_steps_nothing_passes() {
     let mut sim = Sim::begin(&plan(2));
     sim.run(1000);
-    only(&sim.tear_down(), "evidence/not-ready", Class::Inconclusive, None);
+    assert_only_finding(&sim.tear_down(), "evidence/not-ready", Class::Inconclusive, None);
 
     let mut plan = plan(2);
     plan.step(None, Action::Wait(Ms(100)));
-    plan.with_expect(What::Progress { blocks: 1 }, None, Window::Within(Ms(1000)));
+    plan.with_expect(Condition::Progress { blocks: 1 }, None, Window::Within(Ms(1000)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     let report = sim.finish();
@@ -177,15 +177,15 @@ fn without_ready_and_steps_nothing_passes() {
 #[test]
 fn a_run_that_ended_before_recovery_was_judged_does_not_pass() {
     let mut plan = plan(4);
-    let step = plan.with_expect(What::Progress { blocks: 2 }, None, Window::Within(Ms(2000)));
+    let step = plan.with_expect(Condition::Progress { blocks: 2 }, None, Window::Within(Ms(2000)));
     for settled in [true, false] {
         let mut sim = Sim::up(&plan);
-        assert!(matches!(sim.expect(step, 1000), Answer::Met(_)));
+        assert!(matches!(sim.expect(step, 1000), StepOutcome::Met(_)));
         if settled {
-            passes(&sim.finish());
+            assert_passed(&sim.finish());
         } else {
             let report = sim.tear_down();
-            let finding = only(&report, "evidence/not-evaluated", Class::Inconclusive, None);
+            let finding = assert_only_finding(&report, "evidence/not-evaluated", Class::Inconclusive, None);
             assert_eq!(finding.expected, "recovery after the last step");
         }
     }
@@ -195,14 +195,14 @@ fn a_run_that_ended_before_recovery_was_judged_does_not_pass() {
 fn a_cut_off_file_is_interrupted() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    only(&sim.report(), "run/cut-off", Class::Interrupted, None);
+    assert_only_finding(&sim.report(), "run/cut-off", Class::Interrupted, None);
 }
 
 #[test]
-fn what_a_probe_misses_in_a_network_that_is_being_removed_is_no_finding() {
+fn probe_failures_during_the_teardown_are_ignored() {
     let verdict = |removing: bool| {
         let mut plan = plan(4);
-        let kill = plan.with_fault("k", FaultKind::Kill, &[3], Lasts::UntilHealed);
+        let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.began(kill);
@@ -229,10 +229,10 @@ fn an_interruption_does_not_hide_a_violation() {
         signal: "SIGINT".to_owned(),
     };
     sim.push(signal());
-    only(&sim.tear_down(), "run/interrupted", Class::Interrupted, None);
+    assert_only_finding(&sim.tear_down(), "run/interrupted", Class::Interrupted, None);
 
     let mut sim = Sim::up(&plan(4));
-    sim.lies.insert((1, 4), "X".to_owned());
+    sim.wrong_hashes.insert((1, 4), "X".to_owned());
     sim.run(1000);
     sim.push(signal());
     let report = sim.tear_down();
@@ -240,7 +240,7 @@ fn an_interruption_does_not_hide_a_violation() {
     assert_eq!(report.findings.len(), 2);
     assert_eq!(report.findings[0].code, "safety/fork");
 
-    // During the teardown nothing is left to be judged.
+    // An interruption during the teardown leaves nothing unjudged.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.push(Record::Phase(Phase::Settling));
@@ -248,25 +248,25 @@ fn an_interruption_does_not_hide_a_violation() {
     sim.push(Record::Phase(Phase::TearingDown));
     sim.push(signal());
     sim.push(Record::End);
-    passes(&sim.report());
+    assert_passed(&sim.report());
 }
 
 #[test]
-fn what_is_seen_during_the_teardown_is_not_judged() {
+fn observations_during_the_teardown_are_not_judged() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(2000);
     sim.push(Record::Phase(Phase::TearingDown));
     sim.exited(0, false);
-    sim.mode[1] = Mode::Mute(Silence::Refused);
+    sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
     sim.run(8000);
     sim.push(Record::End);
-    passes(&sim.report());
+    assert_passed(&sim.report());
 }
 
 #[test]
-fn trouble_is_infrastructure() {
+fn an_infra_error_gives_an_infrastructure_verdict() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.push(Record::Trouble {
@@ -275,14 +275,14 @@ fn trouble_is_infrastructure() {
         expected: "a file".to_owned(),
         seen: "no space left".to_owned(),
     });
-    only(&sim.tear_down(), "infra/io", Class::Infrastructure, Some(2));
+    assert_only_finding(&sim.tear_down(), "infra/io", Class::Infrastructure, Some(2));
 }
 
 #[test]
-fn a_chain_that_goes_on_after_a_lease_was_lost_broke_no_word() {
+fn growth_after_a_lost_lease_is_not_a_violation() {
     for lost in [false, true] {
         let mut plan = plan(4);
-        let step = plan.with_fault("f", FaultKind::Isolate, &[2, 3], Lasts::UntilHealed);
+        let step = plan.with_fault("f", FaultKind::Isolate, &[2, 3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(step);
@@ -308,29 +308,29 @@ fn a_chain_that_goes_on_after_a_lease_was_lost_broke_no_word() {
 }
 
 #[test]
-fn nodes_that_die_with_the_guard_are_not_the_chains_fault() {
+fn exits_after_the_local_supervisor_dies_are_not_reported() {
     let mut plan = plan(4);
-    let step = plan.with_expect(What::Progress { blocks: 500 }, None, Window::Within(Ms(3000)));
+    let step = plan.with_expect(Condition::Progress { blocks: 500 }, None, Window::Within(Ms(3000)));
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.run(1000);
     sim.push(Record::Trouble {
         code: "infra/guard-died".to_owned(),
         node: None,
-        expected: "a guard".to_owned(),
+        expected: "a local supervisor".to_owned(),
         seen: "it was killed".to_owned(),
     });
     sim.exited(0, false);
     sim.live = false;
-    sim.mode = vec![Mode::Mute(Silence::Refused); 4];
+    sim.mode = vec![Mode::Unreachable(RpcFailure::Refused); 4];
     sim.run(6000);
     let report = sim.tear_down();
-    only(&report, "infra/guard-died", Class::Infrastructure, None);
-    assert!(matches!(sim.judge.answer(step), Answer::Inconclusive(_)));
+    assert_only_finding(&report, "infra/guard-died", Class::Infrastructure, None);
+    assert!(matches!(sim.judge.step_outcome(step), StepOutcome::Inconclusive(_)));
 }
 
 #[test]
-fn a_step_that_could_not_be_done_carries_its_class() {
+fn a_failed_step_keeps_its_class() {
     let mut plan = plan(4);
     plan.step(Some("w"), Action::Wait(Ms(1)));
     let mut sim = Sim::up(&plan);
@@ -346,15 +346,18 @@ fn a_step_that_could_not_be_done_carries_its_class() {
         },
     });
     let report = sim.tear_down();
-    assert_eq!(only(&report, "run/limit", Class::ExpectationFailed, None).step, Some(0));
+    assert_eq!(
+        assert_only_finding(&report, "run/limit", Class::ExpectationFailed, None).step,
+        Some(0)
+    );
     assert_eq!(report.steps[0].state, verdict::StepEnd::Failed);
     assert_eq!(report.steps[0].title, "w");
 }
 
 #[test]
-fn a_fault_that_nobody_verified_leaves_a_doubt() {
+fn an_unverified_fault_is_inconclusive() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Pause, &[0], Lasts::For(Ms(500)));
+    let kill = plan.with_fault("k", FaultKind::Pause, &[0], FaultDuration::For(Ms(500)));
     let mut sim = Sim::up(&plan);
     sim.began(kill);
     sim.fault("k", FaultState::Planned);
@@ -363,13 +366,13 @@ fn a_fault_that_nobody_verified_leaves_a_doubt() {
     sim.run(1000);
     sim.revert("k");
     let report = sim.finish();
-    only(&report, "evidence/fault-unverified", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/fault-unverified", Class::Inconclusive, None);
 }
 
 #[test]
-fn a_revert_that_nobody_verified_leaves_a_doubt() {
+fn an_unverified_revert_is_inconclusive() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Pause, &[0], Lasts::For(Ms(500)));
+    let kill = plan.with_fault("k", FaultKind::Pause, &[0], FaultDuration::For(Ms(500)));
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
     sim.run(600);
@@ -377,9 +380,9 @@ fn a_revert_that_nobody_verified_leaves_a_doubt() {
     sim.run(400);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(400);
-    assert!(sim.judge.settled().unwrap_err().contains("the revert of \"k\""));
+    assert!(sim.judge.check_settled().unwrap_err().contains("the revert of \"k\""));
     let report = sim.tear_down();
-    caught(&report, "evidence/revert-unverified", Class::Inconclusive, None);
+    assert_finding(&report, "evidence/revert-unverified", Class::Inconclusive, None);
 }
 
 #[test]
@@ -406,20 +409,20 @@ fn a_node_of_another_chain_is_noticed() {
 }
 
 #[test]
-fn the_end_can_be_awaited() {
+fn settling_completes_after_recovery() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    assert!(sim.judge.settled().is_err());
+    assert!(sim.judge.check_settled().is_err());
     sim.push(Record::Phase(Phase::Settling));
-    assert!(sim.judge.settled().is_err());
+    assert!(sim.judge.check_settled().is_err());
     sim.run(800);
-    assert_eq!(sim.judge.settled(), Ok(()));
+    assert_eq!(sim.judge.check_settled(), Ok(()));
     assert!(sim.judge.next_due().is_some());
-    passes(&sim.tear_down());
+    assert_passed(&sim.tear_down());
 }
 
 #[test]
-fn a_fault_that_nobody_ended_leaves_a_doubt() {
+fn an_unreverted_fault_is_inconclusive() {
     let mut plan = plan(4);
     let pause = plan.with_fault(
         "k",
@@ -428,14 +431,14 @@ fn a_fault_that_nobody_ended_leaves_a_doubt() {
             byzantine: false,
         },
         &[0],
-        Lasts::For(Ms(500)),
+        FaultDuration::For(Ms(500)),
     );
     let mut sim = Sim::up(&plan);
     sim.inject(pause);
     sim.run(2000);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(5400);
-    only(
+    assert_only_finding(
         &sim.tear_down(),
         "evidence/revert-unverified",
         Class::Inconclusive,
@@ -444,7 +447,7 @@ fn a_fault_that_nobody_ended_leaves_a_doubt() {
 }
 
 #[test]
-fn application_states_that_nobody_gave_are_missed() {
+fn missing_application_states_are_reported() {
     let played = |plan: &Plan, time: u64, states: bool| {
         let mut sim = Sim::begin(plan);
         sim.states = states;
@@ -454,19 +457,19 @@ fn application_states_that_nobody_gave_are_missed() {
     };
     let mut four = plan(4);
     let report = played(&four, 5000, false).tear_down();
-    let finding = only(&report, "evidence/app-state", Class::Inconclusive, None);
+    let finding = assert_only_finding(&report, "evidence/app-state", Class::Inconclusive, None);
     assert_eq!(finding.height, Some(27));
     assert_eq!(report.coverage.app_states, 0);
 
     let report = played(&four, 5000, true).finish();
-    passes(&report);
+    assert_passed(&report);
     assert!(report.coverage.app_states > 20, "{:?}", report.coverage);
 
-    // Each node at heights of its own: by chance nothing could be compared.
+    // Each node reports different heights, so by chance none can be compared.
     let mut sim = played(&four, 5000, false);
     (0..4).for_each(|i| sim.state(i, 20 + i as u64, "S"));
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert_eq!(report.coverage.app_states, 0);
 
     // Two nodes are enough, and so are ten blocks in three seconds.
@@ -478,15 +481,15 @@ fn application_states_that_nobody_gave_are_missed() {
         assert_eq!(sim.codes().contains(&"evidence/app-state"), missed, "{blocks}");
     }
 
-    // Too short, nothing to compare with, not asked for.
-    passes(&played(&four, 400, false).finish());
+    // No finding if the run is too short, has one node, or disables the invariant.
+    assert_passed(&played(&four, 400, false).finish());
     assert_eq!(played(&plan(1), 5000, false).finish().verdict, Verdict::Passed);
     four.invariants.off.insert(Invariant::AppState);
-    passes(&played(&four, 5000, false).finish());
+    assert_passed(&played(&four, 5000, false).finish());
 }
 
 #[test]
-fn what_fails_after_an_interruption_is_part_of_it() {
+fn errors_after_an_interruption_are_not_reported() {
     for asked in [false, true] {
         let mut sim = Sim::up(&plan(4));
         sim.run(1000);
@@ -498,7 +501,7 @@ fn what_fails_after_an_interruption_is_part_of_it() {
         sim.push(Record::Trouble {
             code: "infra/guard-died".to_owned(),
             node: None,
-            expected: "a guard that lives as long as the run".to_owned(),
+            expected: "a local supervisor that lives as long as the run".to_owned(),
             seen: "it is gone".to_owned(),
         });
         let report = sim.tear_down();
@@ -506,6 +509,6 @@ fn what_fails_after_an_interruption_is_part_of_it() {
             true => ("run/interrupted", Class::Interrupted),
             false => ("infra/guard-died", Class::Infrastructure),
         };
-        only(&report, code, class, None);
+        assert_only_finding(&report, code, class, None);
     }
 }

@@ -40,7 +40,7 @@ fn a_safety_violation_keeps_its_rank() {
     let mut sim = Sim::up(&plan(4));
     sim.run(2000);
     measure(&mut sim, "infra/disk-full");
-    sim.under[1] = 5;
+    sim.understate_by[1] = 5;
     sim.run(400);
     assert_eq!(sim.tear_down().verdict, Verdict::SafetyViolated);
 }
@@ -54,10 +54,10 @@ fn an_error_in_a_log_counts_only_if_the_run_fails() {
         sim.run(8000);
         let report = sim.finish();
         if fails {
-            let finding = caught(&report, "infra/disk-full", Class::Infrastructure, Some(1));
+            let finding = assert_finding(&report, "infra/disk-full", Class::Infrastructure, Some(1));
             assert!(finding.seen.contains(DISK_FULL) && *finding == report.findings[0]);
         } else {
-            passes(&report);
+            assert_passed(&report);
         }
     }
 }
@@ -68,17 +68,17 @@ fn an_error_that_the_node_has_recovered_from_excuses_nothing() {
     log_line(&mut sim, 1, "o space left on device", DISK_FULL);
     sim.run(8000);
     sim.exited(1, false);
-    only(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
+    assert_only_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
 }
 
 #[test]
 fn a_disk_that_a_step_filled_excuses_nothing() {
     let mut plan = plan(4);
     let fill = FaultKind::Fill(Fill { percent: 100, size: 1 });
-    let step = plan.with_fault("full", fill, &[1], Lasts::UntilHealed);
+    let step = plan.with_fault("full", fill, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(step);
     log_line(&mut sim, 1, "o space left on device", DISK_FULL);
     sim.exited(2, false);
-    caught(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(2));
+    assert_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(2));
 }

@@ -4,10 +4,11 @@ use super::*;
 
 const WITHIN: Window = Window::Within(Ms(30_000));
 
-/// A network of four in which validator-3 has just been killed for `down` milliseconds. Step 1 is the expectation.
-fn killed_for(down: u64, what: What, nodes: Option<&[usize]>) -> Sim {
+/// Returns a four-node network in which validator-3 has just been killed for `down` milliseconds. Step 1 is the
+/// expectation.
+fn killed_for(down: u64, what: Condition, nodes: Option<&[usize]>) -> Sim {
     let mut plan = plan(4);
-    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], Lasts::For(Ms(down)));
+    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::For(Ms(down)));
     plan.with_expect(what, nodes, WITHIN);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
@@ -29,23 +30,23 @@ fn run_fragile(sim: &mut Sim, down: u64) -> Report {
 
 #[test]
 fn progress_under_the_fault_passes_and_is_reported() {
-    let mut sim = killed_for(2000, What::Progress { blocks: 5 }, None);
+    let mut sim = killed_for(2000, Condition::Progress { blocks: 5 }, None);
     let answer = sim.expect(1, 2000);
     assert!(
-        matches!(&answer, Answer::Met(seen) if seen.starts_with("5 blocks were committed during \"victim\"")),
+        matches!(&answer, StepOutcome::Met(seen) if seen.starts_with("5 blocks were committed during \"victim\"")),
         "{answer:?}"
     );
     sim.restart("victim", 3);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert_eq!(report.faults[0].blocks, Some(9));
 }
 
 #[test]
 fn progress_after_a_short_fault_is_inconclusive() {
-    let mut sim = killed_for(2000, What::Progress { blocks: 5 }, None);
+    let mut sim = killed_for(2000, Condition::Progress { blocks: 5 }, None);
     let report = run_fragile(&mut sim, 2000);
-    let finding = only(&report, "evidence/fault-ended", Class::Inconclusive, None);
+    let finding = assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
     for text in ["no block was committed during \"victim\" (2s)", "30 of 40"] {
         assert!(finding.seen.contains(text), "{}", finding.seen);
     }
@@ -54,38 +55,38 @@ fn progress_after_a_short_fault_is_inconclusive() {
 
 #[test]
 fn progress_fails_if_the_stall_under_the_fault_exceeds_max_stall() {
-    let mut sim = killed_for(6000, What::Progress { blocks: 5 }, None);
+    let mut sim = killed_for(6000, Condition::Progress { blocks: 5 }, None);
     let report = run_fragile(&mut sim, 6000);
-    let finding = caught(&report, "expect/progress", Class::LivenessFailed, None);
+    let finding = assert_finding(&report, "expect/progress", Class::LivenessFailed, None);
     assert_eq!(finding.expected, "5 more blocks while \"victim\" is active");
 }
 
 #[test]
 fn a_stall_is_not_blamed_on_the_chain_if_max_stall_is_disabled() {
-    let mut plan = killed_for(6000, What::Progress { blocks: 5 }, None).plan;
+    let mut plan = killed_for(6000, Condition::Progress { blocks: 5 }, None).plan;
     plan.invariants.off.insert(Invariant::MaxStall);
     let mut sim = Sim::up(&plan);
     sim.kill(0, 3);
     let report = run_fragile(&mut sim, 6000);
-    only(&report, "evidence/fault-ended", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
 }
 
 #[test]
 fn a_healthy_chain_under_a_fault_that_is_too_short_is_not_blamed() {
-    let mut sim = killed_for(1000, What::Progress { blocks: 20 }, None);
+    let mut sim = killed_for(1000, Condition::Progress { blocks: 20 }, None);
     sim.began(1);
     sim.run(1000);
     sim.restart("victim", 3);
     sim.run(5000);
     sim.ended(1);
     let report = sim.finish();
-    let finding = only(&report, "evidence/fault-ended", Class::Inconclusive, None);
+    let finding = assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
     assert!(finding.seen.contains("4 blocks were committed"), "{}", finding.seen);
 }
 
 #[test]
 fn blocks_in_flight_are_not_progress() {
-    let mut sim = killed_for(2000, What::Progress { blocks: 1 }, None);
+    let mut sim = killed_for(2000, Condition::Progress { blocks: 1 }, None);
     sim.began(1);
     sim.run(400);
     sim.live = false;
@@ -94,16 +95,16 @@ fn blocks_in_flight_are_not_progress() {
     sim.live = true;
     sim.run(2000);
     sim.ended(1);
-    only(&sim.finish(), "evidence/fault-ended", Class::Inconclusive, None);
+    assert_only_finding(&sim.finish(), "evidence/fault-ended", Class::Inconclusive, None);
 }
 
 #[test]
 fn height_and_peers_have_to_be_reached_under_the_fault_too() {
-    let mut sim = killed_for(2000, What::Height(at_least(15)), None);
+    let mut sim = killed_for(2000, Condition::Height(at_least(15)), None);
     let report = run_fragile(&mut sim, 2000);
-    only(&report, "evidence/fault-ended", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
 
-    let mut sim = killed_for(2000, What::Peers(at_least(2)), Some(&[0]));
+    let mut sim = killed_for(2000, Condition::Peers(at_least(2)), Some(&[0]));
     let peers = |sim: &mut Sim, count| {
         let (node, sent) = ("validator-0".to_owned(), Ms(sim.at));
         let names = Vec::new();
@@ -121,29 +122,29 @@ fn height_and_peers_have_to_be_reached_under_the_fault_too() {
     peers(&mut sim, 3);
     sim.run(2000);
     sim.ended(1);
-    only(&sim.finish(), "evidence/fault-ended", Class::Inconclusive, None);
+    assert_only_finding(&sim.finish(), "evidence/fault-ended", Class::Inconclusive, None);
 }
 
 #[test]
 fn an_expectation_that_names_the_target_waits_for_its_return() {
-    let mut sim = killed_for(2000, What::Height(at_least(15)), Some(&[3]));
-    passes(&run_fragile(&mut sim, 2000));
+    let mut sim = killed_for(2000, Condition::Height(at_least(15)), Some(&[3]));
+    assert_passed(&run_fragile(&mut sim, 2000));
 }
 
 #[test]
 fn an_expectation_that_starts_after_the_fault_is_not_limited() {
-    let mut sim = killed_for(1000, What::Progress { blocks: 5 }, None);
+    let mut sim = killed_for(1000, Condition::Progress { blocks: 5 }, None);
     sim.run(1000);
     sim.restart("victim", 3);
-    assert!(matches!(sim.expect(1, 1000), Answer::Met(_)));
+    assert!(matches!(sim.expect(1, 1000), StepOutcome::Met(_)));
 }
 
 #[test]
 fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
     let mut plan = plan(4);
     plan.backend = BackendKind::Kubernetes;
-    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], Lasts::Platform);
-    let progress = plan.with_expect(What::Progress { blocks: 3 }, None, WITHIN);
+    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::Platform);
+    let progress = plan.with_expect(Condition::Progress { blocks: 3 }, None, WITHIN);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
     sim.live = false;
@@ -152,13 +153,14 @@ fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
     sim.started(3, 2);
     sim.live = true;
     sim.run(2000);
-    assert!(matches!(sim.judge.answer(progress), Answer::Inconclusive(_)));
+    assert!(matches!(sim.judge.step_outcome(progress), StepOutcome::Inconclusive(_)));
 }
 
-/// A network of four under the first of two one-second pauses of validator-3. Step 1, the expectation, has started.
-fn flapping(what: What) -> Sim {
+/// Returns a four-node network under the first of two one-second pauses of validator-3. Step 1, the expectation, has
+/// started.
+fn flapping(what: Condition) -> Sim {
     let mut plan = plan(4);
-    let step = plan.with_fault("flap", FaultKind::Pause, &[3], Lasts::For(Ms(1000)));
+    let step = plan.with_fault("flap", FaultKind::Pause, &[3], FaultDuration::For(Ms(1000)));
     plan.with_expect(what, None, WITHIN);
     let mut fault = plan.fault("flap").unwrap().clone();
     fault.id = "flap-2".to_owned();
@@ -176,8 +178,8 @@ fn flapping(what: What) -> Sim {
 #[test]
 fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
     for (fragile, met) in [(false, true), (true, false)] {
-        let height = Sim::up(&plan(4)).judge.heights.q + 3;
-        let mut sim = flapping(What::Height(at_least(height)));
+        let height = Sim::up(&plan(4)).judge.heights.quorum + 3;
+        let mut sim = flapping(Condition::Height(at_least(height)));
         sim.live = !fragile;
         sim.run(1000);
         sim.revert("flap");
@@ -188,29 +190,29 @@ fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
         }
         sim.live = !fragile;
         sim.run(500);
-        let answer = sim.judge.answer(1);
-        assert_eq!(matches!(answer, Answer::Met(_)), met, "{answer:?}");
-        assert_eq!(matches!(answer, Answer::Inconclusive(_)), !met, "{answer:?}");
+        let answer = sim.judge.step_outcome(1);
+        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
+        assert_eq!(matches!(answer, StepOutcome::Inconclusive(_)), !met, "{answer:?}");
     }
 }
 
 #[test]
 fn only_blocks_during_the_repetitions_of_a_fault_count() {
     for (fragile, met) in [(false, true), (true, false)] {
-        let (mut sim, progress) = (flapping(What::Progress { blocks: 6 }), 1);
+        let (mut sim, progress) = (flapping(Condition::Progress { blocks: 6 }), 1);
         sim.live = !fragile;
         sim.run(1000);
         sim.revert("flap");
         sim.live = true;
         sim.run(2000);
-        assert!(matches!(sim.judge.answer(progress), Answer::Pending(_)));
+        assert!(matches!(sim.judge.step_outcome(progress), StepOutcome::Pending(_)));
         for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
             sim.fault("flap-2", state);
         }
         sim.live = !fragile;
         sim.run(1000);
-        let answer = sim.judge.answer(progress);
-        assert_eq!(matches!(answer, Answer::Met(_)), met, "{answer:?}");
-        assert!(!matches!(answer, Answer::Pending(_)));
+        let answer = sim.judge.step_outcome(progress);
+        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
+        assert!(!matches!(answer, StepOutcome::Pending(_)));
     }
 }

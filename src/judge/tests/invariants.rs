@@ -1,9 +1,9 @@
-//! What is judged all the time.
+//! The invariants that are checked throughout a run.
 
 use super::*;
 
-fn stay(sim: &mut Sim, i: usize) {
-    sim.mode[i] = Mode::Stays;
+fn stall_node(sim: &mut Sim, i: usize) {
+    sim.mode[i] = Mode::Stalled;
 }
 
 #[test]
@@ -11,7 +11,7 @@ fn a_healthy_run_passes() {
     let mut sim = Sim::up(&plan(4));
     sim.run(5000);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert!(report.coverage.of > 20);
     assert_eq!(report.timings["run"], 5000);
 }
@@ -20,10 +20,10 @@ fn a_healthy_run_passes() {
 fn a_fork_names_the_node_in_the_smaller_group() {
     for liar in 0..4 {
         let mut sim = Sim::up(&plan(4));
-        sim.lies.insert((liar, 9), "OTHER".to_owned());
+        sim.wrong_hashes.insert((liar, 9), "OTHER".to_owned());
         sim.run(5000);
         let report = sim.finish();
-        let finding = only(&report, "safety/fork", Class::SafetyViolated, Some(liar));
+        let finding = assert_only_finding(&report, "safety/fork", Class::SafetyViolated, Some(liar));
         assert_eq!(finding.height, Some(9));
         assert!(
             finding.seen.starts_with("OTHER from") && finding.seen.contains("parent B8"),
@@ -31,39 +31,39 @@ fn a_fork_names_the_node_in_the_smaller_group() {
             finding.seen
         );
         assert!(finding.expected.contains("B9 from"), "{}", finding.expected);
-        // Nor was anybody else accused on the way, when only two had spoken.
-        let accused: Vec<_> = sim.found.iter().map(|finding| finding.node.as_deref()).collect();
+        // No other node was named while only two had reported the height.
+        let accused: Vec<_> = sim.findings.iter().map(|finding| finding.node.as_deref()).collect();
         assert_eq!(accused, [finding.node.as_deref()]);
     }
 }
 
 #[test]
-fn a_fork_is_told_although_a_node_says_nothing_of_it() {
+fn a_fork_is_reported_although_a_node_is_not_observed() {
     let mut sim = Sim::up(&plan(4));
-    sim.mode[0] = Mode::Unseen;
-    sim.lies.insert((3, 9), "OTHER".to_owned());
-    let told = |sim: &Sim| sim.found.iter().any(|finding| finding.code == "safety/fork");
+    sim.mode[0] = Mode::Unpolled;
+    sim.wrong_hashes.insert((3, 9), "OTHER".to_owned());
+    let has_fork = |sim: &Sim| sim.findings.iter().any(|finding| finding.code == "safety/fork");
     while sim.height[3] < 9 {
         sim.run(200);
     }
-    assert!(!told(&sim), "{:#?}", sim.found);
+    assert!(!has_fork(&sim), "{:#?}", sim.findings);
     sim.run(2400);
-    assert!(told(&sim), "{:#?}", sim.found);
+    assert!(has_fork(&sim), "{:#?}", sim.findings);
 }
 
 #[test]
-fn a_fork_is_seen_although_the_node_died_since() {
+fn a_fork_is_detected_after_the_node_exits() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], Lasts::UntilHealed);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     // The others show height 20 only after node 3 has shown it and died.
-    sim.lies.insert((3, 20), "OTHER".to_owned());
+    sim.wrong_hashes.insert((3, 20), "OTHER".to_owned());
     sim.sample(3, 20);
     sim.kill(kill, 3);
     sim.run(6000);
     let report = sim.finish();
     assert_eq!(
-        caught(&report, "safety/fork", Class::SafetyViolated, Some(3)).height,
+        assert_finding(&report, "safety/fork", Class::SafetyViolated, Some(3)).height,
         Some(20)
     );
 }
@@ -72,25 +72,25 @@ fn a_fork_is_seen_although_the_node_died_since() {
 fn a_lasting_fork_is_one_finding_and_counted() {
     let mut sim = Sim::up(&plan(4));
     for height in 5..20 {
-        sim.lies.insert((2, height), format!("X{height}"));
+        sim.wrong_hashes.insert((2, height), format!("X{height}"));
     }
     sim.run(5000);
     let report = sim.finish();
-    let finding = caught(&report, "safety/fork", Class::SafetyViolated, Some(2));
+    let finding = assert_finding(&report, "safety/fork", Class::SafetyViolated, Some(2));
     assert_eq!(finding.height, Some(5));
-    assert!(finding.seen.contains("times more, last at height"), "{}", finding.seen);
+    assert!(finding.seen.contains("times, last at height"), "{}", finding.seen);
     assert!(report.findings.len() < 4, "{:#?}", report.findings);
 }
 
 #[test]
-fn a_switched_off_invariant_is_silent_and_listed() {
+fn a_disabled_invariant_is_listed_and_not_checked() {
     let mut plan = plan(4);
     plan.invariants.off.insert(Invariant::Fork);
     let mut sim = Sim::up(&plan);
-    sim.lies.insert((1, 9), "OTHER".to_owned());
+    sim.wrong_hashes.insert((1, 9), "OTHER".to_owned());
     sim.run(3000);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert_eq!(report.off, [Invariant::Fork]);
 }
 
@@ -103,7 +103,7 @@ fn application_states_are_compared_at_equal_heights() {
     }
     sim.run(1000);
     let report = sim.finish();
-    let finding = only(&report, "safety/app-state", Class::SafetyViolated, Some(1));
+    let finding = assert_only_finding(&report, "safety/app-state", Class::SafetyViolated, Some(1));
     assert_eq!(finding.height, Some(6));
 }
 
@@ -111,19 +111,19 @@ fn application_states_are_compared_at_equal_heights() {
 fn a_hash_never_changes_on_a_node() {
     let mut sim = Sim::up(&plan(1));
     sim.run(1000);
-    sim.lies.insert((0, 3), "OTHER".to_owned());
+    sim.wrong_hashes.insert((0, 3), "OTHER".to_owned());
     sim.headers(0, 3, 3);
     let report = sim.finish();
-    let finding = only(&report, "safety/hash-change", Class::SafetyViolated, Some(0));
+    let finding = assert_only_finding(&report, "safety/hash-change", Class::SafetyViolated, Some(0));
     assert_eq!(finding.height, Some(3));
     assert!(finding.expected.contains("B3") && finding.seen.contains("OTHER"));
 }
 
 #[test]
-fn heights_go_back_only_after_a_wipe() {
+fn a_height_may_decrease_only_after_a_wipe() {
     for (wiped, violated) in [(false, true), (true, false)] {
         let mut plan = plan(4);
-        let stop = plan.with_fault("s", FaultKind::Stop, &[2], Lasts::For(Ms(1000)));
+        let stop = plan.with_fault("s", FaultKind::Stop, &[2], FaultDuration::For(Ms(1000)));
         let mut sim = Sim::up(&plan);
         sim.run(2000);
         sim.kill(stop, 2);
@@ -136,22 +136,22 @@ fn heights_go_back_only_after_a_wipe() {
         sim.run(2000);
         let report = sim.finish();
         if violated {
-            let finding = only(&report, "safety/height-back", Class::SafetyViolated, Some(2));
+            let finding = assert_only_finding(&report, "safety/height-back", Class::SafetyViolated, Some(2));
             assert!(finding.height < Some(12), "{finding:?}");
         } else {
-            passes(&report);
+            assert_passed(&report);
         }
     }
 }
 
-/// What a node wrote before it could not any more it still has; what it said since it may have lost.
+/// A node keeps the blocks that it wrote before losing write access, but may lose those that it reported since.
 #[test]
-fn a_node_that_cannot_write_loses_no_more_than_it_said_since() {
+fn a_node_that_cannot_write_may_lose_only_later_blocks() {
     let full = FaultKind::Fill(trialnet_model::Fill { percent: 100, size: 1 });
     for kind in [full, FaultKind::ReadOnly] {
         for (back, violated) in [(0, false), (1, true)] {
             let mut plan = plan(4);
-            let step = plan.with_fault("s", kind.clone(), &[2], Lasts::For(Ms(1000)));
+            let step = plan.with_fault("s", kind.clone(), &[2], FaultDuration::For(Ms(1000)));
             let mut sim = Sim::up(&plan);
             sim.run(2000);
             let before = sim.height[2];
@@ -159,7 +159,7 @@ fn a_node_that_cannot_write_loses_no_more_than_it_said_since() {
             sim.run(600);
             assert!(sim.height[2] > before);
             sim.exited(2, false);
-            sim.mode[2] = Mode::Mute(Silence::Refused);
+            sim.mode[2] = Mode::Unreachable(RpcFailure::Refused);
             sim.run(600);
             sim.height[2] = before - back;
             sim.restart("s", 2);
@@ -167,25 +167,25 @@ fn a_node_that_cannot_write_loses_no_more_than_it_said_since() {
             sim.run(3000);
             let report = sim.finish();
             if violated {
-                let finding = only(&report, "safety/height-back", Class::SafetyViolated, Some(2));
+                let finding = assert_only_finding(&report, "safety/height-back", Class::SafetyViolated, Some(2));
                 assert_eq!(
                     finding.expected,
                     format!("a height of {before} or more, as this node reported before")
                 );
             } else {
-                passes(&report);
+                assert_passed(&report);
             }
         }
     }
 }
 
 #[test]
-fn a_late_answer_is_not_a_height_that_went_back() {
+fn a_late_response_is_not_a_height_regression() {
     let mut sim = Sim::up(&plan(4));
     sim.run(2000);
     sim.sample_at(2, 3, sim.at - 1000);
     sim.run(1000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 
     let mut sim = Sim::up(&plan(4));
     sim.run(2000);
@@ -193,13 +193,13 @@ fn a_late_answer_is_not_a_height_that_went_back() {
     sim.sample(2, 3);
     sim.run(1000);
     assert_eq!(
-        only(&sim.finish(), "safety/height-back", Class::SafetyViolated, Some(2)).height,
+        assert_only_finding(&sim.finish(), "safety/height-back", Class::SafetyViolated, Some(2)).height,
         Some(3)
     );
 }
 
 #[test]
-fn a_parent_is_the_block_below() {
+fn a_parent_hash_must_match_the_previous_block() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     let header = Header {
@@ -215,12 +215,13 @@ fn a_parent_is_the_block_below() {
     });
     sim.run(1000);
     let report = sim.finish();
-    only(&report, "safety/parent-link", Class::SafetyViolated, Some(1));
+    assert_only_finding(&report, "safety/parent-link", Class::SafetyViolated, Some(1));
 }
 
-/// The liar speaks first and its own next block does not fit: with one against one nobody is named yet, whatever the broken link says.
+/// The faulty node reports first, and its next block has a mismatching parent. With one against one, no node is named
+/// yet despite the mismatch.
 #[test]
-fn a_broken_link_to_a_height_in_dispute_says_nothing() {
+fn a_parent_mismatch_at_a_conflicting_height_is_not_reported() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     let height = sim.tip + 1;
@@ -230,36 +231,36 @@ fn a_broken_link_to_a_height_in_dispute_says_nothing() {
         parent: parent.to_owned(),
         time: "t".to_owned(),
     };
-    let told = |node: &str, at, headers| Record::Headers {
+    let headers_record = |node: &str, at, headers| Record::Headers {
         node: node.to_owned(),
         sent: Ms(at),
         headers,
     };
     let lies = vec![header(height, "LIE", ""), header(height + 1, "NEXT", "TRUTH")];
-    sim.push(told("validator-1", sim.at, lies));
-    sim.push(told("validator-0", sim.at, vec![header(height, "TRUTH", "")]));
-    assert_eq!(sim.found, []);
+    sim.push(headers_record("validator-1", sim.at, lies));
+    sim.push(headers_record("validator-0", sim.at, vec![header(height, "TRUTH", "")]));
+    assert_eq!(sim.findings, []);
     for node in ["validator-2", "validator-3"] {
-        sim.push(told(node, sim.at, vec![header(height, "TRUTH", "")]));
+        sim.push(headers_record(node, sim.at, vec![header(height, "TRUTH", "")]));
     }
     let found: Vec<_> = sim
-        .found
+        .findings
         .iter()
         .map(|found| (found.code.as_str(), found.node.as_deref()))
         .collect();
     assert_eq!(found, [("safety/fork", Some("validator-1"))]);
 }
 
-/// One has spoken against one: it is the one that contradicts itself who is named for both.
+/// With one against one, both findings name the node that contradicts itself.
 #[test]
-fn who_contradicts_itself_is_the_one_who_forks() {
+fn a_tied_fork_names_the_node_that_contradicts_itself() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     let below = sim.tip;
     sim.header(1, below + 1, "LIE", "ELSE");
     sim.header(0, below + 1, "TRUTH", &format!("B{below}"));
     let found = sim
-        .found
+        .findings
         .iter()
         .map(|found| (found.code.as_str(), found.node.as_deref()));
     let found: Vec<_> = found.collect();
@@ -267,7 +268,7 @@ fn who_contradicts_itself_is_the_one_who_forks() {
     assert_eq!(found, [("safety/parent-link", liar), ("safety/fork", liar)]);
 }
 
-/// One of four is cut off; `grows`: it goes on by itself.
+/// Runs a network with one of four nodes cut off. With `grows`, that node keeps committing blocks.
 fn minority(grows: bool, state: Option<FaultState>) -> Report {
     let mut plan = plan(4);
     let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
@@ -275,9 +276,9 @@ fn minority(grows: bool, state: Option<FaultState>) -> Report {
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject(split);
-    // One block may have been under way.
+    // One block may have been in flight.
     sim.run(200);
-    stay(&mut sim, 3);
+    stall_node(&mut sim, 3);
     if grows {
         sim.run(1000);
         sim.mode[3] = Mode::Follows;
@@ -296,15 +297,15 @@ fn minority(grows: bool, state: Option<FaultState>) -> Report {
 
 #[test]
 fn a_side_without_quorum_must_not_grow() {
-    passes(&minority(false, None));
+    assert_passed(&minority(false, None));
     let report = minority(true, None);
-    let finding = only(&report, "safety/minority-growth", Class::SafetyViolated, Some(3));
+    let finding = assert_only_finding(&report, "safety/minority-growth", Class::SafetyViolated, Some(3));
     assert_eq!(finding.faults, ["split"]);
     assert!(finding.height.is_some());
 }
 
 #[test]
-fn growth_under_a_cut_that_was_dropped_is_none_of_it() {
+fn growth_under_a_dropped_cut_is_not_a_violation() {
     let mut plan = plan(4);
     let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
     let heal = plan.with_heal("split");
@@ -312,7 +313,7 @@ fn growth_under_a_cut_that_was_dropped_is_none_of_it() {
     sim.run(1000);
     sim.inject(split);
     sim.run(200);
-    stay(&mut sim, 3);
+    stall_node(&mut sim, 3);
     sim.fault("split", FaultState::Dropped);
     sim.mode[3] = Mode::Follows;
     sim.run(2000);
@@ -320,7 +321,7 @@ fn growth_under_a_cut_that_was_dropped_is_none_of_it() {
     sim.revert("split");
     sim.ended(heal);
     sim.run(1000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
 #[test]
@@ -341,11 +342,11 @@ fn growth_under_a_cut_that_had_no_effect_proves_nothing() {
     assert!(growth.seen.contains("the effect of \"split\" vanished"), "{growth:?}");
 }
 
-/// A cut that is wider than asked: whom it struck besides is named, and the chain that stands still for it is not to blame.
+/// A cut exceeds its scope. The finding names the extra node, and the resulting stall is not attributed to the chain.
 #[test]
-fn what_struck_more_than_it_names_is_to_blame_for_a_stall() {
+fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
     let mut plan = plan(4);
-    let cut = plan.with_fault("cut", FaultKind::Isolate, &[3], Lasts::UntilHealed);
+    let cut = plan.with_fault("cut", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
     for (state, stronger) in [
         (None, false),
         (Some(FaultState::NoEffect), false),
@@ -361,17 +362,17 @@ fn what_struck_more_than_it_names_is_to_blame_for_a_stall() {
                 id: "cut".to_owned(),
                 state,
                 targets: names(&[1]),
-                detail: "links are cut that it leaves alone".to_owned(),
+                detail: "links outside its scope are cut".to_owned(),
             });
         }
         let report = sim.tear_down();
         if stronger {
-            let finding = caught(&report, "infra/fault-stronger", Class::Infrastructure, Some(1));
+            let finding = assert_finding(&report, "infra/fault-stronger", Class::Infrastructure, Some(1));
             assert_eq!(finding.height, Some(7));
-            let stall = caught(&report, "liveness/stall", Class::Infrastructure, None);
-            assert!(stall.seen.contains("struck more than it names"), "{stall:?}");
+            let stall = assert_finding(&report, "liveness/stall", Class::Infrastructure, None);
+            assert!(stall.seen.contains("exceeded its scope"), "{stall:?}");
         } else {
-            caught(&report, "liveness/stall", Class::LivenessFailed, None);
+            assert_finding(&report, "liveness/stall", Class::LivenessFailed, None);
         }
     }
 }
@@ -394,37 +395,37 @@ fn a_lost_transaction_is_a_violation() {
     sim.push(tx(TxEvent::Lost { node: node() }));
     let report = sim.finish();
     assert_eq!(
-        only(&report, "safety/tx-lost", Class::SafetyViolated, Some(1)).height,
+        assert_only_finding(&report, "safety/tx-lost", Class::SafetyViolated, Some(1)).height,
         Some(4)
     );
 }
 
 #[test]
-fn a_stall_counts_the_open_interval() {
+fn an_ongoing_stall_is_reported() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.live = false;
     sim.run(2800);
-    assert!(sim.found.is_empty(), "{:?}", sim.found);
+    assert!(sim.findings.is_empty(), "{:?}", sim.findings);
     sim.run(2000);
-    let found = sim.found.clone();
+    let found = sim.findings.clone();
     assert_eq!(found.len(), 1, "{found:?}");
     let report = sim.tear_down();
-    let finding = only(&report, "liveness/stall", Class::LivenessFailed, None);
+    let finding = assert_only_finding(&report, "liveness/stall", Class::LivenessFailed, None);
     assert_eq!((finding.height, finding.since_ms), (Some(7), 1000));
 }
 
 #[test]
 fn a_network_that_must_halt_does_not_stall() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[2, 3], Lasts::For(Ms::secs(8)));
+    let kill = plan.with_fault("k", FaultKind::Kill, &[2, 3], FaultDuration::For(Ms::secs(8)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.began(kill);
     sim.fault("k", FaultState::Planned);
     for i in [2, 3] {
         sim.exited(i, true);
-        sim.mode[i] = Mode::Mute(Silence::Refused);
+        sim.mode[i] = Mode::Unreachable(RpcFailure::Refused);
     }
     sim.live = false;
     sim.fault("k", FaultState::Verified);
@@ -438,17 +439,17 @@ fn a_network_that_must_halt_does_not_stall() {
     sim.run(1000);
     sim.live = true;
     sim.run(2000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
-/// Faults come and go faster than `max_stall` (three seconds), and the chain has to go on under each of them.
+/// Faults change more often than `max_stall` (three seconds), and the chain must make progress under each.
 #[test]
-fn a_chain_that_stands_still_through_all_changes_stalls() {
+fn a_stall_across_fault_changes_is_reported() {
     for (still, stalls) in [(8000, false), (10_000, true)] {
         let mut plan = plan(4);
         let isolate = || FaultKind::Isolate;
         let cuts: Vec<usize> = (0..8)
-            .map(|at| plan.with_fault(&format!("f{at}"), isolate(), &[3], Lasts::For(Ms(1000))))
+            .map(|at| plan.with_fault(&format!("f{at}"), isolate(), &[3], FaultDuration::For(Ms(1000))))
             .collect();
         let mut sim = Sim::up(&plan);
         sim.run(1000);
@@ -456,7 +457,7 @@ fn a_chain_that_stands_still_through_all_changes_stalls() {
         for (at, cut) in cuts.into_iter().enumerate() {
             sim.live = sim.at - began >= still;
             sim.inject(cut);
-            sim.mode[3] = Mode::Stays;
+            sim.mode[3] = Mode::Stalled;
             sim.run(1000);
             sim.mode[3] = Mode::Follows;
             sim.revert(&format!("f{at}"));
@@ -466,33 +467,33 @@ fn a_chain_that_stands_still_through_all_changes_stalls() {
         sim.run(2000);
         let report = sim.finish();
         if stalls {
-            let finding = only(&report, "liveness/stall", Class::LivenessFailed, None);
-            assert_eq!(finding.expected, "growth of the quorum's height within 9s");
+            let finding = assert_only_finding(&report, "liveness/stall", Class::LivenessFailed, None);
+            assert_eq!(finding.expected, "the quorum height grows within 9s");
         } else {
-            passes(&report);
+            assert_passed(&report);
         }
     }
 }
 
 #[test]
-fn a_network_that_must_go_on_stalls_also_under_a_fault() {
+fn a_stall_under_a_tolerable_fault_is_reported() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[3], Lasts::UntilHealed);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(kill, 3);
     sim.live = false;
     sim.run(6000);
     let report = sim.tear_down();
-    let finding = caught(&report, "liveness/stall", Class::LivenessFailed, None);
+    let finding = assert_finding(&report, "liveness/stall", Class::LivenessFailed, None);
     assert_eq!(finding.faults, ["k"]);
 }
 
 #[test]
-fn a_stall_that_nobody_observed_is_a_gap() {
+fn an_unobserved_stall_is_a_gap() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode = vec![Mode::Unseen; 4];
+    sim.mode = vec![Mode::Unpolled; 4];
     sim.run(6000);
     sim.mode = vec![Mode::Follows; 4];
     sim.run(1000);
@@ -521,12 +522,12 @@ fn a_stall_while_trialnet_is_starved_is_inconclusive() {
         });
         sim.run(3000);
         let report = sim.tear_down();
-        only(&report, code, class, None);
+        assert_only_finding(&report, code, class, None);
     }
 }
 
 #[test]
-fn what_goes_on_after_late_polls_is_found_all_the_same() {
+fn a_failure_that_outlasts_late_polls_is_reported() {
     let both = |report: &Report, code: &str| {
         let codes: Vec<&str> = report.findings.iter().map(|finding| finding.code.as_str()).collect();
         assert_eq!(codes, [code, "evidence/starved"], "{:#?}", report.findings);
@@ -548,7 +549,7 @@ fn what_goes_on_after_late_polls_is_found_all_the_same() {
 
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode[2] = Mode::Mute(Silence::Timeout);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(1000);
     late(&mut sim);
     sim.run(7000);
@@ -559,44 +560,44 @@ fn what_goes_on_after_late_polls_is_found_all_the_same() {
 fn a_node_that_fell_behind_while_it_was_starved_has_time_to_catch_up() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    stay(&mut sim, 1);
-    // Before it is too far behind.
+    stall_node(&mut sim, 1);
+    // Before it exceeds `max_lag`.
     sim.run(600);
     sim.push(Record::Late {
         by: Ms(1000),
         interval: Ms(2000),
     });
     sim.run(4400);
-    only(&sim.tear_down(), "evidence/starved", Class::Inconclusive, Some(1));
+    assert_only_finding(&sim.tear_down(), "evidence/starved", Class::Inconclusive, Some(1));
 }
 
 #[test]
-fn a_node_that_lags_is_found_unless_a_fault_explains_it() {
+fn lag_is_reported_unless_a_fault_explains_it() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    stay(&mut sim, 1);
+    stall_node(&mut sim, 1);
     sim.run(5000);
     sim.mode[1] = Mode::Follows;
     sim.run(1000);
     let report = sim.finish();
     assert_eq!(
-        only(&report, "liveness/lag", Class::LivenessFailed, Some(1)).height,
+        assert_only_finding(&report, "liveness/lag", Class::LivenessFailed, Some(1)).height,
         Some(7)
     );
 
     let mut plan = plan(4);
     let kind = FaultKind::Isolate;
-    let cut = plan.with_fault("cut", kind, &[1], Lasts::For(Ms::secs(5)));
+    let cut = plan.with_fault("cut", kind, &[1], FaultDuration::For(Ms::secs(5)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject(cut);
-    stay(&mut sim, 1);
+    stall_node(&mut sim, 1);
     sim.run(5000);
     sim.mode[1] = Mode::Follows;
     sim.revert("cut");
     sim.run(1000);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert!(
         report.faults[0].recovery_ms.is_some_and(|ms| (400..1500).contains(&ms)),
         "{:?}",
@@ -611,75 +612,75 @@ fn a_partition_does_not_excuse_the_side_with_the_quorum() {
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject(split);
-    stay(&mut sim, 6);
-    stay(&mut sim, 5);
+    stall_node(&mut sim, 6);
+    stall_node(&mut sim, 5);
     sim.run(6000);
     let report = sim.tear_down();
-    caught(&report, "liveness/lag", Class::LivenessFailed, Some(5));
+    assert_finding(&report, "liveness/lag", Class::LivenessFailed, Some(5));
 }
 
 #[test]
-fn silence_has_a_cause() {
+fn an_rpc_failure_is_classified_by_its_cause() {
     for (cause, code, class) in [
-        (Silence::Refused, "liveness/silent", Class::LivenessFailed),
-        (Silence::Garbage, "liveness/silent", Class::LivenessFailed),
-        (Silence::Timeout, "liveness/hang", Class::LivenessFailed),
-        (Silence::Tunnel, "infra/tunnel", Class::Infrastructure),
+        (RpcFailure::Refused, "liveness/silent", Class::LivenessFailed),
+        (RpcFailure::Garbage, "liveness/silent", Class::LivenessFailed),
+        (RpcFailure::Timeout, "liveness/hang", Class::LivenessFailed),
+        (RpcFailure::Tunnel, "infra/tunnel", Class::Infrastructure),
     ] {
         let mut sim = Sim::up(&plan(4));
         sim.run(1000);
-        sim.mode[2] = Mode::Mute(cause);
-        sim.run(if cause == Silence::Tunnel { 17_000 } else { 6000 });
+        sim.mode[2] = Mode::Unreachable(cause);
+        sim.run(if cause == RpcFailure::Tunnel { 17_000 } else { 6000 });
         sim.mode[2] = Mode::Follows;
         sim.run(1000);
         let report = sim.finish();
-        let finding = only(&report, code, class, Some(2));
+        let finding = assert_only_finding(&report, code, class, Some(2));
         assert!(
-            cause == Silence::Tunnel || finding.seen.contains("while its process is there"),
+            cause == RpcFailure::Tunnel || finding.seen.contains("while its process is running"),
             "{}",
             finding.seen
         );
     }
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode[2] = Mode::Mute(Silence::Timeout);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(2000);
     sim.mode[2] = Mode::Follows;
     sim.run(1000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
 #[test]
-fn a_way_that_is_lost_for_a_moment_is_nothing_and_nobody_elses_silence() {
+fn port_forward_failures_are_timed_separately_from_node_failures() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode = vec![Mode::Mute(Silence::Tunnel); 4];
+    sim.mode = vec![Mode::Unreachable(RpcFailure::Tunnel); 4];
     sim.run(3000);
     sim.mode = vec![Mode::Follows; 4];
     sim.run(1000);
-    passes(&sim.finish());
-    // One way may be lost for longer, the others showing the chain.
+    assert_passed(&sim.finish());
+    // One port-forward may be down for longer while the other nodes show the chain's state.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode[2] = Mode::Mute(Silence::Tunnel);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Tunnel);
     sim.run(12_000);
     sim.mode[2] = Mode::Follows;
     sim.run(1000);
-    passes(&sim.finish());
-    // Two seconds without a way and two of a node that does not listen: neither lasts long enough.
+    assert_passed(&sim.finish());
+    // Two seconds without a port-forward, then two of refused connections: neither lasts long enough.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    for cause in [Silence::Tunnel, Silence::Refused] {
-        sim.mode[2] = Mode::Mute(cause);
+    for cause in [RpcFailure::Tunnel, RpcFailure::Refused] {
+        sim.mode[2] = Mode::Unreachable(cause);
         sim.run(2000);
     }
     sim.mode[2] = Mode::Follows;
     sim.run(1000);
-    passes(&sim.finish());
-    // A busy cluster takes its time to open a way, but not for ever.
+    assert_passed(&sim.finish());
+    // A busy cluster gets extra time to open a port-forward, up to a timeout.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode[2] = Mode::Mute(Silence::Opening);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Opening);
     sim.run(20_000);
     let findings = sim.tear_down().findings;
     assert!(
@@ -688,13 +689,13 @@ fn a_way_that_is_lost_for_a_moment_is_nothing_and_nobody_elses_silence() {
     );
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode[2] = Mode::Mute(Silence::Opening);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Opening);
     sim.run(32_000);
-    only(&sim.tear_down(), "infra/tunnel", Class::Infrastructure, Some(2));
-    // The whole way is lost: the chain may be well, so that is all that is found.
+    assert_only_finding(&sim.tear_down(), "infra/tunnel", Class::Infrastructure, Some(2));
+    // All port-forwards are down. The chain may be healthy, so nothing else is reported.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode = vec![Mode::Mute(Silence::Tunnel); 4];
+    sim.mode = vec![Mode::Unreachable(RpcFailure::Tunnel); 4];
     sim.run(17_000);
     let report = sim.tear_down();
     assert!(
@@ -705,9 +706,9 @@ fn a_way_that_is_lost_for_a_moment_is_nothing_and_nobody_elses_silence() {
 }
 
 #[test]
-fn a_declared_kill_explains_silence_exit_and_restart() {
+fn a_declared_kill_explains_rpc_failures_exit_and_restart() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], Lasts::For(Ms::secs(6)));
+    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms::secs(6)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(kill, 0);
@@ -715,20 +716,20 @@ fn a_declared_kill_explains_silence_exit_and_restart() {
     sim.restart("k", 0);
     sim.run(3000);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert_eq!(report.faults[0].verified_ms, Some(1000));
     assert!(report.faults[0].recovery_ms.is_some());
 }
 
 #[test]
-fn a_node_that_dies_by_itself_is_one_finding() {
+fn a_crash_is_one_finding() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.exited(1, false);
-    sim.mode[1] = Mode::Mute(Silence::Refused);
+    sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
     sim.run(6000);
     let report = sim.tear_down();
-    let finding = only(&report, "liveness/exit", Class::LivenessFailed, Some(1));
+    let finding = assert_only_finding(&report, "liveness/exit", Class::LivenessFailed, Some(1));
     assert!(
         finding.seen.contains("code 13") && finding.seen.contains("last words"),
         "{}",
@@ -742,7 +743,7 @@ fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
     for code in ["infra/pod-deleted", "infra/pod-evicted", "infra/namespace-gone"] {
         for (has_fault, asked) in [(false, true), (false, false), (true, true), (true, false)] {
             let mut plan = plan(4);
-            let kill = has_fault.then(|| plan.with_fault("k", FaultKind::Kill, &[0], Lasts::UntilHealed));
+            let kill = has_fault.then(|| plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed));
             let mut sim = Sim::up(&plan);
             if let Some(kill) = kill {
                 sim.kill(kill, 0);
@@ -764,24 +765,24 @@ fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
 }
 
 #[test]
-fn a_fault_that_strikes_another_node_is_found() {
+fn a_fault_that_affects_another_node_is_reported() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[0], Lasts::UntilHealed);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
     sim.exited(1, true);
     sim.run(400);
     let report = sim.tear_down();
-    caught(&report, "infra/fault-stronger", Class::Infrastructure, Some(1));
+    assert_finding(&report, "infra/fault-stronger", Class::Infrastructure, Some(1));
 }
 
 #[test]
-fn a_restart_that_no_step_caused_is_found() {
+fn an_unexpected_restart_is_reported() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.started(3, 2);
     sim.run(1000);
-    only(&sim.finish(), "liveness/restart", Class::LivenessFailed, Some(3));
+    assert_only_finding(&sim.finish(), "liveness/restart", Class::LivenessFailed, Some(3));
 
     let mut plan = plan(4);
     plan.invariants.off.insert(Invariant::Restarts);
@@ -789,7 +790,7 @@ fn a_restart_that_no_step_caused_is_found() {
     sim.run(1000);
     sim.started(3, 2);
     sim.run(1000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
 #[test]
@@ -799,11 +800,11 @@ fn an_exit_before_the_first_block_is_infrastructure() {
     sim.run(200);
     sim.exited(1, false);
     let report = sim.tear_down();
-    only(&report, "infra/exit-at-start", Class::Infrastructure, Some(1));
+    assert_only_finding(&report, "infra/exit-at-start", Class::Infrastructure, Some(1));
 }
 
 #[test]
-fn a_late_node_is_judged_once_it_is_with_the_others() {
+fn a_late_node_is_judged_once_it_has_caught_up() {
     let mut plan = plan(5);
     plan.network.nodes[4].start = Start::Manual;
     plan.network.nodes[4].power = 0;
@@ -815,7 +816,7 @@ fn a_late_node_is_judged_once_it_is_with_the_others() {
     sim.mode[4] = Mode::Follows;
     sim.ended(start);
     sim.run(2000);
-    sim.mode[4] = Mode::Stays;
+    sim.mode[4] = Mode::Stalled;
     let report = {
         let mut joined = Sim::up(&plan);
         joined.run(10_000);
@@ -826,24 +827,24 @@ fn a_late_node_is_judged_once_it_is_with_the_others() {
         joined.run(3000);
         joined.finish()
     };
-    passes(&report);
+    assert_passed(&report);
     sim.run(6000);
     let report = sim.tear_down();
-    caught(&report, "liveness/lag", Class::LivenessFailed, Some(4));
+    assert_finding(&report, "liveness/lag", Class::LivenessFailed, Some(4));
 }
 
-/// One of two killed nodes is started again: the kill is over for it, though not for the other.
+/// One of two killed nodes is restarted, which ends the kill for that node only.
 #[test]
-fn a_node_that_a_step_brought_back_is_judged_again() {
+fn a_node_that_a_step_restarted_is_judged_again() {
     let mut plan = plan(7);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[5, 6], Lasts::UntilHealed);
+    let kill = plan.with_fault("k", FaultKind::Kill, &[5, 6], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[5]) });
     let played = |mode: Mode| {
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.kill(kill, 5);
         sim.exited(6, true);
-        sim.mode[6] = Mode::Mute(Silence::Refused);
+        sim.mode[6] = Mode::Unreachable(RpcFailure::Refused);
         sim.run(1000);
         sim.began(start);
         sim.started(5, 2);
@@ -854,21 +855,21 @@ fn a_node_that_a_step_brought_back_is_judged_again() {
         sim.run(8000);
         sim
     };
-    passes(&played(Mode::Follows).finish());
+    assert_passed(&played(Mode::Follows).finish());
     for (mode, code) in [
-        (Mode::Stays, "liveness/lag"),
-        (Mode::Mute(Silence::Timeout), "liveness/hang"),
+        (Mode::Stalled, "liveness/lag"),
+        (Mode::Unreachable(RpcFailure::Timeout), "liveness/hang"),
     ] {
-        caught(&played(mode).tear_down(), code, Class::LivenessFailed, Some(5));
+        assert_finding(&played(mode).tear_down(), code, Class::LivenessFailed, Some(5));
     }
 }
 
-/// With two of four killed the chain halts; once a step has started one of them it may go on, and does.
+/// Killing two of four nodes halts the chain. Once a step restarts one of them, the chain may resume, and does.
 #[test]
 fn growth_after_a_start_is_no_violation() {
     let mut plan = plan(4);
-    let one = plan.with_fault("one", FaultKind::Kill, &[2], Lasts::UntilHealed);
-    let other = plan.with_fault("other", FaultKind::Kill, &[3], Lasts::UntilHealed);
+    let one = plan.with_fault("one", FaultKind::Kill, &[2], FaultDuration::UntilHealed);
+    let other = plan.with_fault("other", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[2]) });
     let mut sim = Sim::up(&plan);
     sim.run(1000);
@@ -880,35 +881,36 @@ fn growth_after_a_start_is_no_violation() {
     sim.began(start);
     sim.started(2, 2);
     // It votes before it has caught up.
-    sim.mode[2] = Mode::Stays;
+    sim.mode[2] = Mode::Stalled;
     sim.live = true;
     sim.run(1000);
     sim.mode[2] = Mode::Follows;
     sim.revert("one");
     sim.ended(start);
     sim.run(2000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
 #[test]
-fn the_end_needs_recovery() {
+fn a_run_must_recover_after_the_last_step() {
     let mut plan = plan(4);
-    let kill = plan.with_fault("k", FaultKind::Kill, &[1], Lasts::For(Ms::secs(1)));
+    let kill = plan.with_fault("k", FaultKind::Kill, &[1], FaultDuration::For(Ms::secs(1)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 1);
     sim.run(1000);
     sim.restart("k", 1);
-    stay(&mut sim, 1);
+    stall_node(&mut sim, 1);
     sim.push(Record::Phase(Phase::Settling));
-    assert!(sim.judge.settled().unwrap_err().contains("validator-1"));
+    assert!(sim.judge.check_settled().unwrap_err().contains("validator-1"));
     sim.run(5200);
     let report = sim.tear_down();
-    caught(&report, "liveness/not-recovered", Class::LivenessFailed, Some(1));
+    assert_finding(&report, "liveness/not-recovered", Class::LivenessFailed, Some(1));
 }
 
-/// One finding says it, and nobody waits for what cannot come back. Where an end by itself is nothing to be found, the node has to be back.
+/// A crash is one finding, and settling does not wait for that node. If the `restarts` invariant is disabled, the node
+/// must recover.
 #[test]
-fn a_node_that_has_ended_by_itself_is_not_awaited_at_the_end() {
+fn settling_does_not_wait_for_a_crashed_node() {
     for found in [true, false] {
         let mut plan = plan(4);
         if !found {
@@ -917,23 +919,23 @@ fn a_node_that_has_ended_by_itself_is_not_awaited_at_the_end() {
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.exited(1, false);
-        sim.mode[1] = Mode::Mute(Silence::Refused);
+        sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
         sim.run(1000);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
-        assert_eq!(sim.judge.settled().is_ok(), found);
+        assert_eq!(sim.judge.check_settled().is_ok(), found);
         sim.run(5000);
         let code = if found {
             "liveness/exit"
         } else {
             "liveness/not-recovered"
         };
-        only(&sim.tear_down(), code, Class::LivenessFailed, Some(1));
+        assert_only_finding(&sim.tear_down(), code, Class::LivenessFailed, Some(1));
     }
 }
 
 #[test]
-fn a_transaction_that_a_silent_node_does_not_take_is_no_finding_of_its_own() {
+fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
     for silent in [true, false] {
         let mut plan = plan(4);
         let tx = plan.step(
@@ -948,26 +950,26 @@ fn a_transaction_that_a_silent_node_does_not_take_is_no_finding_of_its_own() {
         sim.run(400);
         sim.began(tx);
         if silent {
-            sim.mode[1] = Mode::Mute(Silence::Timeout);
+            sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
         }
         let since = Ms(sim.at);
-        assert!(!sim.judge.knows_of("validator-1", since));
+        assert!(!sim.judge.is_failure_resolved("validator-1", since));
         sim.run(6000);
-        assert!(sim.judge.knows_of("validator-1", since));
+        assert!(sim.judge.is_failure_resolved("validator-1", since));
         sim.push(Record::Step {
             step: tx,
             state: StepState::Failed {
                 code: "infra/rpc".to_owned(),
                 class: Class::Infrastructure,
-                expected: "validator-1 takes the transaction".to_owned(),
-                seen: "no answer in time".to_owned(),
+                expected: "validator-1 accepts the transaction".to_owned(),
+                seen: "request timed out".to_owned(),
             },
         });
         let report = sim.tear_down();
         if silent {
-            only(&report, "liveness/hang", Class::LivenessFailed, Some(1));
+            assert_only_finding(&report, "liveness/hang", Class::LivenessFailed, Some(1));
         } else {
-            only(&report, "infra/rpc", Class::Infrastructure, None);
+            assert_only_finding(&report, "infra/rpc", Class::Infrastructure, None);
         }
     }
 }
@@ -978,7 +980,7 @@ fn a_validator_change_changes_the_quorum() {
     sim.run(400);
     let set = |powers: [u64; 4]| names(&[0, 1, 2, 3]).into_iter().zip(powers).collect::<BTreeMap<_, _>>();
     for i in [2, 3] {
-        stay(&mut sim, i);
+        stall_node(&mut sim, i);
     }
     sim.run(600);
     assert_eq!(sim.judge.quorum_height(), 4);
@@ -993,9 +995,9 @@ fn a_validator_change_changes_the_quorum() {
     assert_eq!(sim.judge.quorum_height(), 7);
 }
 
-/// The set that most nodes told counts, of two equally frequent ones that of the greater height.
+/// The set that most nodes reported is effective, with ties going to the greater height.
 #[test]
-fn nodes_may_differ_about_the_validators() {
+fn the_most_reported_validator_set_is_effective() {
     for (sets, counts) in [
         (&[(1, 5), (1, 5), (2, 9)][..], 1),
         (&[(2, 9), (1, 5), (1, 5)], 1),
@@ -1012,18 +1014,23 @@ fn nodes_may_differ_about_the_validators() {
                 powers: [("validator-3".to_owned(), *power)].into(),
             });
         }
-        assert_eq!(sim.judge.validator_words(), format!("validator-3={counts}"), "{sets:?}");
+        assert_eq!(
+            sim.judge.describe_validators(),
+            format!("validator-3={counts}"),
+            "{sets:?}"
+        );
     }
 }
 
-/// Who was alone once is not believed where two stand against two. A fork names the faults that were on when it was seen.
+/// In a tie, a node that was in the minority earlier is suspected. A fork lists the faults that were active when it was
+/// observed.
 #[test]
-fn who_is_wrong_alone_is_wrong_with_another() {
+fn an_earlier_minority_breaks_a_fork_tie() {
     let mut plan = plan(4);
     let pauses = ["one", "other"].map(|id| plan.with_delay(id, 1));
     let mut sim = Sim::up(&plan);
     for (node, height, hash) in [(0, 9, "ALONE"), (0, 12, "BOTH"), (1, 12, "BOTH")] {
-        sim.lies.insert((node, height), hash.to_owned());
+        sim.wrong_hashes.insert((node, height), hash.to_owned());
     }
     sim.inject(pauses[0]);
     while sim.tip < 12 {
@@ -1049,23 +1056,23 @@ fn who_is_wrong_alone_is_wrong_with_another() {
 #[test]
 fn a_declared_restart_is_no_finding() {
     let mut plan = plan(4);
-    let step = plan.with_fault("r", FaultKind::Restart, &[2], Lasts::Itself);
+    let step = plan.with_fault("r", FaultKind::Restart, &[2], FaultDuration::Itself);
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.fault("r", FaultState::Planned);
     sim.exited(2, true);
-    sim.mode[2] = Mode::Mute(Silence::Refused);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Refused);
     sim.run(1000);
     sim.fault("r", FaultState::Injected);
     sim.fault("r", FaultState::Verified);
     sim.restart("r", 2);
     sim.ended(step);
     sim.run(1000);
-    passes(&sim.finish());
+    assert_passed(&sim.finish());
 }
 
 #[test]
-fn slow_links_lengthen_the_stall_that_is_allowed() {
+fn link_delay_extends_the_stall_limit() {
     for (latency, stalls) in [(100, true), (500, false)] {
         let mut plan = plan(4);
         let kind = FaultKind::Delay {
@@ -1074,12 +1081,15 @@ fn slow_links_lengthen_the_stall_that_is_allowed() {
             jitter: Ms(0),
             each: Vec::new(),
         };
-        let slow = plan.with_fault("slow", kind, &[0, 1], Lasts::UntilHealed);
+        let slow = plan.with_fault("slow", kind, &[0, 1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
         sim.live = false;
         sim.run(6000);
-        assert_eq!(sim.found.iter().any(|finding| finding.code == "liveness/stall"), stalls);
+        assert_eq!(
+            sim.findings.iter().any(|finding| finding.code == "liveness/stall"),
+            stalls
+        );
     }
 }
 
@@ -1093,61 +1103,61 @@ fn a_split_without_a_declared_halt_is_judged_too() {
     sim.run(2000);
     let report = sim.tear_down();
     assert_eq!(
-        caught(&report, "safety/grew-without-quorum", Class::SafetyViolated, Some(0)).step,
+        assert_finding(&report, "safety/grew-without-quorum", Class::SafetyViolated, Some(0)).step,
         None
     );
 }
 
 #[test]
-fn silence_has_a_limit_of_its_own() {
+fn rpc_failures_have_their_own_timeout() {
     let mut plan = plan(4);
     plan.invariants.max_stall = Ms::secs(8);
-    for cause in [Silence::Refused, Silence::Broken, Silence::Timeout] {
+    for cause in [RpcFailure::Refused, RpcFailure::Broken, RpcFailure::Timeout] {
         for (time, found) in [(2400, false), (4400, true)] {
             let mut sim = Sim::up(&plan);
             sim.run(1000);
-            sim.mode[2] = Mode::Mute(cause);
+            sim.mode[2] = Mode::Unreachable(cause);
             sim.run(time);
             sim.mode[2] = Mode::Follows;
             sim.run(1000);
             let report = sim.finish();
-            let code = if cause == Silence::Timeout {
+            let code = if cause == RpcFailure::Timeout {
                 "liveness/hang"
             } else {
                 "liveness/silent"
             };
             if found {
-                only(&report, code, Class::LivenessFailed, Some(2));
+                assert_only_finding(&report, code, Class::LivenessFailed, Some(2));
             } else {
-                passes(&report);
+                assert_passed(&report);
             }
         }
     }
     let mut sim = Sim::up(&plan);
     sim.run(1000);
-    sim.mode[2] = Mode::Mute(Silence::Timeout);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(1000);
     sim.push(Record::Late {
         by: Ms(700),
         interval: Ms(200),
     });
     sim.run(3400);
-    only(&sim.tear_down(), "evidence/starved", Class::Inconclusive, Some(2));
+    assert_only_finding(&sim.tear_down(), "evidence/starved", Class::Inconclusive, Some(2));
 }
 
-/// Node 1 is told to misbehave, a process of it ends, and it comes back.
-fn misbehaves(how: &str, asked: bool) -> Report {
+/// Runs a network in which node 1 misbehaves, one of its processes exits, and it restarts.
+fn run_misbehavior(how: &str, asked: bool) -> Report {
     let mut plan = plan(4);
     let kind = FaultKind::Misbehave {
         how: how.to_owned(),
         byzantine: false,
     };
-    let step = plan.with_fault("m", kind, &[1], Lasts::UntilHealed);
+    let step = plan.with_fault("m", kind, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(step);
     sim.run(1000);
     sim.exited(1, asked);
-    sim.mode[1] = Mode::Mute(Silence::Refused);
+    sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
     sim.run(1000);
     sim.restart("m", 1);
     sim.run(2000);
@@ -1157,20 +1167,20 @@ fn misbehaves(how: &str, asked: bool) -> Report {
 #[test]
 fn only_a_crash_excuses_a_node_that_dies() {
     for how in ["crash", "crash@12"] {
-        passes(&misbehaves(how, false));
+        assert_passed(&run_misbehavior(how, false));
     }
     for how in ["wrong-hash", "hang@12", "go-back=3"] {
-        let report = misbehaves(how, false);
-        only(&report, "liveness/exit", Class::LivenessFailed, Some(1));
-        // Trialnet may start a node anew that cannot be told to stop misbehaving.
-        passes(&misbehaves(how, true));
+        let report = run_misbehavior(how, false);
+        assert_only_finding(&report, "liveness/exit", Class::LivenessFailed, Some(1));
+        // Trialnet may restart a node whose misbehavior cannot be cleared.
+        assert_passed(&run_misbehavior(how, true));
     }
 }
 
-/// A node that reports such a set for so many milliseconds, and the right one again.
+/// Runs a network in which a node reports this validator set for `time` milliseconds, then the correct one.
 fn validator_set(powers: &[(&str, u64)], time: u64, killed: bool) -> (u64, Report) {
     let mut plan = plan(4);
-    let step = plan.with_fault("k", FaultKind::Pause, &[2], Lasts::UntilHealed);
+    let step = plan.with_fault("k", FaultKind::Pause, &[2], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     if killed {
@@ -1203,20 +1213,20 @@ fn validator_set(powers: &[(&str, u64)], time: u64, killed: bool) -> (u64, Repor
 }
 
 #[test]
-fn a_validator_set_without_power_is_never_believed_and_found_if_it_stays() {
+fn a_zero_power_validator_set_is_ignored_and_reported_if_it_persists() {
     for powers in [&[][..], &[("validator-0", 0), ("validator-1", 0)]] {
         let (behind, report) = validator_set(powers, 5000, false);
-        assert_eq!(behind, 0, "Q goes on growing");
-        let finding = only(&report, "liveness/garbage", Class::LivenessFailed, Some(2));
+        assert_eq!(behind, 0, "the quorum height keeps growing");
+        let finding = assert_only_finding(&report, "liveness/garbage", Class::LivenessFailed, Some(2));
         assert!(finding.seen.contains("without any voting power"), "{finding:?}");
-        // For a moment, or under a fault, it says nothing.
+        // There is no finding if it is brief or under a fault.
         for (time, killed) in [(1000, false), (5000, true)] {
             let (behind, report) = validator_set(powers, time, killed);
             assert_eq!(behind, 0);
-            passes(&report);
+            assert_passed(&report);
         }
     }
-    // A set with power is believed and no finding, were it small.
+    // A set with any voting power, however small, is accepted.
     let (_, report) = validator_set(&[("validator-2", 1)], 5000, false);
     assert!(
         report.findings.iter().all(|finding| finding.code != "liveness/garbage"),

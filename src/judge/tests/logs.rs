@@ -5,7 +5,7 @@ use super::*;
 fn started(window: Window) -> Sim {
     let mut plan = plan(4);
     let contains = "broken".to_owned();
-    plan.with_expect(What::Log { contains }, None, window);
+    plan.with_expect(Condition::Log { contains }, None, window);
     let mut sim = Sim::up(&plan);
     sim.push(Record::LogsFollowed);
     sim.began(0);
@@ -44,7 +44,7 @@ fn within_waits_for_the_logs_after_its_deadline() {
         (false, true, Verdict::Inconclusive),
     ] {
         let mut sim = started(Window::Within(Ms(1000)));
-        assert!(matches!(sim.judge.answer(0), Answer::Pending(_)));
+        assert!(matches!(sim.judge.step_outcome(0), StepOutcome::Pending(_)));
         if line {
             log_line(&mut sim, 1, "broken", "the state is broken");
         }
@@ -59,7 +59,7 @@ fn a_line_that_is_read_late_is_dated_by_when_it_was_written() {
     let mut plan = plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
     let contains = "ready".to_owned();
-    let log = plan.with_expect(What::Log { contains }, None, Window::Within(Ms(1000)));
+    let log = plan.with_expect(Condition::Log { contains }, None, Window::Within(Ms(1000)));
     let mut sim = Sim::up(&plan);
     let written = Some(Ms(sim.at));
     sim.run(200);
@@ -72,5 +72,5 @@ fn a_line_that_is_read_late_is_dated_by_when_it_was_written() {
         line: "ready".to_owned(),
         written,
     });
-    assert!(matches!(sim.expect(log, 2000), Answer::Failed(_)));
+    assert!(matches!(sim.expect(log, 2000), StepOutcome::Failed(_)));
 }

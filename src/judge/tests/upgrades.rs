@@ -1,17 +1,17 @@
-//! Upgrades: who is excused on the way, when a gate is passed, and what the report says.
+//! Upgrades: which failures are excused, when a gate is passed, and the contents of the report.
 
 use trialnet_model::record::{ProposalState, UpgradeState};
 use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 
 use super::*;
-use crate::GateSeen;
+use crate::GateStatus;
 
 fn upgrade(batches: &[&[usize]]) -> Upgrade {
     let fault = |id: String, nodes: &[usize]| Fault {
         id,
         kind: FaultKind::Upgrade,
         targets: Targets::Nodes(names(nodes)),
-        lasts: Lasts::Itself,
+        lasts: FaultDuration::Itself,
         component: None,
         wipe: false,
         on_restart: OnRestart::default(),
@@ -41,7 +41,7 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
     }
 }
 
-/// Four validators that are moved in these batches.
+/// Returns a plan that upgrades four validators in these batches.
 fn rolling(batches: &[&[usize]]) -> Plan {
     let mut plan = plan(4);
     plan.step(Some("roll"), Action::Upgrade(upgrade(batches)));
@@ -49,11 +49,11 @@ fn rolling(batches: &[&[usize]]) -> Plan {
 }
 
 impl Sim {
-    fn moved(&mut self, i: usize, back: bool, state: UpgradeState) {
-        self.moved_by("roll", i, back, state);
+    fn upgrade_state(&mut self, i: usize, back: bool, state: UpgradeState) {
+        self.upgrade_state_of("roll", i, back, state);
     }
 
-    fn moved_by(&mut self, id: &str, i: usize, back: bool, state: UpgradeState) {
+    fn upgrade_state_of(&mut self, id: &str, i: usize, back: bool, state: UpgradeState) {
         let (from, to) = if back { ("2", "1") } else { ("1", "2") };
         self.push(Record::Upgrade {
             id: id.to_owned(),
@@ -65,40 +65,40 @@ impl Sim {
         });
     }
 
-    /// The nodes of a batch are stopped.
-    fn leave(&mut self, batch: &str, nodes: &[usize], back: bool) {
+    /// Stops the nodes of a batch.
+    fn stop_batch(&mut self, batch: &str, nodes: &[usize], back: bool) {
         self.fault(batch, FaultState::Planned);
         for &i in nodes {
-            self.moved(i, back, UpgradeState::Begun);
+            self.upgrade_state(i, back, UpgradeState::Begun);
             self.exited(i, true);
-            self.mode[i] = Mode::Mute(Silence::Refused);
+            self.mode[i] = Mode::Unreachable(RpcFailure::Refused);
         }
         self.fault(batch, FaultState::Injected);
         self.fault(batch, FaultState::Verified);
     }
 
-    /// They are started as the other version, and answer.
-    fn return_as(&mut self, batch: &str, nodes: &[usize], back: bool) {
+    /// Starts the nodes of a batch with the other version, and lets them respond.
+    fn start_batch(&mut self, batch: &str, nodes: &[usize], back: bool) {
         self.fault(batch, FaultState::Reverted);
         for &i in nodes {
-            self.moved(i, back, UpgradeState::Replaced);
+            self.upgrade_state(i, back, UpgradeState::Replaced);
             self.started(i, 2);
             self.mode[i] = Mode::Follows;
             let reports = "it".to_owned();
-            self.moved(i, back, UpgradeState::Verified { reports });
+            self.upgrade_state(i, back, UpgradeState::Verified { reports });
         }
         self.fault(batch, FaultState::RevertVerified);
     }
 
-    fn gated(&mut self, nodes: &[usize], back: bool) {
+    fn pass_gate(&mut self, nodes: &[usize], back: bool) {
         let height = self.judge.quorum_height();
         for &i in nodes {
-            self.moved(i, back, UpgradeState::Gated { height });
+            self.upgrade_state(i, back, UpgradeState::Gated { height });
         }
     }
 
-    /// A node ends by itself.
-    fn ends(&mut self, i: usize, code: i32) {
+    /// Records an unrequested exit of a node.
+    fn exit_with(&mut self, i: usize, code: i32) {
         let event = NodeEvent::Exited {
             component: "node".to_owned(),
             pid: 101,
@@ -110,22 +110,23 @@ impl Sim {
             cause: None,
         };
         self.node(i, event);
-        self.mode[i] = Mode::Mute(Silence::Refused);
+        self.mode[i] = Mode::Unreachable(RpcFailure::Refused);
     }
 }
 
-/// Whether the gate is passed at this height, or on whom it waits.
+/// Describes the gate's status for this goal height.
 fn gate(sim: &Sim, batch: &str, goal: u64) -> String {
-    match sim.judge.gate(batch, goal) {
-        GateSeen::Passed(height) => format!("passed at {height}"),
-        GateSeen::Ended(node) => format!("{node} ended"),
-        GateSeen::Waits(Some(node), _) => format!("waits for {node}"),
-        GateSeen::Waits(None, _) => "waits for growth".to_owned(),
+    match sim.judge.gate_status(batch, goal) {
+        GateStatus::Passed(height) => format!("passed at {height}"),
+        GateStatus::Exited(node) => format!("{node} ended"),
+        GateStatus::Waiting(Some(node), _) => format!("waits for {node}"),
+        GateStatus::Waiting(None, _) => "waits for growth".to_owned(),
     }
 }
 
-/// Where from, where to, whether back; when it was begun, replaced, verified, and through its gate or failed.
-type Moved<'a> = (
+/// A node's upgrade: its identity, version and rollback flag, then the times at which it was started, replaced,
+/// verified, gated and failed.
+type UpgradeRow<'a> = (
     &'a str,
     &'a str,
     bool,
@@ -136,7 +137,7 @@ type Moved<'a> = (
     Option<i64>,
 );
 
-fn moves(report: &Report) -> Vec<Moved<'_>> {
+fn upgrade_rows(report: &Report) -> Vec<UpgradeRow<'_>> {
     let [upgrade] = report.upgrades.as_slice() else {
         panic!("one upgrade in {:?}", report.upgrades);
     };
@@ -163,42 +164,45 @@ fn batches_pass_their_gates() {
     sim.began(0);
     assert!(sim.judge.are_free(&names(&[0, 1, 2, 3])));
     assert!(sim.report().mixed.is_empty() && sim.report().versions.is_empty());
-    sim.leave("roll.1", &[0], false);
+    sim.stop_batch("roll.1", &[0], false);
     assert_eq!(gate(&sim, "roll.1", 0), "validator-0 ended");
     assert_eq!(gate(&sim, "roll.2", 0), "waits for validator-1");
-    let gone = |sim: &Sim| ["validator-0", "validator-1"].map(|node| sim.judge.is_gone(node));
+    let gone = |sim: &Sim| ["validator-0", "validator-1"].map(|node| sim.judge.has_exited(node));
     assert_eq!(gone(&sim), [true, false]);
     sim.run(1000);
-    sim.return_as("roll.1", &[0], false);
+    sim.start_batch("roll.1", &[0], false);
     assert_eq!(gone(&sim), [false, false]);
     assert_eq!(gate(&sim, "roll.1", 0), "waits for validator-0");
     sim.run(600);
     let q = sim.judge.quorum_height();
     assert_eq!(gate(&sim, "roll.1", q), format!("passed at {q}"));
     assert_eq!(gate(&sim, "roll.1", q + 1), "waits for growth");
-    // Until it has passed, whatever its node does is the upgrade's doing.
+    // Until the gate is passed, the upgrade explains any behavior of its node.
     assert!(!sim.judge.are_free(&names(&[0])) && sim.judge.are_free(&names(&[1, 2, 3])));
-    assert_eq!(sim.judge.moved_of("roll"), 0);
-    sim.gated(&[0], false);
+    assert_eq!(sim.judge.upgraded_count("roll"), 0);
+    sim.pass_gate(&[0], false);
     assert!(sim.judge.are_free(&names(&[0])));
-    assert_eq!((sim.judge.moved_of("roll"), sim.judge.moved_of("other")), (1, 0));
-    sim.leave("roll.2", &[1, 2], false);
+    assert_eq!(
+        (sim.judge.upgraded_count("roll"), sim.judge.upgraded_count("other")),
+        (1, 0)
+    );
+    sim.stop_batch("roll.2", &[1, 2], false);
     sim.live = false;
     sim.run(1000);
-    sim.return_as("roll.2", &[1, 2], false);
+    sim.start_batch("roll.2", &[1, 2], false);
     sim.live = true;
     sim.run(800);
-    sim.gated(&[1], false);
+    sim.pass_gate(&[1], false);
     // The batch is not over before its last node has passed.
     assert!(!sim.judge.are_free(&names(&[1])));
-    sim.gated(&[2], false);
+    sim.pass_gate(&[2], false);
     assert!(sim.judge.are_free(&names(&[1, 2])));
     sim.ended(0);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     let second = |node| (node, "2", false, 1600, Some(2600), Some(2600), Some(3400), None);
     assert_eq!(
-        moves(&report),
+        upgrade_rows(&report),
         [
             ("validator-0", "2", false, 0, Some(1000), Some(1000), Some(1600), None),
             second("validator-1"),
@@ -216,26 +220,26 @@ fn batches_pass_their_gates() {
     let faults: Vec<&str> = report.faults.iter().map(|fault| fault.id.as_str()).collect();
     assert_eq!(faults, ["roll.1", "roll.2"]);
     assert!(
-        report.steps[0].seen.starts_with("3 of 3 nodes moved to 2"),
+        report.steps[0].seen.starts_with("3 of 3 nodes upgraded to 2"),
         "{:?}",
         report.steps
     );
 }
 
-/// A node ends as the new version. It goes back, and is judged as ever from then on.
+/// A node exits on the new version. It is rolled back, and judged normally from then on.
 #[test]
-fn a_batch_that_fails_goes_back() {
+fn a_failed_batch_is_rolled_back() {
     for back in [true, false] {
         let mut sim = Sim::up(&rolling(&[&[1]]));
         sim.run(1000);
         sim.began(0);
-        sim.leave("roll.1", &[1], false);
+        sim.stop_batch("roll.1", &[1], false);
         sim.run(400);
-        sim.return_as("roll.1", &[1], false);
-        sim.ends(1, 3);
+        sim.start_batch("roll.1", &[1], false);
+        sim.exit_with(1, 3);
         assert_eq!(gate(&sim, "roll.1", 0), "validator-1 ended");
         assert_eq!(sim.codes(), [""; 0]);
-        sim.moved(
+        sim.upgrade_state(
             1,
             false,
             UpgradeState::Failed {
@@ -244,31 +248,34 @@ fn a_batch_that_fails_goes_back() {
                 seen: "it ended".to_owned(),
             },
         );
-        assert_eq!(sim.told(), [("upgrade/exited", Some("validator-1"), Some(7), 1000)]);
-        assert_eq!(sim.found[0].class, Class::ExpectationFailed);
         assert_eq!(
-            (sim.found[0].step, sim.found[0].seen.as_str()),
+            sim.summaries(),
+            [("upgrade/exited", Some("validator-1"), Some(7), 1000)]
+        );
+        assert_eq!(sim.findings[0].class, Class::ExpectationFailed);
+        assert_eq!(
+            (sim.findings[0].step, sim.findings[0].seen.as_str()),
             (Some(0), "it ended: node exited with code 3")
         );
-        // Nothing is left to wait for: whoever wants the node may have it.
+        // The failed batch no longer holds the node, so other faults may target it.
         assert!(sim.judge.are_free(&names(&[1])));
         if back {
-            sim.leave("roll.back.1", &[1], true);
+            sim.stop_batch("roll.back.1", &[1], true);
             sim.run(400);
-            sim.return_as("roll.back.1", &[1], true);
+            sim.start_batch("roll.back.1", &[1], true);
             sim.run(1000);
-            sim.gated(&[1], true);
+            sim.pass_gate(&[1], true);
         } else {
             sim.run(1400);
         }
-        sim.mode[1] = Mode::Mute(Silence::Timeout);
+        sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(8000);
-        let told = sim.told();
+        let told = sim.summaries();
         let report = sim.judge.report();
         if back {
             assert_eq!(told[1..], [("liveness/hang", Some("validator-1"), Some(16), 3000)]);
             assert_eq!(
-                moves(&report),
+                upgrade_rows(&report),
                 [
                     (
                         "validator-1",
@@ -283,20 +290,23 @@ fn a_batch_that_fails_goes_back() {
                     ("validator-1", "1", true, 1400, Some(1800), Some(1800), Some(2800), None),
                 ]
             );
-            assert_eq!(report.steps[0].seen, "0 of 1 nodes moved to 2; back again: validator-1");
+            assert_eq!(
+                report.steps[0].seen,
+                "0 of 1 nodes upgraded to 2; rolled back: validator-1"
+            );
             let mixed: Vec<_> = report.mixed.iter().map(|mixed| mixed.to_ms).collect();
             assert_eq!(mixed, [Some(1800)]);
         } else {
-            // It is left as it is, and everybody knows why.
+            // The node is left as it is, and the finding explains why.
             assert_eq!(told.len(), 1, "{told:?}");
-            assert_eq!(report.steps[0].seen, "0 of 1 nodes moved to 2");
+            assert_eq!(report.steps[0].seen, "0 of 1 nodes upgraded to 2");
         }
     }
 }
 
-/// A node of a batch is gone since another fault struck it, or by itself.
+/// A node of a batch is down, either because of another fault or because it crashed.
 #[test]
-fn a_gate_waits_for_who_was_struck_meanwhile() {
+fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
     for (kind, target, over, seen) in [
         (FaultKind::Kill, 1, false, "waits for validator-1"),
         (FaultKind::Pause, 1, false, "waits for validator-1"),
@@ -306,11 +316,11 @@ fn a_gate_waits_for_who_was_struck_meanwhile() {
         (FaultKind::Isolate, 1, false, "validator-1 ended"),
     ] {
         let mut plan = rolling(&[&[1]]);
-        let other = plan.with_fault("other", kind.clone(), &[target], Lasts::UntilHealed);
+        let other = plan.with_fault("other", kind.clone(), &[target], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.began(0);
-        sim.leave("roll.1", &[1], false);
-        sim.return_as("roll.1", &[1], false);
+        sim.stop_batch("roll.1", &[1], false);
+        sim.start_batch("roll.1", &[1], false);
         assert_eq!(sim.judge.are_free(&names(&[target])), target != 1);
         sim.inject(other);
         let holds = kind != FaultKind::Isolate;
@@ -318,40 +328,41 @@ fn a_gate_waits_for_who_was_struck_meanwhile() {
         if over {
             sim.revert("other");
         }
-        sim.ends(1, 0);
+        sim.exit_with(1, 0);
         assert_eq!(gate(&sim, "roll.1", 0), seen, "{kind:?} {target} {over}");
     }
 }
 
-/// What becomes of a node at its gate says nothing of the next batch, nor of another fault that is on the node.
+/// A node's gate result affects neither the next batch nor another fault on the node.
 #[test]
-fn a_gate_is_that_of_one_batch() {
+fn a_gate_applies_to_one_batch() {
     for fails in [false, true] {
         let mut plan = rolling(&[&[0], &[1]]);
-        let cut = plan.with_fault("cut", FaultKind::Isolate, &[0], Lasts::UntilHealed);
+        let cut = plan.with_fault("cut", FaultKind::Isolate, &[0], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.began(0);
         sim.inject(cut);
-        sim.leave("roll.1", &[0], false);
-        sim.return_as("roll.1", &[0], false);
+        sim.stop_batch("roll.1", &[0], false);
+        sim.start_batch("roll.1", &[0], false);
         if fails {
             let failed = UpgradeState::Failed {
                 code: "upgrade/behind".to_owned(),
-                expected: "it is with the others".to_owned(),
-                seen: "it is not".to_owned(),
+                expected: "it catches up".to_owned(),
+                seen: "it did not".to_owned(),
             };
-            sim.moved(0, false, failed);
+            sim.upgrade_state(0, false, failed);
         } else {
-            sim.gated(&[0], false);
+            sim.pass_gate(&[0], false);
         }
-        let over = ["roll.1", "roll.2", "cut"].map(|id| sim.judge.is_over(id));
+        let over = ["roll.1", "roll.2", "cut"].map(|id| sim.judge.is_fault_over(id));
         assert_eq!(over, [true, false, false], "{fails}");
     }
 }
 
-/// Another fault on a node of a batch: who is cut off, halted or gone for it is not waited for, who is only slower is.
+/// A batch does not wait for a node that another fault cuts off, pauses or stops, but does wait for one that is only
+/// slowed.
 #[test]
-fn a_batch_comes_back_although_its_nodes_are_slower() {
+fn a_batch_waits_for_slowed_nodes() {
     for (kind, waits) in [
         (FaultKind::Pause, false),
         (FaultKind::Kill, false),
@@ -365,22 +376,22 @@ fn a_batch_comes_back_although_its_nodes_are_slower() {
         ),
     ] {
         let mut plan = rolling(&[&[1, 2]]);
-        let other = plan.with_fault("other", kind.clone(), &[1], Lasts::UntilHealed);
+        let other = plan.with_fault("other", kind.clone(), &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.began(0);
-        sim.leave("roll.1", &[1, 2], false);
-        sim.return_as("roll.1", &[1, 2], false);
+        sim.stop_batch("roll.1", &[1, 2], false);
+        sim.start_batch("roll.1", &[1, 2], false);
         sim.inject(other);
-        sim.mode[1] = Mode::Stays;
+        sim.mode[1] = Mode::Stalled;
         sim.run(800);
-        // Only node 2 has come back; node 1 has to be near, all the same.
+        // Only node 2 has recovered, but node 1 must still be within `max_lag`.
         assert_eq!(sim.judge.report().faults[0].recovery_ms.is_none(), waits, "{kind:?}");
     }
 }
 
-/// Once its nodes were with the others a batch may still lose one before the network has grown.
+/// A batch's node may fall behind again after catching up and before the chain has grown.
 #[test]
-fn who_falls_behind_again_is_waited_for() {
+fn a_gate_waits_for_a_node_that_falls_behind_again() {
     for (behind, silent, seen) in [
         (5, false, "passed"),
         (6, false, "waits for validator-1"),
@@ -388,13 +399,13 @@ fn who_falls_behind_again_is_waited_for() {
     ] {
         let mut sim = Sim::up(&rolling(&[&[1]]));
         sim.began(0);
-        sim.leave("roll.1", &[1], false);
-        sim.return_as("roll.1", &[1], false);
+        sim.stop_batch("roll.1", &[1], false);
+        sim.start_batch("roll.1", &[1], false);
         sim.run(2000);
-        sim.mode[1] = Mode::Unseen;
+        sim.mode[1] = Mode::Unpolled;
         sim.at += 1;
         if silent {
-            sim.silent(1, Silence::Timeout);
+            sim.rpc_failure(1, RpcFailure::Timeout);
         } else {
             sim.sample(1, sim.tip - behind);
         }
@@ -403,9 +414,9 @@ fn who_falls_behind_again_is_waited_for() {
     }
 }
 
-/// An upgrade wants its nodes to end by themselves with block 12 as their last; that may have been seen a little late.
+/// The upgrade requires its nodes to exit after block 12. The last observed height may be slightly lower.
 #[test]
-fn a_node_that_ends_at_its_height_does_what_it_has_to() {
+fn an_exit_at_the_halt_height_is_expected() {
     for (height, code, fits) in [
         (12, 0, true),
         (7, 0, true),
@@ -421,10 +432,12 @@ fn a_node_that_ends_at_its_height_does_what_it_has_to() {
         while sim.tip < height {
             sim.run(BLOCK);
         }
-        assert_eq!(sim.judge.halted("validator-1", 12), None);
-        sim.ends(1, code);
+        assert_eq!(sim.judge.check_halt_exit("validator-1", 12), None);
+        sim.exit_with(1, code);
         assert_eq!(
-            sim.judge.halted("validator-1", 12).map(|halted| halted.is_ok()),
+            sim.judge
+                .check_halt_exit("validator-1", 12)
+                .map(|halted| halted.is_ok()),
             Some(fits),
             "{height} {code}"
         );
@@ -434,7 +447,8 @@ fn a_node_that_ends_at_its_height_does_what_it_has_to() {
             "{height} {code}"
         );
         if fits {
-            // Nobody has taken it yet, and it has not to come back by itself; nor has the chain to go on.
+            // The step has not taken over the node yet. The node need not restart, and the chain need not make
+            // progress.
             assert!(sim.judge.are_free(&names(&[1])));
             sim.live = false;
             sim.run(8000);
@@ -447,30 +461,30 @@ fn a_node_that_ends_at_its_height_does_what_it_has_to() {
 }
 
 #[test]
-fn who_is_struck_before_its_height_may_still_get_there() {
+fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
     for (target, waits) in [(1, true), (2, false)] {
         let mut plan = rolling(&[&[0, 1, 2, 3]]);
-        let other = plan.with_fault("other", FaultKind::Kill, &[target], Lasts::UntilHealed);
+        let other = plan.with_fault("other", FaultKind::Kill, &[target], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(other);
         sim.exited(1, true);
-        assert_eq!(sim.judge.halted("validator-1", 99).is_none(), waits);
-        assert_eq!(sim.judge.stands("validator-1", 99).is_none(), waits);
+        assert_eq!(sim.judge.check_halt_exit("validator-1", 99).is_none(), waits);
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 99).is_none(), waits);
     }
 }
 
-/// Two thirds of `max_stall` before a node leaves, and as much again afterwards.
+/// The chain stalls for two thirds of `max_stall` before a node is stopped, and as long again afterwards.
 #[test]
 fn a_stall_is_counted_through_the_batches() {
     for (by_upgrade, codes) in [(true, vec!["liveness/stall"]), (false, vec![])] {
         let mut plan = rolling(&[&[0]]);
-        let other = plan.with_fault("other", FaultKind::Isolate, &[0], Lasts::UntilHealed);
+        let other = plan.with_fault("other", FaultKind::Isolate, &[0], FaultDuration::UntilHealed);
         let time = plan.invariants.max_stall.0 * 2 / 3;
         let mut sim = Sim::up(&plan);
         sim.live = false;
         sim.run(time);
         match by_upgrade {
-            true => sim.leave("roll.1", &[0], false),
+            true => sim.stop_batch("roll.1", &[0], false),
             false => sim.inject(other),
         }
         sim.run(time);
@@ -478,9 +492,10 @@ fn a_stall_is_counted_through_the_batches() {
     }
 }
 
-/// A later step has brought a node through its gate, so that its end is no matter of the upgrade that had failed; unless that was of others too.
+/// Once a later step brings a node through its gate, the failed upgrade no longer excuses its exit, unless that batch
+/// had other nodes too.
 #[test]
-fn a_later_step_mends_what_has_failed() {
+fn a_later_step_repairs_a_failed_batch() {
     for (first, codes) in [
         (&[0][..], vec!["upgrade/exited", "liveness/exit"]),
         (&[0, 1], vec!["upgrade/exited"]),
@@ -490,22 +505,22 @@ fn a_later_step_mends_what_has_failed() {
         (later.id, later.batches[0].forth.id) = ("mend".to_owned(), "mend.1".to_owned());
         plan.step(Some("mend"), Action::Upgrade(later));
         let mut sim = Sim::up(&plan);
-        sim.leave("roll.1", first, false);
+        sim.stop_batch("roll.1", first, false);
         let (code, expected, seen) = ("upgrade/exited".to_owned(), String::new(), String::new());
-        sim.moved(0, false, UpgradeState::Failed { code, expected, seen });
+        sim.upgrade_state(0, false, UpgradeState::Failed { code, expected, seen });
         sim.fault("mend.1", FaultState::Planned);
         sim.started(0, 2);
         for state in [UpgradeState::Begun, UpgradeState::Gated { height: 3 }] {
-            sim.moved_by("mend", 0, false, state);
+            sim.upgrade_state_of("mend", 0, false, state);
         }
-        sim.ends(0, 1);
+        sim.exit_with(0, 1);
         assert_eq!(sim.codes(), codes);
     }
 }
 
-/// A chain that has decided on a plan stands still at its height, and only for that.
+/// A passed upgrade plan excuses a halt only at its own height and for its own step.
 #[test]
-fn a_chain_stands_still_for_a_plan_of_its_own() {
+fn a_passed_plan_excuses_a_halt_at_its_height() {
     for (id, height, stalls) in [("roll", 7, false), ("roll", 8, true), ("other", 7, true)] {
         let mut upgrade = upgrade(&[&[0, 1, 2, 3]]);
         upgrade.proposal = Some(Proposal {
@@ -524,20 +539,24 @@ fn a_chain_stands_still_for_a_plan_of_its_own() {
             state: ProposalState::Passed,
         });
         sim.run(600);
-        sim.mode[0] = Mode::Stays;
+        sim.mode[0] = Mode::Stalled;
         sim.run(400);
         sim.live = false;
-        // Three blocks long nobody has to go on. Who comes to that height later has not made it.
+        // No node may advance for three block times. A node that reaches the height later does not reset that timer.
         sim.run(4000);
         sim.mode[0] = Mode::Follows;
         sim.run(400);
-        assert_eq!(sim.judge.stands("validator-1", 7), None);
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), None);
         sim.run(200);
-        sim.mode[2] = Mode::Mute(Silence::Timeout);
+        sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(1000);
-        assert_eq!(sim.judge.stands("validator-1", 7), Some(Ok(())));
-        assert_eq!(sim.judge.stands("validator-1", 8), None);
-        assert_eq!(sim.judge.stands("validator-2", 7), None, "it does not answer");
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), Some(Ok(())));
+        assert_eq!(sim.judge.check_plan_halt("validator-1", 8), None);
+        assert_eq!(
+            sim.judge.check_plan_halt("validator-2", 7),
+            None,
+            "the node does not respond"
+        );
         assert_eq!(
             sim.codes(),
             if stalls { vec!["liveness/stall"] } else { vec![] },
@@ -546,9 +565,9 @@ fn a_chain_stands_still_for_a_plan_of_its_own() {
     }
 }
 
-/// Node 3 gives its key, and with it its vote, to node 4.
+/// Node 3's key, and with it its voting power, moves to node 4.
 #[test]
-fn a_vote_goes_with_its_key() {
+fn voting_power_moves_with_the_key() {
     let mut upgrade = upgrade(&[&[3, 4]]);
     upgrade.keys = Some(KeyMove {
         from: "validator-3".to_owned(),
@@ -559,7 +578,7 @@ fn a_vote_goes_with_its_key() {
     plan.network.nodes[4].power = 0;
     plan.step(Some("roll"), Action::Upgrade(upgrade));
     let mut sim = Sim::up(&plan);
-    // The chain's set names the keys, and those stand for who had them at first.
+    // The reported set names each key after its original node.
     let tell = |sim: &mut Sim, height| {
         let powers = names(&[0, 1, 2, 3, 4]).into_iter().zip([10, 10, 10, 10, 0]).collect();
         sim.push(Record::Validators {
@@ -571,17 +590,20 @@ fn a_vote_goes_with_its_key() {
     };
     tell(&mut sim, 2);
     sim.began(0);
-    sim.leave("roll.1", &[3, 4], false);
+    sim.stop_batch("roll.1", &[3, 4], false);
     assert_eq!(
-        sim.judge.validator_words(),
+        sim.judge.describe_validators(),
         "validator-0=10, validator-1=10, validator-2=10, validator-3=10"
     );
     sim.run(400);
-    sim.return_as("roll.1", &[3, 4], false);
+    sim.start_batch("roll.1", &[3, 4], false);
     for height in [2, 9] {
         let now = "validator-0=10, validator-1=10, validator-2=10, validator-4=10";
-        assert_eq!(sim.judge.validator_words(), now);
-        let set = sim.judge.validators_of("validator-0").expect("it has told");
+        assert_eq!(sim.judge.describe_validators(), now);
+        let set = sim
+            .judge
+            .validators_of("validator-0")
+            .expect("the node has reported a set");
         assert_eq!(
             (set.0, set.1.get("validator-3"), set.1.get("validator-4")),
             (height, Some(&0), Some(&10))
@@ -589,10 +611,10 @@ fn a_vote_goes_with_its_key() {
         tell(&mut sim, 9);
     }
     sim.run(800);
-    sim.gated(&[3, 4], false);
+    sim.pass_gate(&[3, 4], false);
     sim.ended(0);
     let report = sim.finish();
-    passes(&report);
+    assert_passed(&report);
     assert!(
         report.steps[0]
             .seen
@@ -601,13 +623,13 @@ fn a_vote_goes_with_its_key() {
 }
 
 #[test]
-fn what_a_node_says_of_its_genesis_is_reported() {
+fn the_report_includes_a_nodes_genesis() {
     let mut sim = Sim::up(&rolling(&[&[1]]));
     sim.began(0);
-    sim.leave("roll.1", &[1], false);
-    sim.return_as("roll.1", &[1], false);
+    sim.stop_batch("roll.1", &[1], false);
+    sim.start_batch("roll.1", &[1], false);
     let reports = "a fork at 9".to_owned();
-    sim.moved(1, false, UpgradeState::Genesis { reports });
+    sim.upgrade_state(1, false, UpgradeState::Genesis { reports });
     assert_eq!(
         sim.report().upgrades[0].nodes[0].genesis.as_deref(),
         Some("a fork at 9")
@@ -615,11 +637,11 @@ fn what_a_node_says_of_its_genesis_is_reported() {
 }
 
 #[test]
-fn only_ends_without_a_cause_are_counted() {
+fn only_unexpected_exits_are_counted() {
     let mut sim = Sim::up(&rolling(&[&[1]]));
     sim.began(0);
-    sim.leave("roll.1", &[1], false);
-    sim.ends(2, 1);
+    sim.stop_batch("roll.1", &[1], false);
+    sim.exit_with(2, 1);
     let counted = ["validator-1", "validator-2", "nobody"].map(|node| sim.judge.restarts(node));
     assert_eq!(counted, [Some(0), Some(1), None]);
 }

@@ -1,4 +1,5 @@
-//! Writing image archives: the layer (a tar of the files), and the docker archive around it. Both are streams, never whole in memory.
+//! Writes image archives: the layer (a tar of the files) and the Docker archive around it. Both are streamed, never
+//! held in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -7,64 +8,72 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
 
-use super::elf::Part;
+use super::elf::FilePrefix;
 
-/// The files of an image by absolute path, each with its mode. In this order they are written.
+/// The files of an image by absolute path, each with its mode. They are written in this order.
 pub(super) type Files = BTreeMap<String, (u32, Content)>;
 
-/// What a path of an image is.
+/// The content of a path in an image.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
-    Folder,
+    Directory,
     Bytes(Vec<u8>),
-    Part(Part),
+    Part(FilePrefix),
 }
 
-/// What a layer comes to.
+/// The digest and size of a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sum {
-    /// Of its bytes, in hexadecimal digits.
+pub(super) struct LayerDigest {
+    /// The SHA-256 digest, in hexadecimal.
     pub sha256: String,
-    /// In bytes.
+    /// The size in bytes.
     pub length: u64,
 }
 
-/// A tar is made of blocks of so many bytes.
+/// The tar block size in bytes.
 const BLOCK: u64 = 512;
 
-/// Sums a layer without keeping it.
-pub(super) fn sum(files: &Files) -> io::Result<Sum> {
-    let mut sink = Summed::new(io::sink());
-    layer(&mut sink, files)?;
+/// Computes a layer's digest without storing the layer.
+pub(super) fn layer_digest(files: &Files) -> io::Result<LayerDigest> {
+    let mut sink = HashingWriter::new(io::sink());
+    write_layer(&mut sink, files)?;
     Ok(sink.finish())
 }
 
-/// Writes a docker archive: `manifest.json`, the configuration, the layer.
-pub(super) fn write(out: impl Write, tag: &str, config: &[u8], files: &Files, expected: &Sum) -> io::Result<()> {
+/// Writes a Docker archive: `manifest.json`, the configuration and the layer.
+pub(super) fn write(
+    out: impl Write,
+    tag: &str,
+    config: &[u8],
+    files: &Files,
+    expected: &LayerDigest,
+) -> io::Result<()> {
     let mut out = io::BufWriter::with_capacity(1 << 18, out);
     let config_name = format!("{}.json", hex::encode(Sha256::digest(config)));
     let layer_name = format!("{}/layer.tar", expected.sha256);
     let manifest = serde_json::json!([{ "Config": config_name, "RepoTags": [tag], "Layers": [layer_name] }]);
     let manifest = manifest.to_string().into_bytes();
-    entry(&mut out, "manifest.json", manifest.len() as u64, |out| {
+    write_entry(&mut out, "manifest.json", manifest.len() as u64, |out| {
         out.write_all(&manifest)
     })?;
-    entry(&mut out, &config_name, config.len() as u64, |out| out.write_all(config))?;
-    entry(&mut out, &layer_name, expected.length, |out| {
-        let mut summed = Summed::new(out);
-        layer(&mut summed, files)?;
-        if summed.finish() == *expected {
+    write_entry(&mut out, &config_name, config.len() as u64, |out| out.write_all(config))?;
+    write_entry(&mut out, &layer_name, expected.length, |out| {
+        let mut hashing = HashingWriter::new(out);
+        write_layer(&mut hashing, files)?;
+        if hashing.finish() == *expected {
             Ok(())
         } else {
-            Err(io::Error::other("a program was changed while its image was written"))
+            Err(io::Error::other(
+                "a binary was changed while its image was being written",
+            ))
         }
     })?;
     out.write_all(&[0; 2 * BLOCK as usize])?;
     out.flush()
 }
 
-/// One file of the outer archive, of which the length is known and the bytes come later.
-fn entry<W: Write>(
+/// Writes one file of the outer archive. Its length is known in advance, and `write` supplies its content.
+fn write_entry<W: Write>(
     out: &mut W,
     name: &str,
     length: u64,
@@ -79,10 +88,10 @@ fn entry<W: Write>(
     out.write_all(&[0; BLOCK as usize][..padding])
 }
 
-/// Writes the layer: each file after the folders that it is in.
-fn layer(out: &mut impl Write, files: &Files) -> io::Result<()> {
+/// Writes the layer, with each file after its parent directories.
+fn write_layer(out: &mut impl Write, files: &Files) -> io::Result<()> {
     let mut tar = tar::Builder::new(out);
-    let mut folders = BTreeSet::new();
+    let mut dirs = BTreeSet::new();
     for (path, (mode, content)) in files {
         let path = Path::new(path.trim_start_matches('/'));
         let above: Vec<_> = path
@@ -90,14 +99,14 @@ fn layer(out: &mut impl Write, files: &Files) -> io::Result<()> {
             .skip(1)
             .filter(|path| !path.as_os_str().is_empty())
             .collect();
-        for folder in above.into_iter().rev() {
-            if folders.insert(folder.to_owned()) {
-                append(&mut tar, folder, EntryType::Directory, 0o755, 0, io::empty())?;
+        for dir in above.into_iter().rev() {
+            if dirs.insert(dir.to_owned()) {
+                append(&mut tar, dir, EntryType::Directory, 0o755, 0, io::empty())?;
             }
         }
         match content {
-            Content::Folder => {
-                if folders.insert(path.to_owned()) {
+            Content::Directory => {
+                if dirs.insert(path.to_owned()) {
                     append(&mut tar, path, EntryType::Directory, *mode, 0, io::empty())?;
                 }
             }
@@ -133,7 +142,7 @@ fn append<W: Write>(
     }
 }
 
-/// Without anything that depends on when and where the archive is made.
+/// Returns a tar header that does not depend on the time or the host.
 fn header(kind: EntryType, mode: u32, length: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
@@ -145,14 +154,14 @@ fn header(kind: EntryType, mode: u32, length: u64) -> Header {
     header
 }
 
-/// Sums what is written through it.
-struct Summed<W> {
+/// A writer that hashes and counts the bytes written through it.
+struct HashingWriter<W> {
     inner: W,
     sha256: Sha256,
     length: u64,
 }
 
-impl<W: Write> Summed<W> {
+impl<W: Write> HashingWriter<W> {
     fn new(inner: W) -> Self {
         Self {
             inner,
@@ -161,15 +170,15 @@ impl<W: Write> Summed<W> {
         }
     }
 
-    fn finish(self) -> Sum {
-        Sum {
+    fn finish(self) -> LayerDigest {
+        LayerDigest {
             sha256: hex::encode(self.sha256.finalize()),
             length: self.length,
         }
     }
 }
 
-impl<W: Write> Write for Summed<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.inner.write(bytes)?;
         self.sha256.update(&bytes[..count]);

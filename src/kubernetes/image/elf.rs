@@ -1,6 +1,6 @@
-//! What has to be known of a program to run it elsewhere: its loader, the libraries that it links, and how much of its file is ever loaded.
+//! Reads what is needed to run a binary elsewhere: its loader, its libraries, and the loadable part of the file.
 //!
-//! The format is that of the System V ABI, chapters 4 and 5 (ELF64, little endian).
+//! The format is defined in the System V ABI, chapters 4 and 5 (ELF64, little endian).
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -18,37 +18,37 @@ use object::read::{ReadCache, StringTable};
 
 /// The length of the header of an ELF64 file.
 const HEADER: usize = 64;
-/// A count of program headers that says that the true one stands elsewhere (`PN_XNUM`).
-const TOO_MANY: u16 = 0xffff;
+/// The program header count that means that the real count is stored elsewhere (`PN_XNUM`).
+const PN_XNUM: u16 = 0xffff;
 
-/// A program or library.
+/// An executable or shared library.
 #[derive(Clone, Debug)]
 pub(super) struct Elf {
-    /// What processor it is for.
-    pub machine: Machine,
-    /// Whether it can be started: libraries cannot.
-    pub starts: bool,
+    /// The CPU architecture.
+    pub arch: Arch,
+    /// Whether it has an entry point; libraries have none.
+    pub has_entry_point: bool,
     /// Its loader; `None`: it is linked statically.
     pub interpreter: Option<PathBuf>,
-    /// The libraries that it links, by the names that the loader looks for.
+    /// The names of the libraries that it links (`DT_NEEDED`).
     pub needed: Vec<String>,
-    /// Folders to look in that also count for what its libraries link (`DT_RPATH`).
+    /// Search directories that also apply to its libraries' dependencies (`DT_RPATH`).
     pub rpath: Vec<String>,
-    /// Folders to look in for what itself links (`DT_RUNPATH`); where there are any, `rpath` does not count.
+    /// Search directories for its direct dependencies (`DT_RUNPATH`). If there are any, `rpath` is ignored.
     pub runpath: Vec<String>,
-    /// What of it goes into an image.
-    pub part: Part,
+    /// The part of the file that goes into an image.
+    pub part: FilePrefix,
 }
 
-/// Processors for which images can be made.
+/// The CPU architectures for which images can be built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Machine {
+pub(super) enum Arch {
     Amd64,
     Arm64,
 }
 
-impl Machine {
-    /// As images name it (Go's `GOARCH`).
+impl Arch {
+    /// Returns the name that images use (Go's `GOARCH`).
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Amd64 => "amd64",
@@ -57,30 +57,31 @@ impl Machine {
     }
 }
 
-/// The first bytes of an open file, with another header. Files are kept open, so that what replaces one meanwhile changes nothing.
+/// A prefix of an open file, with a replacement header. The file is kept open, so that replacing it on disk has no
+/// effect.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct FilePrefix {
     file: Arc<File>,
     header: Vec<u8>,
-    /// So many bytes.
+    /// The length in bytes.
     pub length: u64,
 }
 
-impl Part {
-    /// From its beginning.
+impl FilePrefix {
+    /// Returns a reader from the start.
     pub(super) fn read(&self) -> impl Read + '_ {
-        PartReader { part: self, at: 0 }
+        PrefixReader { part: self, at: 0 }
     }
 }
 
-struct PartReader<'a> {
-    part: &'a Part,
+struct PrefixReader<'a> {
+    part: &'a FilePrefix,
     at: u64,
 }
 
-impl Read for PartReader<'_> {
+impl Read for PrefixReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Part { file, header, length } = self.part;
+        let FilePrefix { file, header, length } = self.part;
         let left = usize::try_from(length - self.at)
             .unwrap_or(usize::MAX)
             .min(buffer.len());
@@ -102,18 +103,18 @@ impl Read for PartReader<'_> {
 pub(super) enum ElfError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("it is a script ({0}), and an image holds no interpreter for it")]
+    #[error("it is a script ({0}), and the image has no interpreter for it")]
     Script(String),
-    #[error("it is no Linux program: {0}")]
+    #[error("it is not a Linux binary: {0}")]
     Format(String),
-    #[error("it is for another kind of processor than x86-64 or ARM64 (ELF machine {0})")]
+    #[error("its architecture is neither x86-64 nor ARM64 (ELF machine {0})")]
     Machine(u16),
 }
 
-/// Opens a program or library and reads what stands in its headers.
+/// Opens an executable or library and parses its headers.
 ///
 /// # Errors
-/// When it cannot be read, or is something else.
+/// If the file cannot be read or is not a supported ELF file.
 pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
     let file = File::open(path)?;
     let size = file.metadata()?.len();
@@ -128,25 +129,25 @@ pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
     let data = &cache;
     let header = FileHeader64::<LittleEndian>::parse(data).map_err(format)?;
     if !header.is_little_endian() || !header.is_class_64() {
-        return Err(ElfError::Format("its numbers are not 64 bit, little endian".to_owned()));
+        return Err(ElfError::Format("it is not 64-bit little-endian".to_owned()));
     }
-    let machine = match header.e_machine(LittleEndian) {
-        EM_X86_64 => Machine::Amd64,
-        EM_AARCH64 => Machine::Arm64,
+    let arch = match header.e_machine(LittleEndian) {
+        EM_X86_64 => Arch::Amd64,
+        EM_AARCH64 => Arch::Arm64,
         other => return Err(ElfError::Machine(other)),
     };
     if !matches!(header.e_type(LittleEndian), ET_EXEC | ET_DYN) {
-        return Err(ElfError::Format("it is an object file, not linked".to_owned()));
+        return Err(ElfError::Format("it is an unlinked object file".to_owned()));
     }
     let segments = header.program_headers(LittleEndian, data).map_err(format)?;
     let mut elf = Elf {
-        machine,
-        starts: header.e_entry(LittleEndian) != 0,
+        arch,
+        has_entry_point: header.e_entry(LittleEndian) != 0,
         interpreter: None,
         needed: Vec::new(),
         rpath: Vec::new(),
         runpath: Vec::new(),
-        part: Part {
+        part: FilePrefix {
             length: size,
             header: Vec::new(),
             file: Arc::new(file),
@@ -158,12 +159,12 @@ pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
                 let path = segment.interpreter(LittleEndian, data).map_err(format)?;
                 elf.interpreter = path.map(|path| PathBuf::from(text(path)));
             }
-            PT_DYNAMIC => dynamic(&mut elf, data, header, segment).map_err(format)?,
+            PT_DYNAMIC => read_dynamic(&mut elf, data, header, segment).map_err(format)?,
             _ => {}
         }
     }
-    if let Some(length) = loaded(data, header, size) {
-        // Without the section headers, the header must not point at them.
+    if let Some(length) = loadable_length(data, header, size) {
+        // The section headers are cut off, so the ELF header must not point to them.
         start[0x28..0x30].fill(0);
         start[0x3a..0x40].fill(0);
         elf.part.length = length;
@@ -175,8 +176,9 @@ pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
 type Header = FileHeader64<LittleEndian>;
 type Segment = object::elf::ProgramHeader64<LittleEndian>;
 
-/// Reads the dynamic section. Its string table is named by its address in memory, which the loaded segments lead back to the file.
-fn dynamic(elf: &mut Elf, data: &ReadCache<File>, header: &Header, segment: &Segment) -> object::Result<()> {
+/// Reads the dynamic section. Its string table is given by a virtual address, which the loadable segments map to a file
+/// offset.
+fn read_dynamic(elf: &mut Elf, data: &ReadCache<File>, header: &Header, segment: &Segment) -> object::Result<()> {
     let Some(entries) = segment.dynamic(LittleEndian, data)? else {
         return Ok(());
     };
@@ -190,13 +192,13 @@ fn dynamic(elf: &mut Elf, data: &ReadCache<File>, header: &Header, segment: &Seg
     let (Some(address), Some(size)) = (values(DT_STRTAB).next(), values(DT_STRSZ).next()) else {
         return Ok(());
     };
-    let place = header.program_headers(LittleEndian, data)?.iter().find_map(|segment| {
+    let table_offset = header.program_headers(LittleEndian, data)?.iter().find_map(|segment| {
         let start = segment.p_vaddr(LittleEndian);
         let inside = segment.p_type(LittleEndian) == PT_LOAD
             && (start..start.saturating_add(segment.p_filesz(LittleEndian))).contains(&address);
         inside.then(|| address - start + segment.p_offset(LittleEndian))
     });
-    let Some(offset) = place else { return Ok(()) };
+    let Some(offset) = table_offset else { return Ok(()) };
     let strings = StringTable::new(data, offset, offset.saturating_add(size));
     let names = |tag| -> Vec<String> {
         values(tag)
@@ -204,31 +206,31 @@ fn dynamic(elf: &mut Elf, data: &ReadCache<File>, header: &Header, segment: &Seg
             .map(text)
             .collect()
     };
-    let folders = |tag| -> Vec<String> {
-        let folders = names(tag);
-        folders
-            .iter()
+    let dirs = |tag| -> Vec<String> {
+        let dirs = names(tag);
+        dirs.iter()
             .flat_map(|list| list.split(':'))
-            .filter(|folder| !folder.is_empty())
+            .filter(|dir| !dir.is_empty())
             .map(str::to_owned)
             .collect()
     };
     elf.needed = names(DT_NEEDED);
-    elf.runpath = folders(DT_RUNPATH);
+    elf.runpath = dirs(DT_RUNPATH);
     elf.rpath = if elf.runpath.is_empty() {
-        folders(DT_RPATH)
+        dirs(DT_RPATH)
     } else {
         Vec::new()
     };
     Ok(())
 }
 
-/// How many of the first bytes are enough to run it: up to the end of the last segment. Behind it there are usually only symbols, debug sections and section
-/// headers, a multiple of the rest in a debug build. `None`: all of them, because something else stands there, such as an archive that the program reads itself.
-fn loaded(data: &ReadCache<File>, header: &Header, size: u64) -> Option<u64> {
+/// Returns how many leading bytes are needed to run the file: up to the end of the last segment. The rest is usually
+/// symbols, debug sections and section headers, which dominate a debug build. `None`: the whole file is needed, because
+/// it has other trailing data, such as an archive that the binary reads itself.
+fn loadable_length(data: &ReadCache<File>, header: &Header, size: u64) -> Option<u64> {
     let count = header.e_phnum.get(LittleEndian);
     let sections = header.section_headers(LittleEndian, data).ok()?;
-    if count == TOO_MANY || sections.is_empty() {
+    if count == PN_XNUM || sections.is_empty() {
         return None;
     }
     let segments = header.program_headers(LittleEndian, data).ok()?;

@@ -1,16 +1,16 @@
 //! Reads an image's entry point from a cluster node's container runtime. The Kubernetes API does not expose it.
 
 use serde_json::Value;
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::{Provider, env};
 
 use super::load::{ctr, minikube_crictl};
 use crate::provider::Cluster;
 use crate::watch::Pod;
 
-/// Adds the image's entry point to `trouble` if a container of `pod` found no binary to run. The error stays as it is
-/// where the runtime cannot be reached, which is on any cluster but kind and minikube.
-pub async fn add_entry_point(cluster: &Cluster, pod: Option<Pod>, mut trouble: Trouble) -> Trouble {
+/// Adds the image's entry point to the error if a container of `pod` found no binary to run. Returns the error
+/// unchanged if the runtime is unreachable, as on any cluster other than kind and minikube.
+pub async fn add_entry_point(cluster: &Cluster, pod: Option<Pod>, mut error: InfraError) -> InfraError {
     if let Some(pod) = pod
         && let Some(host) = &pod.host
         && let Some(container) = pod.containers.iter().find(|one| one.missing_binary().is_some())
@@ -18,12 +18,12 @@ pub async fn add_entry_point(cluster: &Cluster, pod: Option<Pod>, mut trouble: T
         && let Some(command) = entry_point(&config)
     {
         let image = &container.image;
-        trouble.seen = format!("the entry point of {image} is `{command}`, and {}", trouble.seen);
+        error.seen = format!("the entry point of {image} is `{command}`, and {}", error.seen);
     }
-    trouble
+    error
 }
 
-/// The OCI configuration of an image that the cluster node `host` has.
+/// Reads the OCI configuration of an image on the cluster node `host`.
 async fn read_config(cluster: &Cluster, host: &str, image: &str) -> Option<Value> {
     match cluster.provider {
         Provider::Kind => read_from_containerd(host, image).await,
@@ -63,11 +63,11 @@ async fn read_from_containerd(host: &str, image: &str) -> Option<Value> {
     None
 }
 
-/// The image's `ENTRYPOINT`, or else its `CMD`.
+/// Returns the image's `ENTRYPOINT`, or else its `CMD`.
 fn entry_point(image: &Value) -> Option<String> {
     ["Entrypoint", "Cmd"].into_iter().find_map(|key| {
-        let words = image["config"][key].as_array()?;
-        let words: Vec<&str> = words.iter().filter_map(Value::as_str).collect();
-        (!words.is_empty()).then(|| words.join(" "))
+        let args = image["config"][key].as_array()?;
+        let args: Vec<&str> = args.iter().filter_map(Value::as_str).collect();
+        (!args.is_empty()).then(|| args.join(" "))
     })
 }

@@ -1,82 +1,81 @@
-//! The libraries that a program links, found as its loader finds them (ld.so(8)): DT_RPATH, DT_RUNPATH, the loader's cache, the standard folders.
+//! Finds a binary's shared libraries as its loader does (ld.so(8)): DT_RPATH, DT_RUNPATH, the loader's cache, then the
+//! standard directories.
 //!
-//! `LD_LIBRARY_PATH` does not count, because trialnet starts nodes without it.
+//! `LD_LIBRARY_PATH` is ignored, because trialnet starts nodes without it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Component, Path, PathBuf};
 
-use super::elf::{self, Elf, ElfError, Machine, Part};
+use super::elf::{self, Arch, Elf, ElfError, FilePrefix};
 
-/// The index of libraries that ldconfig(8) makes.
+/// The library index that ldconfig(8) generates.
 const CACHE: &str = "/etc/ld.so.cache";
-/// Of glibc: looked for by name when the first host name is resolved, therefore linked by nobody. From 2.34 on they are part of libc.
+/// NSS modules that glibc loads on the first host name lookup, so no binary links them. Since glibc 2.34 they are part
+/// of libc.
 const RESOLVERS: [&str; 2] = ["libnss_files.so.2", "libnss_dns.so.2"];
 
-/// A library that was found.
+/// A resolved library.
 #[derive(Clone, Debug)]
 pub(super) struct Library {
-    /// The name that is linked; the loader itself has that of its path.
+    /// The name under which it is linked; for the loader, its file name.
     pub name: String,
-    /// Where the program finds it in an image, if the program stands where [`find`] was told.
-    pub at: PathBuf,
+    /// Its path in the image, given the binary's path that was passed to [`find`].
+    pub image_path: PathBuf,
     /// Its content.
-    pub part: Part,
+    pub part: FilePrefix,
 }
 
-/// What a program needs besides itself.
+/// The runtime dependencies of a binary.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Linked {
-    /// The loader, at the path that the program names; `None`: it is linked statically.
+pub(super) struct Dependencies {
+    /// The loader, at the path that the binary names; `None` for a static binary.
     pub loader: Option<Library>,
     /// All libraries, each once.
     pub libraries: Vec<Library>,
-    /// The folders of the image in which the loader must look besides those that the program names, in the order of the finds.
-    pub folders: Vec<PathBuf>,
+    /// Additional image directories that the loader must search, in order of discovery.
+    pub search_dirs: Vec<PathBuf>,
 }
 
-/// A program or library that is to be looked through.
+/// A binary or library whose dependencies are yet to be resolved.
 struct Object {
     elf: Elf,
-    /// Its folder here and in the image.
+    /// Its directory on the host and in the image.
     origin: [PathBuf; 2],
-    /// The folders, here and in the image, that it has from those who link it (`DT_RPATH`).
+    /// The `DT_RPATH` directories inherited from its dependents, on the host and in the image.
     inherited: Vec<[PathBuf; 2]>,
 }
 
-/// Finds everything that a program links, directly and through its libraries. `path` is where it is here, `at` where it is to be in the image.
+/// Finds a binary's direct and transitive dependencies. `path` is its path on the host, and `at` its path in the image.
 ///
 /// # Errors
-/// When a library is missing; in words.
-pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Linked, String> {
+/// A message if a library is missing.
+pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Dependencies, String> {
     let Some(interpreter) = program.interpreter.clone() else {
-        return Ok(Linked::default());
+        return Ok(Dependencies::default());
     };
     let loader = elf::open(&interpreter).map_err(|error| format!("its loader {}: {error}", interpreter.display()))?;
     let search = Search {
         cache: std::fs::read(CACHE).map(|bytes| read_cache(&bytes)).unwrap_or_default(),
-        machine: program.machine,
+        arch: program.arch,
     };
-    let mut linked = Linked {
+    let mut linked = Dependencies {
         loader: Some(Library {
             name: name_of(&interpreter),
-            at: interpreter.clone(),
+            image_path: interpreter.clone(),
             part: loader.part,
         }),
-        ..Linked::default()
+        ..Dependencies::default()
     };
-    // The loader is linked by libc under its own name, and is there already.
+    // libc links the loader by name, and the loader is already included.
     let mut seen = BTreeSet::from([name_of(&interpreter)]);
     if name_of(&interpreter).starts_with("ld-musl") {
         // musl's loader is its libc.
         seen.insert("libc.so".to_owned());
     }
-    let folder = |path: &Path| path.parent().unwrap_or(Path::new("/")).to_owned();
+    let dir = |path: &Path| path.parent().unwrap_or(Path::new("/")).to_owned();
     let mut queue = VecDeque::from([Object {
         elf: program.clone(),
-        origin: [
-            folder(&path.canonicalize().unwrap_or_else(|_| path.to_owned())),
-            folder(at),
-        ],
+        origin: [dir(&path.canonicalize().unwrap_or_else(|_| path.to_owned())), dir(at)],
         inherited: Vec::new(),
     }]);
     while let Some(object) = queue.pop_front() {
@@ -87,19 +86,19 @@ pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Linked, Stri
             }
             let (found, elf) = search.library(name, &paths)?;
             if found.by_search {
-                let folder = folder(&found.at);
-                if !linked.folders.contains(&folder) {
-                    linked.folders.push(folder);
+                let dir = dir(&found.image_path);
+                if !linked.search_dirs.contains(&dir) {
+                    linked.search_dirs.push(dir);
                 }
             }
             linked.libraries.push(Library {
                 name: name_of(Path::new(name)),
-                at: found.at.clone(),
+                image_path: found.image_path.clone(),
                 part: elf.part.clone(),
             });
             queue.push_back(Object {
                 elf,
-                origin: [folder(&found.here), folder(&found.at)],
+                origin: [dir(&found.host_path), dir(&found.image_path)],
                 inherited: paths.inherited.clone(),
             });
         }
@@ -108,12 +107,12 @@ pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Linked, Stri
                 if let Ok((found, elf)) = search.library(name, &Paths::default()) {
                     linked.libraries.push(Library {
                         name: name.to_owned(),
-                        at: found.at.clone(),
+                        image_path: found.image_path.clone(),
                         part: elf.part.clone(),
                     });
                     queue.push_back(Object {
                         elf,
-                        origin: [folder(&found.here), folder(&found.at)],
+                        origin: [dir(&found.host_path), dir(&found.image_path)],
                         inherited: Vec::new(),
                     });
                 }
@@ -123,10 +122,10 @@ pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Linked, Stri
     Ok(linked)
 }
 
-/// Where to look first for what an object links.
+/// The directories that are searched first for an object's dependencies.
 #[derive(Clone, Debug, Default)]
 struct Paths {
-    /// `DT_RPATH` of the object and of those who link it.
+    /// `DT_RPATH` of the object and of its dependents.
     inherited: Vec<[PathBuf; 2]>,
     /// `DT_RUNPATH` of the object.
     own: Vec<[PathBuf; 2]>,
@@ -135,61 +134,61 @@ struct Paths {
 impl Object {
     fn paths(&self) -> Paths {
         let Self { elf, origin, inherited } = self;
-        let expand = |folder: &String| {
+        let expand = |dir: &String| {
             [0, 1].map(|side| {
                 let origin: &Path = &origin[side];
-                let lib = if elf.machine == Machine::Amd64 { "lib64" } else { "lib" };
-                let folder = folder
+                let lib = if elf.arch == Arch::Amd64 { "lib64" } else { "lib" };
+                let dir = dir
                     .replace("${ORIGIN}", "$ORIGIN")
                     .replace("${LIB}", lib)
                     .replace("$LIB", lib);
-                normal(Path::new(&folder.replace("$ORIGIN", &origin.to_string_lossy())))
+                normalize(Path::new(&dir.replace("$ORIGIN", &origin.to_string_lossy())))
             })
         };
         let own: Vec<_> = elf.runpath.iter().map(expand).collect();
         let mut all: Vec<_> = elf.rpath.iter().map(expand).collect();
-        // With a RUNPATH of its own an object takes no part in the RPATH of others, but hands it on.
+        // An object with a RUNPATH ignores inherited RPATHs, but passes them on.
         all.extend(inherited.iter().cloned());
         Paths { inherited: all, own }
     }
 }
 
-struct Found {
-    here: PathBuf,
-    at: PathBuf,
-    /// In no folder that a program or library names.
+struct Candidate {
+    host_path: PathBuf,
+    image_path: PathBuf,
+    /// Whether it is outside the directories that a binary or library names.
     by_search: bool,
 }
 
 struct Search {
     cache: BTreeMap<String, Vec<PathBuf>>,
-    machine: Machine,
+    arch: Arch,
 }
 
 impl Search {
-    /// A library for the right processor; others of its name are passed over, as the loader does.
-    fn library(&self, name: &str, paths: &Paths) -> Result<(Found, Elf), String> {
-        let mut seen = Vec::new();
+    /// Finds a library for the right architecture, skipping others of the same name as the loader does.
+    fn library(&self, name: &str, paths: &Paths) -> Result<(Candidate, Elf), String> {
+        let mut rejected = Vec::new();
         for found in self.candidates(name, paths) {
-            match elf::open(&found.here) {
-                Ok(elf) if elf.machine == self.machine => return Ok((found, elf)),
-                Ok(_) => seen.push(format!("{}: for another processor", found.here.display())),
+            match elf::open(&found.host_path) {
+                Ok(elf) if elf.arch == self.arch => return Ok((found, elf)),
+                Ok(_) => rejected.push(format!("{}: wrong architecture", found.host_path.display())),
                 Err(ElfError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => {}
-                Err(error) => seen.push(format!("{}: {error}", found.here.display())),
+                Err(error) => rejected.push(format!("{}: {error}", found.host_path.display())),
             }
         }
-        let seen = if seen.is_empty() {
+        let rejected = if rejected.is_empty() {
             String::new()
         } else {
-            format!(" ({})", seen.join("; "))
+            format!(" ({})", rejected.join("; "))
         };
-        Err(format!("the library {name} that it links is not on this machine{seen}"))
+        Err(format!("its library {name} was not found on this host{rejected}"))
     }
 
-    fn candidates(&self, name: &str, paths: &Paths) -> Vec<Found> {
-        let exact = |path: PathBuf, by_search| Found {
-            here: path.clone(),
-            at: path,
+    fn candidates(&self, name: &str, paths: &Paths) -> Vec<Candidate> {
+        let exact = |path: PathBuf, by_search| Candidate {
+            host_path: path.clone(),
+            image_path: path,
             by_search,
         };
         if name.contains('/') {
@@ -197,26 +196,26 @@ impl Search {
         }
         let Paths { inherited, own } = paths;
         let rpath = if own.is_empty() { inherited.as_slice() } else { &[] };
-        let named = rpath.iter().chain(own).map(|[here, at]| Found {
-            here: here.join(name),
-            at: at.join(name),
+        let named = rpath.iter().chain(own).map(|[here, at]| Candidate {
+            host_path: here.join(name),
+            image_path: at.join(name),
             by_search: false,
         });
         let cached = self.cache.get(name).into_iter().flatten().cloned();
-        let standard = standard(self.machine).into_iter().map(|folder| folder.join(name));
+        let standard = standard_dirs(self.arch).into_iter().map(|dir| dir.join(name));
         named
             .chain(cached.chain(standard).map(|path| exact(path, true)))
             .collect()
     }
 }
 
-/// The folders in which loaders of the common distributions look by themselves.
-fn standard(machine: Machine) -> Vec<PathBuf> {
-    let triple = match machine {
-        Machine::Amd64 => "x86_64-linux-gnu",
-        Machine::Arm64 => "aarch64-linux-gnu",
+/// Returns the default search directories of common distributions.
+fn standard_dirs(arch: Arch) -> Vec<PathBuf> {
+    let triple = match arch {
+        Arch::Amd64 => "x86_64-linux-gnu",
+        Arch::Arm64 => "aarch64-linux-gnu",
     };
-    let folders = [
+    let dirs = [
         "/lib/*",
         "/usr/lib/*",
         "/lib64",
@@ -225,14 +224,11 @@ fn standard(machine: Machine) -> Vec<PathBuf> {
         "/usr/lib",
         "/usr/local/lib",
     ];
-    folders
-        .iter()
-        .map(|folder| PathBuf::from(folder.replace('*', triple)))
-        .collect()
+    dirs.iter().map(|dir| PathBuf::from(dir.replace('*', triple))).collect()
 }
 
-/// The paths in the loader's cache by library name, without those for processors with special abilities. Format: glibc `sysdeps/generic/dl-cache.h`,
-/// `struct cache_file_new`, which may stand behind one of the older format.
+/// Parses the loader's cache into paths by library name, skipping entries that require hardware capabilities. Format:
+/// glibc `sysdeps/generic/dl-cache.h`, `struct cache_file_new`, which may follow a cache in the older format.
 fn read_cache(bytes: &[u8]) -> BTreeMap<String, Vec<PathBuf>> {
     const MAGIC: &[u8] = b"glibc-ld.so.cache1.1";
     const HEADER: usize = 48;
@@ -268,8 +264,8 @@ fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Without `.` and `..`, by words alone: the folders of the image are no links.
-fn normal(path: &Path) -> PathBuf {
+/// Resolves `.` and `..` lexically, which is safe because the image's directories are not symlinks.
+fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::from("/");
     for part in path.components() {
         match part {
@@ -287,14 +283,14 @@ fn normal(path: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    /// A cache of the format that glibc reads, behind one of the older format.
+    /// Builds a cache in glibc's current format, preceded by one in the older format.
     fn cache(entries: &[(&str, &str, u64)]) -> Vec<u8> {
         let table = 48 + 24 * entries.len();
         let mut strings = Vec::new();
         let mut bytes = b"glibc-ld.so.cache1.1".to_vec();
         bytes.extend(u32::try_from(entries.len()).unwrap().to_le_bytes());
         bytes.resize(48, 0);
-        for (name, path, ability) in entries {
+        for (name, path, hwcap) in entries {
             bytes.extend(0x0303_u32.to_le_bytes());
             for text in [name, path] {
                 bytes.extend(u32::try_from(table + strings.len()).unwrap().to_le_bytes());
@@ -302,13 +298,13 @@ mod tests {
                 strings.push(0);
             }
             bytes.extend(0_u32.to_le_bytes());
-            bytes.extend(ability.to_le_bytes());
+            bytes.extend(hwcap.to_le_bytes());
         }
         [b"ld.so-1.7.0\0\0\0\0\0".as_slice(), &bytes, &strings].concat()
     }
 
     #[test]
-    fn the_cache_of_the_loader_is_read() {
+    fn loader_cache_is_parsed() {
         let read = read_cache(&cache(&[
             ("liba.so.1", "/opt/fast/liba.so.1", 1 << 62),
             ("liba.so.1", "/opt/x/liba.so.1", 0),
@@ -318,13 +314,13 @@ mod tests {
         assert_eq!(
             read["liba.so.1"],
             [PathBuf::from("/opt/x/liba.so.1")],
-            "any processor can use it"
+            "only the entry without hardware capabilities is kept"
         );
         assert_eq!(read["libb.so"], [PathBuf::from("/usr/lib/libb.so")]);
     }
 
     #[test]
-    fn a_cache_that_is_cut_off_is_read_as_far_as_it_goes() {
+    fn truncated_cache_does_not_panic() {
         let whole = cache(&[("liba.so.1", "/opt/x/liba.so.1", 0)]);
         for length in 0..whole.len() - 1 {
             read_cache(&whole[..length]);
@@ -333,11 +329,11 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_made_plain_by_words() {
+    fn paths_are_normalized_lexically() {
         assert_eq!(
-            normal(Path::new("/usr/local/bin/../lib/./x")),
+            normalize(Path::new("/usr/local/bin/../lib/./x")),
             Path::new("/usr/local/lib/x")
         );
-        assert_eq!(normal(Path::new("/../..")), Path::new("/"));
+        assert_eq!(normalize(Path::new("/../..")), Path::new("/"));
     }
 }

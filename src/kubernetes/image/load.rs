@@ -1,4 +1,4 @@
-//! Getting images into the nodes of a cluster, where they are missing.
+//! Loads missing images into the cluster nodes.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -6,100 +6,101 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use trialnet_model::error::{Trouble, trouble};
+use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Provider, env};
 
-use super::Made;
-use crate::command::Call;
+use super::BuiltImage;
+use crate::command::Invocation;
 use crate::provider::Cluster;
 
-/// The code of all trouble here.
+/// The code of all errors in this module.
 const CODE: &str = "infra/image-load";
-/// minikube's program.
+/// The minikube binary.
 const MINIKUBE: &str = "minikube";
-/// For a question to docker or minikube.
-const ASK_LIMIT: Duration = Duration::from_secs(20);
-/// For one image on one node. A node on a busy machine unpacks a hundred megabytes in several seconds.
-const LOAD_LIMIT: Duration = Duration::from_secs(120);
+/// Timeout for a docker or minikube query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Loads those of the images that the cluster's nodes do not have yet; the nodes in parallel. Any number of trialnets may do so at once. Dropping it leaves
-/// no process; a node then has an image or not.
+/// Loads the images that the cluster nodes lack, into all of them in parallel. Several trialnet processes may do this
+/// concurrently. Dropping the future leaves no process and no partial image.
 ///
 /// # Errors
-/// `infra/image-load`, with the words of the program that failed; also for a cluster that takes images from a registry only.
-pub async fn load(cluster: &Cluster, images: &[Made]) -> Result<(), Trouble> {
+/// `infra/image-load`, with the output of the failed command; also if the cluster can only pull images from a registry.
+pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraError> {
     if images.is_empty() {
         return Ok(());
     }
     match cluster.provider {
-        Provider::Kind => kind(&env::kind_provider(), &cluster.name, images).await,
-        Provider::Minikube => minikube(&cluster.name, images).await,
+        Provider::Kind => load_into_kind(&env::kind_provider(), &cluster.name, images).await,
+        Provider::Minikube => load_into_minikube(&cluster.name, images).await,
         Provider::Existing => {
             let tags: Vec<_> = images.iter().map(|image| image.tag.as_str()).collect();
-            Err(trouble(
+            Err(infra_error(
                 CODE,
                 format!(
-                    "the cluster of the context {} has the images {}",
+                    "the cluster of context {} has the images {}",
                     cluster.context,
                     tags.join(", ")
                 ),
-                "they are made from programs of this machine, and only the nodes of kind and minikube take such images; name an `image` that the cluster can pull",
+                "they are built from binaries on this host, and can only be loaded into kind and minikube; set an \
+                 `image` that the cluster can pull",
             ))
         }
     }
 }
 
-/// Whether images could be loaded, and how; nothing is loaded.
+/// Checks that images can be loaded and describes how, without loading any.
 ///
 /// # Errors
-/// As [`load`].
-pub async fn reaches(cluster: &Cluster) -> Result<String, Trouble> {
+/// See [`load`].
+pub async fn check_loading(cluster: &Cluster) -> Result<String, InfraError> {
     match cluster.provider {
         Provider::Kind => {
             let docker = env::kind_provider();
             let nodes = kind_nodes(&docker, &cluster.name).await?;
             Ok(format!(
-                "made from programs here and loaded through {docker} into {}",
+                "built from local binaries and loaded through {docker} into {}",
                 nodes.join(", ")
             ))
         }
         Provider::Minikube => {
-            Call::new(CODE, MINIKUBE, &["image", "ls", "-p", &cluster.name], ASK_LIMIT)
+            Invocation::new(CODE, MINIKUBE, &["image", "ls", "-p", &cluster.name], QUERY_TIMEOUT)
                 .output()
                 .await?;
-            Ok("made from programs here and loaded through minikube".to_owned())
+            Ok("built from local binaries and loaded through minikube".to_owned())
         }
         Provider::Existing => Ok(
-            "pulled by the cluster: versions have to name an `image`, and [backend.kubernetes] an `own_image`"
+            "pulled by the cluster: each version must set `image`, and [backend.kubernetes] must set `own_image`"
                 .to_owned(),
         ),
     }
 }
 
-async fn kind(docker: &str, cluster: &str, images: &[Made]) -> Result<(), Trouble> {
+async fn load_into_kind(docker: &str, cluster: &str, images: &[BuiltImage]) -> Result<(), InfraError> {
     let nodes = kind_nodes(docker, cluster).await?;
     let missing = |node: String| async move {
-        let there = ctr(docker, &node, &["images", "ls", "-q"]).await?;
-        let there: BTreeSet<&str> = there.lines().map(str::trim).collect();
-        let missing: Vec<Made> = images
+        let present = ctr(docker, &node, &["images", "ls", "-q"]).await?;
+        let present: BTreeSet<&str> = present.lines().map(str::trim).collect();
+        let missing: Vec<BuiltImage> = images
             .iter()
-            .filter(|image| !there.contains(image.tag.as_str()))
+            .filter(|image| !present.contains(image.tag.as_str()))
             .cloned()
             .collect();
-        Ok::<_, Trouble>((node, missing))
+        Ok::<_, InfraError>((node, missing))
     };
-    let look = |nodes: Vec<String>| async { try_join_all(nodes.into_iter().map(&missing)).await };
-    let absent = |found: &[(String, Vec<Made>)]| -> Vec<String> {
+    let query = |nodes: Vec<String>| async { try_join_all(nodes.into_iter().map(&missing)).await };
+    let absent = |found: &[(String, Vec<BuiltImage>)]| -> Vec<String> {
         let absent = found.iter().filter(|(_, images)| !images.is_empty());
         absent.map(|(node, _)| node.clone()).collect()
     };
-    let nodes = absent(&look(nodes).await?);
+    let nodes = absent(&query(nodes).await?);
     if nodes.is_empty() {
         return Ok(());
     }
-    // One trialnet of this machine loads, the others find the images there.
+    // One trialnet process on this host loads the images; the others then find them present.
     let _lock = lock(cluster).await?;
-    let found = look(nodes).await?;
+    let found = query(nodes).await?;
     try_join_all(found.into_iter().map(|(node, images)| async move {
         for image in images {
             import(docker, &node, &image).await?;
@@ -111,17 +112,17 @@ async fn kind(docker: &str, cluster: &str, images: &[Made]) -> Result<(), Troubl
 }
 
 /// Runs containerd's client on a node of a kind cluster and returns its output.
-pub(super) async fn ctr(docker: &str, node: &str, args: &[&str]) -> Result<String, Trouble> {
+pub(super) async fn ctr(docker: &str, node: &str, args: &[&str]) -> Result<String, InfraError> {
     let args = [&["exec", node, "ctr", "-n", "k8s.io"], args].concat();
-    Call::new(CODE, docker, &args, ASK_LIMIT).output().await
+    Invocation::new(CODE, docker, &args, QUERY_TIMEOUT).output().await
 }
 
-/// The containers of a kind cluster that run pods. kind itself finds them by the same label.
-async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, Trouble> {
+/// Returns the containers of a kind cluster that run pods, selected by the label that kind itself uses.
+async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, InfraError> {
     let filter = format!("label=io.x-k8s.kind.cluster={cluster}");
     let format = "{{.Names}} {{.Label \"io.x-k8s.kind.role\"}}";
     let args = ["ps", "--filter", &filter, "--format", format];
-    let listed = Call::new(CODE, docker, &args, ASK_LIMIT).output().await?;
+    let listed = Invocation::new(CODE, docker, &args, QUERY_TIMEOUT).output().await?;
     let nodes: Vec<String> = listed
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -129,18 +130,19 @@ async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, Trouble>
         .map(|(name, _)| name.to_owned())
         .collect();
     if nodes.is_empty() {
-        return Err(trouble(
+        return Err(infra_error(
             CODE,
-            format!("nodes of the kind cluster {cluster} run in {docker} on this machine"),
+            format!("the nodes of the kind cluster {cluster} run in {docker} on this host"),
             format!(
-                "`{docker} ps --filter {filter}` shows none; is the cluster's name right, and is it not of another {docker} host?"
+                "`{docker} ps --filter {filter}` shows none; check the cluster's name, and that it is not on another \
+                 {docker} host"
             ),
         ));
     }
     Ok(nodes)
 }
 
-async fn import(docker: &str, node: &str, image: &Made) -> Result<(), Trouble> {
+async fn import(docker: &str, node: &str, image: &BuiltImage) -> Result<(), InfraError> {
     let args = [
         "exec",
         "-i",
@@ -155,27 +157,28 @@ async fn import(docker: &str, node: &str, image: &Made) -> Result<(), Trouble> {
         "-",
     ];
     let mut last = None;
-    // Somebody of another machine or user may load the same image at the same time; containerd refuses one of both then ("already exists").
+    // Another host or user may import the same image concurrently; containerd then rejects one import ("already
+    // exists").
     for _ in 0..3 {
         let image = image.clone();
-        let call = Call::new(CODE, docker, &args, LOAD_LIMIT);
-        match call.feed(move |out| image.write(out)).await {
+        let call = Invocation::new(CODE, docker, &args, LOAD_TIMEOUT);
+        match call.output_with_stdin(move |out| image.write(out)).await {
             Ok(_) => return Ok(()),
-            Err(trouble) => last = Some(trouble),
+            Err(error) => last = Some(error),
         }
     }
-    Err(last.expect("it was tried"))
+    Err(last.expect("at least one attempt was made"))
 }
 
 /// Runs `crictl`, which works with each of minikube's container runtimes, on a node and returns its output.
-pub(super) async fn minikube_crictl(profile: &str, node: &str, args: &[&str]) -> Result<String, Trouble> {
+pub(super) async fn minikube_crictl(profile: &str, node: &str, args: &[&str]) -> Result<String, InfraError> {
     let args = [&["ssh", "-p", profile, "--node", node, "--", "sudo", "crictl"], args].concat();
-    Call::new(CODE, MINIKUBE, &args, ASK_LIMIT).output().await
+    Invocation::new(CODE, MINIKUBE, &args, QUERY_TIMEOUT).output().await
 }
 
-/// The images that at least one running node of the profile lacks.
-async fn missing_in_minikube(profile: &str, images: &[Made]) -> Result<Vec<Made>, Trouble> {
-    let call = |args: &[&str]| Call::new(CODE, MINIKUBE, args, ASK_LIMIT).output();
+/// Returns the images that at least one running node of the profile lacks.
+async fn missing_in_minikube(profile: &str, images: &[BuiltImage]) -> Result<Vec<BuiltImage>, InfraError> {
+    let call = |args: &[&str]| Invocation::new(CODE, MINIKUBE, args, QUERY_TIMEOUT).output();
     let nodes = call(&["node", "list", "-p", profile]).await?;
     let nodes: Vec<&str> = nodes
         .lines()
@@ -186,7 +189,7 @@ async fn missing_in_minikube(profile: &str, images: &[Made]) -> Result<Vec<Made>
         let list = |node| async move {
             match minikube_crictl(profile, node, &["images", "--output=json"]).await {
                 // A stopped node runs no pods, and `minikube image load` skips it too.
-                Err(trouble) if trouble.seen.contains("is not running") => Ok(None),
+                Err(error) if error.seen.contains("is not running") => Ok(None),
                 listed => listed.map(Some),
             }
         };
@@ -196,28 +199,28 @@ async fn missing_in_minikube(profile: &str, images: &[Made]) -> Result<Vec<Made>
         vec![Some(call(&["image", "ls", "-p", profile]).await?)]
     };
     // A tag ends with a digest of fixed length, so none is part of another.
-    let lacking = |image: &&Made| lists.iter().flatten().any(|list| !list.contains(&image.tag));
+    let lacking = |image: &&BuiltImage| lists.iter().flatten().any(|list| !list.contains(&image.tag));
     Ok(images.iter().filter(lacking).cloned().collect())
 }
 
-async fn minikube(profile: &str, images: &[Made]) -> Result<(), Trouble> {
+async fn load_into_minikube(profile: &str, images: &[BuiltImage]) -> Result<(), InfraError> {
     if missing_in_minikube(profile, images).await?.is_empty() {
         return Ok(());
     }
     let _lock = lock(profile).await?;
     for image in missing_in_minikube(profile, images).await? {
         let io = |error: std::io::Error| {
-            trouble(
+            infra_error(
                 CODE,
                 format!("the archive of {} can be written", image.tag),
                 error.to_string(),
             )
         };
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("trialnet-image-")
             .tempdir()
             .map_err(io)?;
-        let path = folder.path().join("image.tar");
+        let path = dir.path().join("image.tar");
         let write = {
             let (image, path) = (image.clone(), path.clone());
             move || image.write(File::create(path)?)
@@ -226,15 +229,15 @@ async fn minikube(profile: &str, images: &[Made]) -> Result<(), Trouble> {
         written.map_err(|panic| io(std::io::Error::other(panic)))?.map_err(io)?;
         let path = path.to_string_lossy();
         let args = ["image", "load", &path, "-p", profile];
-        Call::new(CODE, MINIKUBE, &args, LOAD_LIMIT).output().await?;
+        Invocation::new(CODE, MINIKUBE, &args, LOAD_TIMEOUT).output().await?;
     }
-    // minikube ends well also when a node has refused the archive.
+    // minikube exits with success even if a node rejected the archive.
     let missing = missing_in_minikube(profile, images).await?;
     if missing.is_empty() {
         return Ok(());
     }
     let tags: Vec<_> = missing.iter().map(|image| image.tag.as_str()).collect();
-    Err(trouble(
+    Err(infra_error(
         CODE,
         format!("minikube's profile {profile} has the images that were loaded"),
         format!(
@@ -244,11 +247,12 @@ async fn minikube(profile: &str, images: &[Made]) -> Result<(), Trouble> {
     ))
 }
 
-/// Waits until no other trialnet of this user loads into this cluster. The system lifts the lock when its holder ends, however it does.
-async fn lock(cluster: &str) -> Result<File, Trouble> {
+/// Waits until no other trialnet process of this user is loading into this cluster. The OS releases the lock when its
+/// holder exits for any reason.
+async fn lock(cluster: &str) -> Result<File, InfraError> {
     let path = crate::state_dir().map(|dir| dir.join(format!("load-{cluster}.lock")));
-    let expected = format!("images can be loaded into {cluster} one trialnet at a time");
-    let failed = |seen: String| trouble(CODE, expected.clone(), seen);
+    let expected = format!("the lock for loading images into {cluster} can be acquired");
+    let failed = |observed: String| infra_error(CODE, expected.clone(), observed);
     let path = path.map_err(|error| failed(error.to_string()))?;
     let take = {
         let path = path.clone();
@@ -257,12 +261,12 @@ async fn lock(cluster: &str) -> Result<File, Trouble> {
             file.lock().map(|()| file)
         }
     };
-    let taken = tokio::time::timeout(LOAD_LIMIT, tokio::task::spawn_blocking(take)).await;
+    let taken = tokio::time::timeout(LOAD_TIMEOUT, tokio::task::spawn_blocking(take)).await;
     match taken {
         Err(_) => Err(failed(format!(
             "another trialnet has held {} for {}s",
             shown(&path),
-            LOAD_LIMIT.as_secs()
+            LOAD_TIMEOUT.as_secs()
         ))),
         Ok(taken) => taken
             .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
@@ -282,12 +286,12 @@ mod tests {
 
     use super::*;
 
-    /// A program that writes down how it was called, and does what the script says with `$folder`.
-    fn recorded(folder: &Path, script: &str) -> String {
-        let path = folder.join("program");
+    /// Writes a fake binary that logs its arguments and then runs `script`, with `$folder` set.
+    fn fake_binary(dir: &Path, script: &str) -> String {
+        let path = dir.join("program");
         let text = format!(
             "#!/bin/sh\nfolder={}\necho \"$*\" >> $folder/calls\n{script}\n",
-            folder.display()
+            dir.display()
         );
         // A child writes the file. If this process did, a process that a parallel test forks could inherit the open
         // file, and executing it would fail with ETXTBSY.
@@ -300,16 +304,16 @@ mod tests {
         path.display().to_string()
     }
 
-    fn calls(folder: &Path) -> Vec<String> {
-        let calls = fs::read_to_string(folder.join("calls")).unwrap();
+    fn calls(dir: &Path) -> Vec<String> {
+        let calls = fs::read_to_string(dir.join("calls")).unwrap();
         calls.lines().map(str::to_owned).collect()
     }
 
-    fn made() -> Made {
-        crate::image::of_program(Path::new("true")).unwrap()
+    fn test_image() -> BuiltImage {
+        crate::image::from_binary(Path::new("true")).unwrap()
     }
 
-    /// As docker in front of nodes: the balancer of a cluster with several control planes runs no pods.
+    /// A fake docker. The load balancer of a cluster with several control planes runs no pods.
     const DOCKER_SCRIPT: &str = r#"
 case "$*" in
 "ps "*) printf 'a-control-plane control-plane\na-worker worker\na-external-load-balancer external-load-balancer\n';;
@@ -320,17 +324,17 @@ case "$*" in
 esac"#;
 
     #[tokio::test(start_paused = true)]
-    async fn nodes_of_kind_are_given_what_they_lack() {
+    async fn kind_nodes_get_only_missing_images() {
         let _frozen = freeze_clock();
-        let folder = tempfile::tempdir().unwrap();
-        let docker = recorded(folder.path(), DOCKER_SCRIPT);
-        let image = made();
+        let dir = tempfile::tempdir().unwrap();
+        let docker = fake_binary(dir.path(), DOCKER_SCRIPT);
+        let image = test_image();
         fs::write(
-            folder.path().join("all"),
+            dir.path().join("all"),
             format!("registry.k8s.io/pause:3.10\n{}\n", image.tag),
         )
         .unwrap();
-        kind(&docker, "trialnet-tests", std::slice::from_ref(&image))
+        load_into_kind(&docker, "trialnet-tests", std::slice::from_ref(&image))
             .await
             .unwrap();
         let imports = |calls: Vec<String>| {
@@ -340,32 +344,35 @@ esac"#;
                 .collect::<Vec<_>>()
         };
         let expected = "exec -i a-worker ctr -n k8s.io images import --all-platforms --digests -";
-        assert_eq!(imports(calls(folder.path())), [expected], "the other node has it");
+        assert_eq!(imports(calls(dir.path())), [expected], "the other node has it");
         assert!(
-            fs::read_to_string(folder.path().join("manifest"))
+            fs::read_to_string(dir.path().join("manifest"))
                 .unwrap()
                 .contains(&image.tag)
         );
         let mut bytes = Vec::new();
         image.write(&mut bytes).unwrap();
         assert!(
-            fs::read(folder.path().join("archive.tar")).unwrap() == bytes,
-            "the whole archive came through"
+            fs::read(dir.path().join("archive.tar")).unwrap() == bytes,
+            "the whole archive was transferred"
         );
-        kind(&docker, "trialnet-tests", &[image]).await.unwrap();
-        assert_eq!(imports(calls(folder.path())).len(), 1, "nothing is loaded twice");
+        load_into_kind(&docker, "trialnet-tests", &[image]).await.unwrap();
+        assert_eq!(imports(calls(dir.path())).len(), 1, "nothing is loaded twice");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_loads_at_the_same_time_is_no_trouble() {
+    async fn concurrent_import_conflict_is_retried() {
         let _frozen = freeze_clock();
-        let folder = tempfile::tempdir().unwrap();
-        let refuse = "if mkdir \"$folder/first\"; then cat > /dev/null; echo 'ctr: image: already exists' >&2; exit 1; fi; cat >";
+        let dir = tempfile::tempdir().unwrap();
+        let refuse = "if mkdir \"$folder/first\"; then cat > /dev/null; echo 'ctr: image: already exists' >&2; exit \
+                      1; fi; cat >";
         let script = DOCKER_SCRIPT.replace("import*) cat >", &format!("import*) {refuse}"));
-        let docker = recorded(folder.path(), &script);
-        fs::write(folder.path().join("all"), made().tag).unwrap();
-        kind(&docker, "trialnet-tests", &[made()]).await.unwrap();
-        let imports = calls(folder.path())
+        let docker = fake_binary(dir.path(), &script);
+        fs::write(dir.path().join("all"), test_image().tag).unwrap();
+        load_into_kind(&docker, "trialnet-tests", &[test_image()])
+            .await
+            .unwrap();
+        let imports = calls(dir.path())
             .into_iter()
             .filter(|call| call.contains("import"))
             .count();
@@ -373,19 +380,21 @@ esac"#;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_takes_no_image_is_tried_again_and_told() {
+    async fn failing_import_is_retried_and_reported() {
         let _frozen = freeze_clock();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let script = DOCKER_SCRIPT.replace(
             "cat > \"$folder/archive.tar\";",
             "echo 'no space left on device' >&2; exit 1;",
         );
-        let docker = recorded(folder.path(), &script);
-        fs::write(folder.path().join("all"), made().tag).unwrap();
-        let trouble = kind(&docker, "trialnet-tests", &[made()]).await.unwrap_err();
-        assert_eq!(trouble.code, "infra/image-load");
-        assert!(trouble.seen.contains("no space left on device"), "{trouble}");
-        let imports = calls(folder.path())
+        let docker = fake_binary(dir.path(), &script);
+        fs::write(dir.path().join("all"), test_image().tag).unwrap();
+        let error = load_into_kind(&docker, "trialnet-tests", &[test_image()])
+            .await
+            .unwrap_err();
+        assert_eq!(error.code, "infra/image-load");
+        assert!(error.seen.contains("no space left on device"), "{error}");
+        let imports = calls(dir.path())
             .into_iter()
             .filter(|call| call.contains("import"))
             .count();

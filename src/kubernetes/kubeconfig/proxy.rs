@@ -19,7 +19,7 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// The proxy for `server`, given the cluster's `proxy_url` and the non-empty environment variables `var`.
+    /// Selects the proxy for `server`, given the cluster's `proxy_url` and the non-empty environment variables `var`.
     ///
     /// # Errors
     /// If the selected URL is invalid or has an unsupported scheme.
@@ -62,12 +62,12 @@ impl Proxy {
         Ok(Self { url, source })
     }
 
-    /// The URL with its credentials.
+    /// Returns the URL with its credentials.
     pub(super) fn url(&self) -> &Uri {
         &self.url
     }
 
-    /// The user name and password, if this is a SOCKS proxy that has them.
+    /// Returns the user name and password, if this is a SOCKS proxy that has them.
     pub(super) fn socks_credentials(&self) -> Option<(String, String)> {
         let info = user_info(&self.url).filter(|_| self.url.scheme_str() == Some("socks5"))?;
         let (user, password) = info.split_once(':').unwrap_or((info, ""));
@@ -88,7 +88,7 @@ fn user_info(url: &Uri) -> Option<&str> {
     Some(url.authority()?.as_str().rsplit_once('@')?.0)
 }
 
-/// Whether one lower-case entry of `NO_PROXY` matches a server. An invalid entry matches nothing.
+/// Returns whether one lower-case entry of `NO_PROXY` matches a server. An invalid entry matches nothing.
 fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
     if entry == "*" {
         return true;

@@ -9,7 +9,7 @@ use kube::api::LogParams;
 use tokio::time::{Instant, sleep, timeout};
 use trialnet_model::sync::lock;
 
-use super::{Follower, OPEN, Where, stamped};
+use super::{ContainerPhase, Follower, OPEN_TIMEOUT, split_timestamp};
 
 /// The interval at which a stream's progress is checked.
 const POLL: Duration = Duration::from_millis(50);
@@ -44,12 +44,12 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// A new stream begins.
+    /// Resets the counters for a new stream.
     pub(super) fn begin(&mut self) {
         (self.bytes, self.least_delay, self.lag) = (0, None, 0);
     }
 
-    /// The stream has delivered `bytes` at time `now`, and all lines up to `newest` are in the file.
+    /// Records that the stream delivered `bytes` at time `now`, and that all lines up to `newest` are in the file.
     pub(super) fn advance(&mut self, bytes: &[u8], newest: Option<Timestamp>, now: Timestamp) {
         self.received = Some(Instant::now());
         self.bytes += bytes.len();
@@ -65,26 +65,26 @@ impl Progress {
         (self.least_delay, self.lag) = (Some(least), delay - least);
         // After a rotation the kubelet continues with the current file, and skips any file in between.
         if self.lag > ROTATION_SECS && self.bytes > ROTATION_BYTES {
-            self.lose("the stream fell so far behind that the kubelet may have rotated lines away");
+            self.record_gap("the stream fell so far behind that the kubelet may have rotated lines away");
         }
     }
 
-    /// The container is gone, and its stream was cut off.
+    /// Records a gap if the stream was lagging when its container was removed.
     pub(super) fn cut_off(&mut self) {
         if self.lag > IDLE.as_secs().cast_signed() {
-            self.lose("the pod was removed before its log had been read");
+            self.record_gap("the pod was removed before its log had been read");
         }
     }
 
     /// Records the first reason why lines may be missing.
-    pub(super) fn lose(&mut self, reason: &str) {
+    pub(super) fn record_gap(&mut self, reason: &str) {
         self.gap.get_or_insert_with(|| reason.to_owned());
     }
 
     /// Whether the file holds the container's last line, as the kubelet returns it with its timestamp.
     fn has_reached(&self, last: &[u8]) -> bool {
         let idle = self.received.is_none_or(|received| received.elapsed() >= IDLE);
-        match stamped(last) {
+        match split_timestamp(last) {
             // The runtime stores a long line in pieces, and a stream shows only the timestamp of the first.
             Some((time, _)) => self.newest >= Some(time) || idle && self.bytes > 0 && last.ends_with(&self.suffix),
             // The log is empty, or has just been rotated.
@@ -93,7 +93,7 @@ impl Progress {
     }
 }
 
-/// The followers of a namespace, by node. Copies share them.
+/// The followers of a namespace, by node. Clones share the same map.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Followers(Arc<Mutex<BTreeMap<String, Vec<Follower>>>>);
 
@@ -119,7 +119,7 @@ impl Follower {
             match self.last_line().await {
                 Ok(last) => break last,
                 Err(error) if began.elapsed() > STALLED => return Err(error),
-                Err(_) => sleep(super::AGAIN).await,
+                Err(_) => sleep(super::RETRY_DELAY).await,
             }
         };
         loop {
@@ -141,7 +141,7 @@ impl Follower {
     async fn last_line(&self) -> Result<Vec<u8>, String> {
         if self
             .current()
-            .is_none_or(|current| self.place(&current.id) != Where::Live)
+            .is_none_or(|current| self.phase(&current.id) != ContainerPhase::Running)
         {
             return Ok(Vec::new());
         }
@@ -159,7 +159,7 @@ impl Follower {
             let read = futures::AsyncReadExt::read_to_end(&mut stream, &mut line).await;
             read.map(|_| line).map_err(|error| error.to_string())
         };
-        let line = timeout(OPEN, Box::pin(read)).await;
+        let line = timeout(OPEN_TIMEOUT, Box::pin(read)).await;
         line.map_err(|_| format!("the request for the log of {} timed out", self.pod))?
     }
 }

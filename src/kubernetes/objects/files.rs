@@ -1,4 +1,4 @@
-//! What the containers of a node find mounted: its files, its keys, and what each supervisor is told.
+//! The files mounted into a node's containers: configuration, keys and supervisor specs.
 
 use std::collections::BTreeMap;
 use std::path::{Component as Part, Path, PathBuf};
@@ -7,32 +7,32 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use trialnet_agent::supervise::protocol::{PROTOCOL, Spec, SpecFile, SpecLink};
-use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::error::{InfraError, node_infra_error};
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
 
-use super::{Options, control_port, image_of, in_pod, pod};
+use super::{Options, container_path, control_port, image_of, pod};
 
-/// The most that one ConfigMap or Secret holds, in bytes (`MaxSecretSize` of the API).
-const MOST: usize = 1024 * 1024;
+/// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
+const MAX_OBJECT_BYTES: usize = 1024 * 1024;
 
-/// What is mounted into the containers of a node.
-pub(super) struct Mounted {
-    /// Files that are no secrets, by their key.
+/// The files mounted into a node's containers.
+pub(super) struct MountedFiles {
+    /// Non-secret files, by ConfigMap key.
     pub(super) files: BTreeMap<String, Vec<u8>>,
-    /// Keys, by their key.
+    /// Secret files, by Secret key.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
-    /// What the supervisors are told, by the name of the file.
+    /// Supervisor specs, by file name.
     pub(super) specs: BTreeMap<String, String>,
 }
 
-impl Mounted {
-    pub(super) fn of(
+impl MountedFiles {
+    pub(super) fn new(
         spec: &NodeSpec,
         addresses: &Addresses,
         links: &[LinkId],
         options: &Options,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, InfraError> {
         let mut mounted = Self {
             files: BTreeMap::new(),
             secrets: BTreeMap::new(),
@@ -46,7 +46,7 @@ impl Mounted {
                 node: spec.name.clone(),
                 component: component.name.clone(),
                 version: component.version.clone(),
-                own: options.own.clone(),
+                own: options.agent_command.clone(),
                 program: image_of(spec, component, options)?.program.clone().map(PathBuf::from),
                 args: component.args.clone(),
                 env: pod::environment(&home(spec), &component.env),
@@ -54,29 +54,30 @@ impl Mounted {
                 table: table.to_owned(),
                 home: home(spec),
                 volumes: spec.volumes.iter().map(|volume| pod::volume_path(volume)).collect(),
-                files: mounted.take_files(spec, component)?,
-                links: dialled(spec, index, addresses, links)?,
+                files: mounted.add_files(spec, component)?,
+                links: outbound_links(spec, index, addresses, links)?,
                 control: control_port(index),
                 token_digest: options.token_digest.clone(),
-                state: in_pod(&[pod::STATE, &component.name]),
+                state: container_path(&[pod::STATE, &component.name]),
                 started: spec.started,
                 lease: options.lease,
-                shapes: suffered(spec, component, options),
+                shapes: initial_link_shapes(spec, component, options),
             };
-            let text = serde_json::to_string_pretty(&supervised).expect("a spec has only text keys");
+            let text = serde_json::to_string_pretty(&supervised).expect("a spec has only string keys");
             mounted.specs.insert(spec_file(&component.name), text);
         }
         let plain: usize = mounted.files.values().map(Vec::len).sum();
-        let told: usize = mounted.specs.values().map(String::len).sum();
+        let spec_bytes: usize = mounted.specs.values().map(String::len).sum();
         let secret: usize = mounted.secrets.values().map(Vec::len).sum();
-        for (kind, size) in [("ConfigMap", plain + told), ("Secret", secret)] {
-            if size > MOST {
-                return Err(node_trouble(
+        for (kind, size) in [("ConfigMap", plain + spec_bytes), ("Secret", secret)] {
+            if size > MAX_OBJECT_BYTES {
+                return Err(node_infra_error(
                     "infra/object-too-large",
                     &spec.name,
-                    format!("files that fit into one {kind}: at most {MOST} bytes"),
+                    format!("files that fit in one {kind} (at most {MAX_OBJECT_BYTES} bytes)"),
                     format!(
-                        "{size} bytes; make its files smaller, for example by fewer accounts in the genesis, or bring them in the image"
+                        "{size} bytes; shrink the node's files, for example with fewer genesis accounts, or include \
+                         them in the image"
                     ),
                 ));
             }
@@ -84,25 +85,29 @@ impl Mounted {
         Ok(mounted)
     }
 
-    /// Takes over the files of a component; gives what its supervisor is told of them.
-    fn take_files(&mut self, spec: &NodeSpec, component: &Component) -> Result<Vec<SpecFile>, Trouble> {
+    /// Adds a component's files, and returns their entries for the supervisor spec.
+    fn add_files(&mut self, spec: &NodeSpec, component: &Component) -> Result<Vec<SpecFile>, InfraError> {
         let take = |file: &trialnet_model::spec::File| {
             let inside = |part: Part<'_>| matches!(part, Part::Normal(_) | Part::CurDir);
             if !spec.volumes.contains(&file.volume) || !file.path.components().all(inside) {
-                return Err(node_trouble(
+                return Err(node_infra_error(
                     "infra/home",
                     &spec.name,
                     format!("a file in one of the volumes {}", spec.volumes.join(", ")),
-                    format!("{} of {}: the path leads out of it", file.path.display(), file.volume),
+                    format!(
+                        "{} in volume {}: the path is outside the node's volumes",
+                        file.path.display(),
+                        file.volume
+                    ),
                 ));
             }
             let key = format!("f{}", self.files.len() + self.secrets.len());
-            let (kept, folder) = if file.secret {
+            let (kept, dir) = if file.secret {
                 (&mut self.secrets, pod::SECRETS)
             } else {
                 (&mut self.files, pod::FILES)
             };
-            let from = in_pod(&[folder, &key]);
+            let from = container_path(&[dir, &key]);
             kept.insert(key, file.content.clone());
             Ok(SpecFile {
                 from,
@@ -145,12 +150,12 @@ impl Mounted {
     }
 }
 
-/// The name of the file that a component's supervisor is given.
+/// Returns the file name of a component's supervisor spec.
 pub(super) fn spec_file(component: &str) -> String {
     format!("{component}.json")
 }
 
-/// Where the processes of a node start: in its first volume, since the folder above belongs to root.
+/// Returns the working directory of a node's processes: its first volume, since root owns the parent directory.
 fn home(spec: &NodeSpec) -> PathBuf {
     match spec.volumes.first() {
         Some(volume) => pod::volume_path(volume),
@@ -158,19 +163,25 @@ fn home(spec: &NodeSpec) -> PathBuf {
     }
 }
 
-/// What the links that a component dials suffer from the beginning.
-fn suffered(spec: &NodeSpec, component: &Component, options: &Options) -> Vec<LinkShape> {
+/// Returns the initial faults on the links that a component dials.
+fn initial_link_shapes(spec: &NodeSpec, component: &Component, options: &Options) -> Vec<LinkShape> {
     let own = |shape: &&LinkShape| shape.link.from == spec.name && component.ports.contains(&shape.link.port);
     options.shapes.iter().filter(own).cloned().collect()
 }
 
-/// The links that a component dials: those to a port of which it has one itself. What no component has falls to the first.
-fn dialled(spec: &NodeSpec, index: usize, addresses: &Addresses, links: &[LinkId]) -> Result<Vec<SpecLink>, Trouble> {
+/// Returns the links that a component dials: those to a port name that it also listens on. Links that match no
+/// component go to the first one.
+fn outbound_links(
+    spec: &NodeSpec,
+    index: usize,
+    addresses: &Addresses,
+    links: &[LinkId],
+) -> Result<Vec<SpecLink>, InfraError> {
     let dials = |link: &&LinkId| {
         let has = |component: &Component| component.ports.contains(&link.port);
         link.from == spec.name && spec.components.iter().position(has).unwrap_or(0) == index
     };
-    let told = links.iter().filter(dials).map(|link| {
+    let spec_links = links.iter().filter(dials).map(|link| {
         let listen = addresses.links.get(link);
         let port = addresses.nodes.get(&link.to).and_then(|to| to.ports.get(&link.port));
         match (listen, port) {
@@ -180,7 +191,7 @@ fn dialled(spec: &NodeSpec, index: usize, addresses: &Addresses, links: &[LinkId
                 host: link.to.clone(),
                 port: *port,
             }),
-            _ => Err(node_trouble(
+            _ => Err(node_infra_error(
                 "infra/render",
                 &spec.name,
                 format!("an address for its link to {} ({})", link.to, link.port),
@@ -188,5 +199,5 @@ fn dialled(spec: &NodeSpec, index: usize, addresses: &Addresses, links: &[LinkId
             )),
         }
     });
-    told.collect()
+    spec_links.collect()
 }

@@ -1,97 +1,98 @@
-//! Which image each component of a network runs in.
+//! Chooses the image for each component of a network.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trialnet_agent::binary::find_program;
-use trialnet_model::error::{Trouble, node_trouble, trouble};
+use trialnet_agent::binary::find_binary;
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
 use trialnet_model::spec::{NodeSpec, Program};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
 
 use super::Image;
 use crate::image;
-use crate::image::{Made, Own};
+use crate::image::{BuiltImage, TrialnetImage};
 
-/// The images of a network, and those of them that are made of programs of this machine.
+/// The images of a network, including those built from binaries on the host.
 #[derive(Clone, Debug)]
 pub struct Images {
-    /// Trialnet's own, as it is made here.
-    pub own: Own,
-    /// The same as pods name it.
+    /// Trialnet's own image, built on the host.
+    pub own: TrialnetImage,
+    /// The reference by which pods use trialnet's image.
     pub own_image: Image,
-    /// What else is made here, by the program as the specs name it.
-    pub made: BTreeMap<String, Made>,
+    /// Other images built on the host, by the binary name in the specs.
+    pub built: BTreeMap<String, BuiltImage>,
     /// The image of each component that is not trialnet itself, by node and component.
     pub images: BTreeMap<(NodeName, String), Image>,
 }
 
 impl Images {
-    /// Of trialnet's executable and of the programs that are found on this machine; clusters into which nothing can be loaded (`loads` is
-    /// false) pull what the settings and the versions name. Nothing is written or loaded yet.
+    /// Chooses the images, building them from trialnet's executable and from binaries on the host. If `can_load` is
+    /// false, the cluster instead pulls the images named in the settings and versions. Nothing is written or loaded
+    /// yet.
     ///
     /// # Errors
-    /// As [`images_of`] and [`own_pulled`]; a program that cannot be made an image of.
-    pub fn of(specs: &[NodeSpec], settings: &Kubernetes, loads: bool, exe: &Path) -> Result<Self, Trouble> {
-        let own = image::of_self(exe)?;
-        let own_image = if loads {
+    /// As [`component_images`] and [`registry_agent_image`], or if an image cannot be built from a binary.
+    pub fn resolve(specs: &[NodeSpec], settings: &Kubernetes, can_load: bool, exe: &Path) -> Result<Self, InfraError> {
+        let own = image::from_trialnet(exe)?;
+        let own_image = if can_load {
             Image {
-                name: own.made.tag.clone(),
+                name: own.image.tag.clone(),
                 program: None,
                 pull: PullPolicy::Never,
             }
         } else {
-            own_pulled(settings)?
+            registry_agent_image(settings)?
         };
         let mut all = Self {
             own,
             own_image,
-            made: BTreeMap::new(),
+            built: BTreeMap::new(),
             images: BTreeMap::new(),
         };
-        all.images = all.also(specs, settings, loads)?;
+        all.images = all.add_nodes(specs, settings, can_load)?;
         Ok(all)
     }
 
-    /// Of further nodes; what is made for them is made besides, each program once.
+    /// Chooses the images for additional nodes, building at most one image per binary.
     ///
     /// # Errors
-    /// As [`Images::of`].
-    pub fn also(
+    /// As [`Images::resolve`].
+    pub fn add_nodes(
         &mut self,
         specs: &[NodeSpec],
         settings: &Kubernetes,
-        loads: bool,
-    ) -> Result<BTreeMap<(NodeName, String), Image>, Trouble> {
-        images_of(specs, settings.pull_policy, loads, |binary| {
-            let Some(path) = find_program(binary).filter(|_| loads) else {
+        can_load: bool,
+    ) -> Result<BTreeMap<(NodeName, String), Image>, InfraError> {
+        component_images(specs, settings.pull_policy, can_load, |binary| {
+            let Some(path) = find_binary(binary).filter(|_| can_load) else {
                 return Ok(None);
             };
-            let one = match self.made.get(binary) {
+            let one = match self.built.get(binary) {
                 Some(known) => known.clone(),
-                None => image::of_program(&path)?,
+                None => image::from_binary(&path)?,
             };
             let image = Image {
                 name: one.tag.clone(),
                 program: Some(one.program.clone()),
                 pull: PullPolicy::Never,
             };
-            self.made.insert(binary.to_owned(), one);
+            self.built.insert(binary.to_owned(), one);
             Ok(Some(image))
         })
     }
 }
 
-/// Trialnet's own image where the cluster has to pull it.
+/// Returns trialnet's own image for a cluster that has to pull it.
 ///
 /// # Errors
-/// `infra/image-name` when the settings do not say what it is called.
-pub fn own_pulled(settings: &Kubernetes) -> Result<Image, Trouble> {
+/// `infra/image-name` if `own_image` is not set.
+pub fn registry_agent_image(settings: &Kubernetes) -> Result<Image, InfraError> {
     let Some(name) = &settings.own_image else {
-        return Err(trouble(
-            NAMELESS,
-            "a name by which the cluster can pull trialnet's own image, since nothing can be loaded into it from here",
-            "[backend.kubernetes] has no `own_image`; `trialnet image --name REGISTRY/trialnet:TAG --output trialnet.tar` writes the image, \
-             push it, and say `own_image = \"REGISTRY/trialnet:TAG\"`",
+        return Err(infra_error(
+            NO_IMAGE_NAME,
+            "a registry name for trialnet's own image, since images cannot be loaded into this cluster from the host",
+            "[backend.kubernetes] has no `own_image`; build the image with `trialnet image --name \
+             REGISTRY/trialnet:TAG --output trialnet.tar`, push it, and set `own_image = \"REGISTRY/trialnet:TAG\"`",
         ));
     };
     Ok(Image {
@@ -101,22 +102,23 @@ pub fn own_pulled(settings: &Kubernetes) -> Result<Image, Trouble> {
     })
 }
 
-/// An image has no name that the cluster could pull.
-const NAMELESS: &str = "infra/image-name";
+/// The error code for an image without a name that the cluster can pull.
+const NO_IMAGE_NAME: &str = "infra/image-name";
 
-/// The image of each component that is not trialnet itself, by node and component. `made` gives the image that was made of a program
-/// of this machine, `None` where there is no such program or the cluster takes no images from here; each program is asked for once, and
-/// not for a version that is an image and no program. What is not made comes from a registry, pulled as `pull` says, else if it is not
-/// present. `loads` says whether the cluster takes images from here at all, for the words of what is missing.
+/// Returns the image of each component other than trialnet itself, by node and component.
+///
+/// `made` returns the image built from a host binary, or `None` if the binary is missing or the cluster cannot load
+/// images. It is called once per binary, and not for image-only versions. Other images come from a registry with the
+/// policy `pull` (default `IfNotPresent`). `can_load` only selects the error message.
 ///
 /// # Errors
-/// A program of which there is neither, and how to get it; what goes wrong in `made`.
-pub fn images_of(
+/// If a component has neither a binary nor an image; any error from `made`.
+pub fn component_images(
     specs: &[NodeSpec],
     pull: Option<PullPolicy>,
-    loads: bool,
-    mut made: impl FnMut(&str) -> Result<Option<Image>, Trouble>,
-) -> Result<BTreeMap<(NodeName, String), Image>, Trouble> {
+    can_load: bool,
+    mut made: impl FnMut(&str) -> Result<Option<Image>, InfraError>,
+) -> Result<BTreeMap<(NodeName, String), Image>, InfraError> {
     let mut known: BTreeMap<&str, Option<Image>> = BTreeMap::new();
     let mut images = BTreeMap::new();
     for (spec, component) in specs
@@ -154,14 +156,14 @@ pub fn images_of(
         };
         let Some(image) = made.or_else(pulled) else {
             let wanted = binary.as_deref().unwrap_or(program);
-            if !loads {
-                return Err(nameless(&spec.name, table, wanted, program));
+            if !can_load {
+                return Err(no_image_error(&spec.name, table, wanted, program));
             }
-            return Err(node_trouble(
+            return Err(node_infra_error(
                 "infra/program-missing",
                 &spec.name,
-                format!("the program {wanted} on this machine, or an image that has it"),
-                format!("neither: {hint}; or set `image` in {table}"),
+                format!("the binary {wanted} on this host, or an image that contains it"),
+                format!("found neither: {hint}; or set `image` in {table}"),
             ));
         };
         images.insert((spec.name.clone(), component.name.clone()), image);
@@ -169,16 +171,16 @@ pub fn images_of(
     Ok(images)
 }
 
-/// That a version is a program of this machine only.
-fn nameless(node: &str, table: &str, binary: &str, program: &str) -> Trouble {
+/// Builds the error for a version that has only a host binary.
+fn no_image_error(node: &str, table: &str, binary: &str, program: &str) -> InfraError {
     let name = format!("REGISTRY/{program}:TAG");
-    node_trouble(
-        NAMELESS,
+    node_infra_error(
+        NO_IMAGE_NAME,
         node,
-        format!("an image in {table} that the cluster can pull, since nothing can be loaded into it from here"),
+        format!("an image in {table} that the cluster can pull, since images cannot be loaded into it from the host"),
         format!(
-            "it is the program {binary} of this machine; `trialnet image {binary} --as {program} --name {name} --output {program}.tar` writes \
-             its image, push it, and set `image = \"{name}\"` there"
+            "only the host binary {binary}; build its image with `trialnet image {binary} --as {program} --name \
+             {name} --output {program}.tar`, push it, and set `image = \"{name}\"` in that table"
         ),
     )
 }
@@ -209,49 +211,49 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_goes_before_what_is_pulled_and_is_made_once() {
+    fn local_images_are_preferred_and_built_once() {
         let specs = specs(chain("chaind-1", Some("chain/chaind:1")));
         let own = Image {
             name: "trialnet.local/chaind:0".into(),
             program: Some("/bin/chaind".into()),
             pull: PullPolicy::Never,
         };
-        let mut asked = 0;
-        let images = images_of(&specs, None, true, |_| {
-            asked += 1;
+        let mut calls = 0;
+        let images = component_images(&specs, None, true, |_| {
+            calls += 1;
             Ok(Some(own.clone()))
         })
         .unwrap();
-        assert_eq!((asked, images.len()), (1, 2));
+        assert_eq!((calls, images.len()), (1, 2));
         assert_eq!(images[&("a-1".to_owned(), "core".to_owned())], own);
-        let images = images_of(&specs, Some(PullPolicy::Always), false, |_| Ok(None)).unwrap();
+        let images = component_images(&specs, Some(PullPolicy::Always), false, |_| Ok(None)).unwrap();
         let pulled = &images[&("a-0".to_owned(), "core".to_owned())];
         assert_eq!(pulled.name, "chain/chaind:1");
         assert_eq!(
             pulled.program.as_deref(),
             Some("chaind"),
-            "the image's program has no version in its name"
+            "the binary in the image has no version suffix"
         );
         assert_eq!(pulled.pull, PullPolicy::Always);
     }
 
     #[test]
-    fn a_program_without_an_image_is_named_with_the_way_to_get_it() {
+    fn a_missing_image_error_includes_the_remedy() {
         let specs_of = |binary| specs(chain(binary, None));
-        let trouble = images_of(&specs_of("chaind"), None, true, |_| Ok(None)).unwrap_err();
-        assert_eq!(trouble.code, "infra/program-missing");
-        assert!(trouble.seen.contains("make it"), "{trouble}");
-        assert!(trouble.seen.contains("[versions.\"1\"]"), "{trouble}");
-        let trouble = images_of(&specs_of("chaind-1"), None, false, |_| Ok(None)).unwrap_err();
-        assert_eq!(trouble.code, "infra/image-name");
+        let error = component_images(&specs_of("chaind"), None, true, |_| Ok(None)).unwrap_err();
+        assert_eq!(error.code, "infra/program-missing");
+        assert!(error.seen.contains("make it"), "{error}");
+        assert!(error.seen.contains("[versions.\"1\"]"), "{error}");
+        let error = component_images(&specs_of("chaind-1"), None, false, |_| Ok(None)).unwrap_err();
+        assert_eq!(error.code, "infra/image-name");
         assert!(
-            trouble
+            error
                 .seen
                 .contains("trialnet image chaind-1 --as chaind --name REGISTRY/chaind:TAG"),
-            "{trouble}"
+            "{error}"
         );
         assert_eq!(
-            images_of(&specs(Program::Trialnet), None, true, |_| Ok(None)),
+            component_images(&specs(Program::Trialnet), None, true, |_| Ok(None)),
             Ok(BTreeMap::new())
         );
     }
@@ -259,21 +261,21 @@ mod tests {
     #[test]
     fn trialnets_own_image_is_pulled_by_its_name() {
         let mut settings = Kubernetes::default();
-        let trouble = own_pulled(&settings).unwrap_err();
-        assert_eq!(trouble.code, "infra/image-name");
-        assert!(trouble.seen.contains("trialnet image --name"), "{trouble}");
+        let error = registry_agent_image(&settings).unwrap_err();
+        assert_eq!(error.code, "infra/image-name");
+        assert!(error.seen.contains("trialnet image --name"), "{error}");
         settings.own_image = Some("here/trialnet:1".into());
-        let image = own_pulled(&settings).unwrap();
+        let image = registry_agent_image(&settings).unwrap();
         assert_eq!(
             (image.name.as_str(), image.pull),
             ("here/trialnet:1", PullPolicy::IfNotPresent)
         );
         settings.pull_policy = Some(PullPolicy::Always);
-        assert_eq!(own_pulled(&settings).unwrap().pull, PullPolicy::Always);
+        assert_eq!(registry_agent_image(&settings).unwrap().pull, PullPolicy::Always);
     }
 
     #[test]
-    fn a_version_that_is_an_image_takes_no_program_of_this_machine() {
+    fn an_image_only_version_uses_no_host_binary() {
         let specs = specs(Program::Chain {
             binary: None,
             image: Some("chain/chaind:1".into()),
@@ -282,7 +284,7 @@ mod tests {
             table: "`[versions.\"1\"]`".into(),
             unset_env: vec!["CHAIN_".into()],
         });
-        let images = images_of(&specs, None, true, |_| panic!("nobody asks")).unwrap();
+        let images = component_images(&specs, None, true, |_| panic!("no image should be built")).unwrap();
         assert_eq!(images[&("a-0".to_owned(), "core".to_owned())].name, "chain/chaind:1");
     }
 }

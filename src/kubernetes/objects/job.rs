@@ -1,4 +1,4 @@
-//! The pod of a job, and the claims that it fills before the node's own pod has them.
+//! The pod of a job, and the claims that it populates before the node's pod mounts them.
 
 use k8s_openapi::api::core::v1::{
     Container, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
@@ -6,27 +6,27 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use trialnet_model::spec::{Job, NodeSpec};
 
-use super::{Image, NODE, Options, in_pod, label_value, labels, meta, pod};
+use super::{Image, NODE, Options, container_path, label_value, labels, meta, pod};
 
-/// The label with a job's name. Its pod has no label of a node: it is none.
+/// The label with a job's name. Job pods have no node label.
 pub const JOB: &str = "trialnet.dev/job";
 
 /// The container of a job's pod.
 pub const CONTAINER: &str = "job";
 
-/// The name of a job's pod, which is the value of its label too.
+/// Returns the name of a job's pod, which is also the value of its label.
 #[must_use]
 pub fn pod_name(job: &str) -> String {
     let plain = label_value(&format!("job-{}", job.to_ascii_lowercase()));
     plain.replace(['.', '_'], "-")
 }
 
-/// A spec of one component that runs the job's program: what its image is found by.
+/// Returns a single-component spec for the job's binary, used to choose its image.
 #[must_use]
 pub fn spec(job: &Job) -> NodeSpec {
     NodeSpec {
         name: job.node.clone().unwrap_or_else(|| CONTAINER.to_owned()),
-        place: trialnet_model::spec::Place::default(),
+        placement: trialnet_model::spec::Placement::default(),
         components: vec![trialnet_model::spec::Component {
             name: CONTAINER.to_owned(),
             program: job.program.clone(),
@@ -43,7 +43,7 @@ pub fn spec(job: &Job) -> NodeSpec {
     }
 }
 
-/// The claims of the job's node, as its StatefulSet will look for them: one that exists is taken as it is.
+/// Builds the claims of the job's node under the names that its StatefulSet uses. A StatefulSet reuses existing claims.
 #[must_use]
 pub fn claims(job: &Job, options: &Options) -> Vec<PersistentVolumeClaim> {
     let Some(node) = &job.node else { return Vec::new() };
@@ -58,7 +58,7 @@ pub fn claims(job: &Job, options: &Options) -> Vec<PersistentVolumeClaim> {
     job.volumes.iter().map(claim).collect()
 }
 
-/// A pod that runs the job's program once. In an image other than trialnet's own, it starts through
+/// Builds a pod that runs the job's binary once. In an image other than trialnet's own, it starts through
 /// [`trialnet_agent::launch`], in the same environment as a node.
 #[must_use]
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Pod {
@@ -92,25 +92,25 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Pod {
                 name: CONTAINER.into(),
                 command: Some(launcher(job, image, options)),
                 args: Some(job.args.clone()),
-                resources: Some(pod::least()),
+                resources: Some(pod::default_resources()),
                 volume_mounts: Some(mounts),
-                ..pod::base(image, job.user)
+                ..pod::base_container(image, job.user)
             }],
-            init_containers: foreign.then(|| vec![pod::install(options)]),
+            init_containers: foreign.then(|| vec![pod::install_container(options)]),
             restart_policy: Some("Never".into()),
             volumes: Some(volumes),
-            ..pod::restricted(options)
+            ..pod::restricted_spec(options)
         }),
         ..Pod::default()
     }
 }
 
-/// The command of a job's container, up to the job's own arguments.
+/// Returns the command of a job's container, without the job's own arguments.
 fn launcher(job: &Job, image: &Image, options: &Options) -> Vec<String> {
     let home = job.volumes.first().map(|volume| pod::volume_path(volume));
-    let home = home.unwrap_or_else(|| in_pod(&[pod::TMP]));
+    let home = home.unwrap_or_else(|| container_path(&[pod::TMP]));
     let (table, unset_env) = job.program.launch_settings();
-    let mut command = options.own.clone();
+    let mut command = options.agent_command.clone();
     command.extend(["launch-job".into(), "--home".into(), home.display().to_string()]);
     command.push(format!("--table={table}"));
     command.extend(unset_env.iter().map(|prefix| format!("--unset={prefix}")));
@@ -119,12 +119,12 @@ fn launcher(job: &Job, image: &Image, options: &Options) -> Vec<String> {
     command.push("--".into());
     match &image.program {
         Some(program) => command.push(program.clone()),
-        None => command.extend(options.own.iter().cloned()),
+        None => command.extend(options.agent_command.iter().cloned()),
     }
     command
 }
 
-/// What a StatefulSet calls the claim of its first pod.
+/// Returns the name that a StatefulSet gives to the claim of its first pod.
 fn claim_name(volume: &str, node: &str) -> String {
     format!("{volume}-{node}-0")
 }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_is_a_restricted_pod_with_the_claims_that_the_node_will_have() {
+    fn a_job_is_a_restricted_pod_that_mounts_the_nodes_claims() {
         let job = Job {
             name: "init-validator-0".into(),
             program: Program::Chain {
@@ -154,7 +154,7 @@ mod tests {
             args: vec!["init".into()],
             env: BTreeMap::new(),
             user: None,
-            limit: Ms::secs(5),
+            timeout: Ms::secs(5),
             node: Some("validator-0".into()),
             volumes: vec!["home".into()],
         };
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(pod["metadata"]["name"], "job-init-validator-0");
         assert!(
             pod["metadata"]["labels"][NODE].is_null(),
-            "it would be taken for the node"
+            "the pod would be mistaken for the node"
         );
         let spec = &pod["spec"];
         assert_eq!(spec["restartPolicy"], "Never");

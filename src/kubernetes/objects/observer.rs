@@ -1,7 +1,7 @@
-//! The observer beside the nodes: a StatefulSet of one pod that runs trialnet's own program, and what it is told.
+//! The in-cluster observer: a single-replica StatefulSet that runs trialnet, and its configuration.
 //!
-//! It is no node: it has no label of one, no Service, no claim, and no place in the disruption budget. What it observed is in an emptyDir, which
-//! outlives its container and goes with its pod.
+//! The observer has no node label, Service or claim, and the disruption budget does not count it. It spools its records
+//! to an emptyDir, which survives container restarts but not pod deletion.
 
 use std::collections::BTreeMap;
 
@@ -13,54 +13,59 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use trialnet_agent::OBSERVE;
 use trialnet_engine::backend::Observer;
-use trialnet_model::error::{Trouble, node_trouble};
+use trialnet_model::error::{InfraError, node_infra_error};
 use trialnet_model::spec::{Addresses, ObserverFile};
 
-use super::{Object, Options, in_pod, labels, meta, pod};
+use super::{Object, Options, container_path, labels, meta, pod};
 
-/// The name of its StatefulSet and its ConfigMap.
+/// The name of the observer's StatefulSet and ConfigMap.
 pub const NAME: &str = "trialnet-observer";
-/// Where it listens, at 127.0.0.1 of its pod: where the supervisor of a node's first component does.
-pub const PORT: u16 = super::CONTROL;
-/// The label that its pod is found by.
+/// The observer's port on its pod's 127.0.0.1, equal to a node's first control port.
+pub const PORT: u16 = super::CONTROL_PORT_BASE;
+/// The label that selects the observer's pod.
 const OBSERVER: &str = "trialnet.dev/observer";
-/// Its only container.
+/// The name of the observer's only container.
 const CONTAINER: &str = "observer";
-/// What it is told.
+/// The name of the configuration file.
 const FILE: &str = "observer.json";
-/// The most that its records may take until they are fetched, a little above what it allows itself.
-const SPOOL: &str = "320Mi";
+/// The size limit of the spool volume, slightly above the observer's own limit on unfetched records.
+const SPOOL_SIZE_LIMIT: &str = "320Mi";
 
-/// What the observer is told: it reaches each node by the name of its Service.
+/// Builds the observer's configuration, which addresses each node by its Service name.
 ///
 /// # Errors
-/// When a target's port was not reserved.
-pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, Trouble> {
-    let place = |(node, port): &(String, String)| {
+/// If a target's port was not reserved.
+pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, InfraError> {
+    let target_address = |(node, port): &(String, String)| {
         let ports = addresses.nodes.get(node).map(|reserved| &reserved.ports);
         let number = ports.and_then(|ports| ports.get(port)).ok_or_else(|| {
-            let seen = format!("`{port}` was not reserved");
-            node_trouble("infra/render", node, "a port of the node that can be observed", seen)
+            let observed = format!("`{port}` was not reserved");
+            node_infra_error("infra/render", node, "a node port for the observer to poll", observed)
         })?;
         Ok((node.clone(), format!("{node}:{number}")))
     };
     Ok(ObserverFile {
         listen: PORT,
-        spool: in_pod(&[pod::STATE, CONTAINER]),
-        targets: observer.targets.iter().map(place).collect::<Result<_, Trouble>>()?,
+        spool: container_path(&[pod::STATE, CONTAINER]),
+        targets: observer
+            .targets
+            .iter()
+            .map(target_address)
+            .collect::<Result<_, InfraError>>()?,
         settings: observer.settings.clone(),
     })
 }
 
-/// The objects of an observer, in the order of applying.
+/// Builds the observer's objects, in apply order.
 ///
 /// # Errors
 /// As [`file()`].
-pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) -> Result<Vec<Object>, Trouble> {
-    let told = serde_json::to_string_pretty(&file(observer, addresses)?).expect("a file has only text keys");
+pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) -> Result<Vec<Object>, InfraError> {
+    let config =
+        serde_json::to_string_pretty(&file(observer, addresses)?).expect("the configuration has only string keys");
     let map = ConfigMap {
         metadata: meta(NAME, options),
-        data: Some(BTreeMap::from([(FILE.to_owned(), told)])),
+        data: Some(BTreeMap::from([(FILE.to_owned(), config)])),
         ..ConfigMap::default()
     };
     Ok(vec![Object::ConfigMap(map), Object::StatefulSet(stateful_set(options))])
@@ -88,7 +93,7 @@ fn stateful_set(options: &Options) -> StatefulSet {
                 spec: Some(PodSpec {
                     containers: vec![container(options)],
                     volumes: Some(volumes()),
-                    ..pod::restricted(options)
+                    ..pod::restricted_spec(options)
                 }),
             },
             ..StatefulSetSpec::default()
@@ -98,17 +103,17 @@ fn stateful_set(options: &Options) -> StatefulSet {
 }
 
 fn container(options: &Options) -> Container {
-    let told = in_pod(&[pod::SPEC, FILE]).display().to_string();
-    let command = options.own.iter().cloned();
+    let config = container_path(&[pod::SPEC, FILE]).display().to_string();
+    let command = options.agent_command.iter().cloned();
     Container {
         name: CONTAINER.into(),
-        command: Some(command.chain(OBSERVE.map(str::to_owned)).chain([told]).collect()),
-        resources: Some(pod::least()),
+        command: Some(command.chain(OBSERVE.map(str::to_owned)).chain([config]).collect()),
+        resources: Some(pod::default_resources()),
         volume_mounts: Some(vec![
-            pod::read_only("trialnet-spec", pod::SPEC),
+            pod::read_only_mount("trialnet-spec", pod::SPEC),
             pod::mount("trialnet-state", pod::STATE),
         ]),
-        ..pod::base(&options.own_image, None)
+        ..pod::base_container(&options.own_image, None)
     }
 }
 
@@ -124,10 +129,10 @@ fn volumes() -> Vec<Volume> {
         },
         Volume {
             empty_dir: Some(EmptyDirVolumeSource {
-                size_limit: Some(Quantity(SPOOL.into())),
+                size_limit: Some(Quantity(SPOOL_SIZE_LIMIT.into())),
                 ..EmptyDirVolumeSource::default()
             }),
-            ..pod::empty("trialnet-state")
+            ..pod::empty_dir("trialnet-state")
         },
     ]
 }
@@ -135,14 +140,14 @@ fn volumes() -> Vec<Volume> {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use trialnet_model::spec::{Port, Wanted};
+    use trialnet_model::spec::{NodeRequest, Port};
 
     use super::super::tests::{node, options};
     use super::super::{NODE, VOTING, addresses, control_port, pod_name};
     use super::*;
 
     fn reserved() -> Addresses {
-        let wanted = Wanted {
+        let wanted = NodeRequest {
             node: "validator-0".into(),
             ports: vec![Port::new("rpc", 26657)],
             volumes: Vec::new(),
@@ -158,17 +163,17 @@ mod tests {
     }
 
     #[test]
-    fn the_observer_is_a_restricted_pod_that_is_no_node() {
+    fn the_observer_is_a_restricted_pod_without_node_labels() {
         let options = options(&[node("validator-0", Vec::new())]);
         let objects = objects(&observer("rpc"), &reserved(), &options).unwrap();
         let [map, set] = objects.as_slice() else {
             panic!("{objects:?}");
         };
         let (map, set) = (map.value(), set.value());
-        let told: ObserverFile = serde_json::from_str(map["data"][FILE].as_str().unwrap()).unwrap();
-        assert_eq!(told.targets["validator-0"], "validator-0:26657");
+        let config: ObserverFile = serde_json::from_str(map["data"][FILE].as_str().unwrap()).unwrap();
+        assert_eq!(config.targets["validator-0"], "validator-0:26657");
         assert_eq!(
-            (told.listen, &told.settings),
+            (config.listen, &config.settings),
             (control_port(0), &json!({ "interval": 100 }))
         );
         let template = &set["spec"]["template"];
@@ -182,7 +187,7 @@ mod tests {
         let spec = &template["spec"];
         assert_eq!(spec["automountServiceAccountToken"], false);
         assert_eq!(spec["securityContext"]["runAsNonRoot"], true);
-        assert!(spec["initContainers"].is_null(), "the image has trialnet");
+        assert!(spec["initContainers"].is_null(), "the image already contains trialnet");
         let container = &spec["containers"][0];
         let command: Vec<&str> = container["command"]
             .as_array()
@@ -195,17 +200,18 @@ mod tests {
             ["observe-pod", "--config", "/trialnet/spec/observer.json"]
         );
         assert!(
-            told.spool
+            config
+                .spool
                 .starts_with(container["volumeMounts"][1]["mountPath"].as_str().unwrap())
         );
         assert_eq!(pod_name(NAME), "trialnet-observer-0");
     }
 
     #[test]
-    fn a_port_that_nobody_reserved_is_refused() {
-        let trouble = file(&observer("grpc"), &reserved()).unwrap_err();
+    fn an_unreserved_port_is_rejected() {
+        let error = file(&observer("grpc"), &reserved()).unwrap_err();
         assert_eq!(
-            (trouble.code.as_str(), trouble.node.as_deref()),
+            (error.code.as_str(), error.node.as_deref()),
             ("infra/render", Some("validator-0"))
         );
     }

@@ -1,4 +1,4 @@
-//! The StatefulSet of a node and the pod in it.
+//! Builds a node's StatefulSet and pod template.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,77 +13,80 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
-use super::files::{Mounted, spec_file};
+use super::files::{MountedFiles, spec_file};
 use super::{
-    Image, NODE, Options, REQUESTS, STORAGE, VOTING, copy_name, image_of, in_pod, labels, node_label, node_meta,
-    port_name, ports, quantities, quantity, requests,
+    DEFAULT_REQUESTS, DEFAULT_STORAGE, Image, NODE, Options, VOTING, container_path, image_of, labels, node_label,
+    node_meta, port_name, ports, pull_secret_name, quantities, quantity, requests,
 };
-use crate::machines::HOSTNAME;
+use crate::kube_nodes::HOSTNAME;
 
-/// The init container that brings trialnet into images that are not its own.
+/// The init container that copies trialnet into pods that use other images.
 pub(super) const INSTALL: &str = "install";
-/// Where it puts it.
+/// The directory that the init container copies trialnet to.
 const INSTALL_TO: &str = "trialnet/install";
-/// Where trialnet is.
+/// The directory that contains the trialnet binary.
 const BIN: &str = "trialnet/bin";
-/// What the supervisors are told.
+/// The directory of the supervisor specs.
 pub(super) const SPEC: &str = "trialnet/spec";
-/// The files of the node that are no secrets.
+/// The directory of the node's non-secret files.
 pub(super) const FILES: &str = "trialnet/files";
-/// Its keys.
+/// The directory of the node's keys.
 pub(super) const SECRETS: &str = "trialnet/secrets";
-/// What supervisors keep.
+/// The directory of the supervisors' state.
 pub(super) const STATE: &str = "trialnet/state";
-/// Where the node's own volumes are. Not `/data`, which many images declare as a volume that only their own user may enter.
+/// The parent directory of the node's volumes. Not `/data`, which many images declare as a volume that only their own
+/// user can access.
 const DATA: &str = "trialnet/data";
 /// A writable directory that scratch images lack.
 pub(super) const TMP: &str = "tmp";
 
-/// Who runs everything, and the group to which the volumes belong.
+/// The user and group ID of all containers, and the group that owns the volumes.
 const USER: i64 = 1000;
-/// The first port that Linux gives to connections by itself.
-const GIVEN: u16 = 32_768;
-/// How long the pod has between SIGTERM and SIGKILL, in seconds. Faults that stop a node gracefully do not go through the pod.
-const GRACE: i64 = 2;
-/// Keys are for the volumes' group alone.
+/// The first port of Linux's ephemeral port range.
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+/// The pod's termination grace period, in seconds. It does not affect faults that stop a node gracefully.
+const TERMINATION_GRACE_SECS: i64 = 2;
+/// Keys are readable only by their owner and the volumes' group.
 const SECRET_MODE: i32 = 0o440;
 
-/// Where a volume of the node is, as its containers see it.
+/// Returns the mount path of a node's volume.
 pub(crate) fn volume_path(volume: &str) -> PathBuf {
-    in_pod(&[DATA, volume])
+    container_path(&[DATA, volume])
 }
 
-/// The variables that are set over the image's. The pod's user need not have a home, or even a name, in the image.
+/// Returns the variables that override the image's environment. The pod's user may have no home directory, or even a
+/// name, in the image.
 pub(super) fn environment(home: &Path, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([
         ("HOME".to_owned(), home.display().to_string()),
-        ("TMPDIR".to_owned(), in_pod(&[TMP]).display().to_string()),
+        ("TMPDIR".to_owned(), container_path(&[TMP]).display().to_string()),
         ("USER".to_owned(), "trialnet".to_owned()),
     ]);
     env.extend(own.clone());
     env
 }
 
-/// The volumes of a pod with an image other than trialnet's own: trialnet's binary, which [`install`] copies, and `/tmp`.
+/// The volumes of a pod with an image other than trialnet's own: trialnet's binary, which [`install_container`] copies,
+/// and `/tmp`.
 pub(super) fn foreign_volumes() -> [Volume; 2] {
-    [empty("trialnet-bin"), empty("trialnet-tmp")]
+    [empty_dir("trialnet-bin"), empty_dir("trialnet-tmp")]
 }
 
 /// The mounts of [`foreign_volumes`].
 pub(super) fn foreign_mounts() -> [VolumeMount; 2] {
-    [read_only("trialnet-bin", BIN), mount("trialnet-tmp", TMP)]
+    [read_only_mount("trialnet-bin", BIN), mount("trialnet-tmp", TMP)]
 }
 
 pub(super) fn stateful_set(
     spec: &NodeSpec,
     addresses: &Addresses,
-    mounted: &Mounted,
+    mounted: &MountedFiles,
     options: &Options,
-) -> Result<StatefulSet, Trouble> {
+) -> Result<StatefulSet, InfraError> {
     let claimed = options.persistence == Persistence::Volume && !spec.volumes.is_empty();
     Ok(StatefulSet {
         metadata: node_meta(spec, options),
@@ -118,46 +121,52 @@ fn pod_meta(spec: &NodeSpec, options: &Options) -> ObjectMeta {
     }
 }
 
-fn pod(spec: &NodeSpec, addresses: &Addresses, mounted: &Mounted, options: &Options) -> Result<PodSpec, Trouble> {
+fn pod(
+    spec: &NodeSpec,
+    addresses: &Addresses,
+    mounted: &MountedFiles,
+    options: &Options,
+) -> Result<PodSpec, InfraError> {
     let containers = (spec.components.iter())
         .map(|component| container(spec, component, addresses, mounted, options))
         .collect::<Result<Vec<_>, _>>()?;
     let foreign = (containers.iter()).any(|container| container.image.as_ref() != Some(&options.own_image.name));
-    let mut common = restricted(options);
+    let mut common = restricted_spec(options);
     if let Some(security) = &mut common.security_context {
         security.sysctls = reserved_ports(spec, addresses);
     }
     Ok(PodSpec {
         containers,
-        affinity: if options.alone.contains(&spec.name) {
-            Some(alone(options))
+        affinity: if options.dedicated.contains(&spec.name) {
+            Some(dedicated_affinity(options))
         } else {
             common.affinity
         },
-        init_containers: foreign.then(|| vec![install(options)]),
+        init_containers: foreign.then(|| vec![install_container(options)]),
         volumes: Some(volumes(spec, mounted, options, foreign)),
         ..common
     })
 }
 
-/// Keeps the ports at which the node listens from being given to connections: a component that is dialled while it is down could not
-/// listen again, since a dialler may even be given the port that it dials and reach itself. A safe sysctl since Kubernetes 1.27.
+/// Excludes the node's listen ports from the ephemeral range. Otherwise a client that dials a stopped component may be
+/// assigned that same port and connect to itself, so that the component cannot bind it again. A safe sysctl since
+/// Kubernetes 1.27.
 fn reserved_ports(spec: &NodeSpec, addresses: &Addresses) -> Option<Vec<Sysctl>> {
     let all = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
-    let given: BTreeSet<u16> = all
+    let ephemeral: BTreeSet<u16> = all
         .map(|(_, number)| number)
-        .filter(|number| *number >= GIVEN)
+        .filter(|number| *number >= FIRST_EPHEMERAL_PORT)
         .collect();
-    let value = given.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
+    let value = ephemeral.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
     let reserved = Sysctl {
         name: "net.ipv4.ip_local_reserved_ports".into(),
         value,
     };
-    (!given.is_empty()).then(|| vec![reserved])
+    (!ephemeral.is_empty()).then(|| vec![reserved])
 }
 
-/// Not on a machine on which another node of the network is; the scheduler puts none there later either.
-fn alone(options: &Options) -> Affinity {
+/// Returns the affinity that keeps a pod and all other nodes of the network on different cluster nodes.
+fn dedicated_affinity(options: &Options) -> Affinity {
     let term = PodAffinityTerm {
         label_selector: Some(LabelSelector {
             match_expressions: Some(vec![LabelSelectorRequirement {
@@ -171,7 +180,7 @@ fn alone(options: &Options) -> Affinity {
         ..PodAffinityTerm::default()
     };
     Affinity {
-        node_affinity: kept(options, "In"),
+        node_affinity: reserved_node_affinity(options, "In"),
         pod_anti_affinity: Some(PodAntiAffinity {
             required_during_scheduling_ignored_during_execution: Some(vec![term]),
             ..PodAntiAffinity::default()
@@ -180,14 +189,14 @@ fn alone(options: &Options) -> Affinity {
     }
 }
 
-/// On one of the machines that are kept for nodes alone (`In`), or on another (`NotIn`); `None` where none are.
-fn kept(options: &Options, operator: &str) -> Option<NodeAffinity> {
+/// Returns the affinity for (`In`) or against (`NotIn`) the reserved cluster nodes, or `None` if none are reserved.
+fn reserved_node_affinity(options: &Options, operator: &str) -> Option<NodeAffinity> {
     let one = NodeSelectorRequirement {
         key: HOSTNAME.to_owned(),
         operator: operator.to_owned(),
-        values: Some(options.kept.clone()),
+        values: Some(options.reserved_kube_nodes.clone()),
     };
-    (!options.kept.is_empty()).then(|| NodeAffinity {
+    (!options.reserved_kube_nodes.is_empty()).then(|| NodeAffinity {
         required_during_scheduling_ignored_during_execution: Some(NodeSelector {
             node_selector_terms: vec![NodeSelectorTerm {
                 match_expressions: Some(vec![one]),
@@ -198,12 +207,12 @@ fn kept(options: &Options, operator: &str) -> Option<NodeAffinity> {
     })
 }
 
-/// What all pods have in common.
-pub(super) fn restricted(options: &Options) -> PodSpec {
+/// Returns the base spec of all pods, which meets the `restricted` Pod Security Standard.
+pub(super) fn restricted_spec(options: &Options) -> PodSpec {
     let secrets = options.settings.pull_secrets.iter();
     let secrets: Vec<_> = secrets
         .map(|secret| LocalObjectReference {
-            name: copy_name(secret),
+            name: pull_secret_name(secret),
         })
         .collect();
     let elsewhere = |kept| Affinity {
@@ -211,7 +220,7 @@ pub(super) fn restricted(options: &Options) -> PodSpec {
         ..Affinity::default()
     };
     PodSpec {
-        affinity: kept(options, "NotIn").map(elsewhere),
+        affinity: reserved_node_affinity(options, "NotIn").map(elsewhere),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         image_pull_secrets: Some(secrets).filter(|secrets| !secrets.is_empty()),
@@ -228,32 +237,32 @@ pub(super) fn restricted(options: &Options) -> PodSpec {
             }),
             ..PodSecurityContext::default()
         }),
-        termination_grace_period_seconds: Some(GRACE),
+        termination_grace_period_seconds: Some(TERMINATION_GRACE_SECS),
         ..PodSpec::default()
     }
 }
 
-/// What a container asks for that nobody gave anything.
-pub(super) fn least() -> ResourceRequirements {
+/// Returns the default resource requests of a container.
+pub(super) fn default_resources() -> ResourceRequirements {
     ResourceRequirements {
         requests: Some(quantities([
-            ("cpu", REQUESTS.0.to_owned()),
-            ("memory", REQUESTS.1.to_owned()),
+            ("cpu", DEFAULT_REQUESTS.0.to_owned()),
+            ("memory", DEFAULT_REQUESTS.1.to_owned()),
         ])),
         ..ResourceRequirements::default()
     }
 }
 
-/// Copies trialnet to where the other containers find it.
-pub(super) fn install(options: &Options) -> Container {
-    let folder = in_pod(&[INSTALL_TO]).display().to_string();
-    let command = options.own.iter().cloned();
+/// Builds the init container that copies trialnet to a shared volume.
+pub(super) fn install_container(options: &Options) -> Container {
+    let dir = container_path(&[INSTALL_TO]).display().to_string();
+    let command = options.agent_command.iter().cloned();
     Container {
         name: INSTALL.into(),
-        command: Some(command.chain(["supervise-install".into(), folder]).collect()),
-        resources: Some(least()),
+        command: Some(command.chain(["supervise-install".into(), dir]).collect()),
+        resources: Some(default_resources()),
         volume_mounts: Some(vec![mount("trialnet-bin", INSTALL_TO)]),
-        ..base(&options.own_image, None)
+        ..base_container(&options.own_image, None)
     }
 }
 
@@ -261,21 +270,23 @@ fn container(
     spec: &NodeSpec,
     component: &Component,
     addresses: &Addresses,
-    mounted: &Mounted,
+    mounted: &MountedFiles,
     options: &Options,
-) -> Result<Container, Trouble> {
+) -> Result<Container, InfraError> {
     let image = image_of(spec, component, options)?;
-    let told = in_pod(&[SPEC, &spec_file(&component.name)]).display().to_string();
-    let command = options.own.iter().cloned();
-    let mut mounts = vec![read_only("trialnet-spec", SPEC), mount("trialnet-state", STATE)];
+    let spec_path = container_path(&[SPEC, &spec_file(&component.name)])
+        .display()
+        .to_string();
+    let command = options.agent_command.iter().cloned();
+    let mut mounts = vec![read_only_mount("trialnet-spec", SPEC), mount("trialnet-state", STATE)];
     if image.name != options.own_image.name {
         mounts.extend(foreign_mounts());
     }
     if !mounted.files.is_empty() {
-        mounts.push(read_only("trialnet-files", FILES));
+        mounts.push(read_only_mount("trialnet-files", FILES));
     }
     if !mounted.secrets.is_empty() {
-        mounts.push(read_only("trialnet-secrets", SECRETS));
+        mounts.push(read_only_mount("trialnet-secrets", SECRETS));
     }
     let data = spec.volumes.iter();
     mounts.extend(data.map(|volume| mount(volume, &format!("{DATA}/{volume}"))));
@@ -288,16 +299,20 @@ fn container(
     let ports: Vec<_> = ports(spec, component, addresses).map(port).collect();
     Ok(Container {
         name: component.name.clone(),
-        command: Some(command.chain(["supervise".into(), "--spec".into(), told]).collect()),
+        command: Some(
+            command
+                .chain(["supervise".into(), "--spec".into(), spec_path])
+                .collect(),
+        ),
         ports: Some(ports).filter(|ports| !ports.is_empty()),
         resources: Some(resources(spec, component)?),
         volume_mounts: Some(mounts),
-        ..base(image, component.user)
+        ..base_container(image, component.user)
     })
 }
 
-/// What all containers have in common.
-pub(super) fn base(image: &Image, user: Option<u32>) -> Container {
+/// Returns the base spec of all containers.
+pub(super) fn base_container(image: &Image, user: Option<u32>) -> Container {
     Container {
         image: Some(image.name.clone()),
         image_pull_policy: Some(
@@ -318,16 +333,16 @@ pub(super) fn base(image: &Image, user: Option<u32>) -> Container {
             run_as_user: user.map(i64::from),
             ..SecurityContext::default()
         }),
-        // The reason of a crash is then in the pod's status, for whoever looks at it with other tools.
+        // Puts the cause of a crash into the pod's status, where other tools can show it.
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Container::default()
     }
 }
 
-fn resources(spec: &NodeSpec, component: &Component) -> Result<ResourceRequirements, Trouble> {
+fn resources(spec: &NodeSpec, component: &Component) -> Result<ResourceRequirements, InfraError> {
     let given = &component.resources;
     let (cpu, memory) = requests(spec, component)?;
-    let request = |given: &Option<String>, reckoned: String| given.clone().unwrap_or(reckoned);
+    let request = |given: &Option<String>, computed: String| given.clone().unwrap_or(computed);
     let limits: Vec<_> = [("cpu", &given.cpu_limit), ("memory", &given.memory_limit)]
         .into_iter()
         .filter_map(|(name, limit)| Some((name.to_owned(), Quantity(limit.clone()?))))
@@ -342,7 +357,7 @@ fn resources(spec: &NodeSpec, component: &Component) -> Result<ResourceRequireme
     })
 }
 
-fn volumes(spec: &NodeSpec, mounted: &Mounted, options: &Options, foreign: bool) -> Vec<Volume> {
+fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, foreign: bool) -> Vec<Volume> {
     let items = |keys: &mut dyn Iterator<Item = &String>| {
         let item = |key: &String| KeyToPath {
             key: key.clone(),
@@ -362,7 +377,7 @@ fn volumes(spec: &NodeSpec, mounted: &Mounted, options: &Options, foreign: bool)
     };
     let mut volumes = vec![
         config_map("trialnet-spec", &mut mounted.specs.keys()),
-        empty("trialnet-state"),
+        empty_dir("trialnet-state"),
     ];
     if foreign {
         volumes.extend(foreign_volumes());
@@ -383,15 +398,15 @@ fn volumes(spec: &NodeSpec, mounted: &Mounted, options: &Options, foreign: bool)
         });
     }
     match options.persistence {
-        // Claims of the StatefulSet.
+        // Provided by the StatefulSet's claim templates.
         Persistence::Volume => {}
-        Persistence::Memory => volumes.extend(spec.volumes.iter().map(|volume| of_memory(volume, options))),
-        Persistence::Ephemeral => volumes.extend(spec.volumes.iter().map(|volume| empty(volume))),
+        Persistence::Memory => volumes.extend(spec.volumes.iter().map(|volume| memory_volume(volume, options))),
+        Persistence::Ephemeral => volumes.extend(spec.volumes.iter().map(|volume| empty_dir(volume))),
     }
     volumes
 }
 
-pub(super) fn empty(name: &str) -> Volume {
+pub(super) fn empty_dir(name: &str) -> Volume {
     Volume {
         name: name.to_owned(),
         empty_dir: Some(EmptyDirVolumeSource::default()),
@@ -399,26 +414,26 @@ pub(super) fn empty(name: &str) -> Volume {
     }
 }
 
-fn of_memory(name: &str, options: &Options) -> Volume {
+fn memory_volume(name: &str, options: &Options) -> Volume {
     let size = options.settings.storage.as_deref().unwrap_or(MEMORY_STORAGE);
     Volume {
         empty_dir: Some(EmptyDirVolumeSource {
             medium: Some("Memory".to_owned()),
             size_limit: Some(Quantity(size.to_owned())),
         }),
-        ..empty(name)
+        ..empty_dir(name)
     }
 }
 
 pub(super) fn mount(volume: &str, at: &str) -> VolumeMount {
     VolumeMount {
         name: volume.to_owned(),
-        mount_path: in_pod(&[at]).display().to_string(),
+        mount_path: container_path(&[at]).display().to_string(),
         ..VolumeMount::default()
     }
 }
 
-pub(super) fn read_only(volume: &str, at: &str) -> VolumeMount {
+pub(super) fn read_only_mount(volume: &str, at: &str) -> VolumeMount {
     VolumeMount {
         read_only: Some(true),
         ..mount(volume, at)
@@ -426,7 +441,7 @@ pub(super) fn read_only(volume: &str, at: &str) -> VolumeMount {
 }
 
 pub(super) fn claim(volume: &str, options: &Options) -> PersistentVolumeClaim {
-    let size = options.settings.storage.as_deref().unwrap_or(STORAGE);
+    let size = options.settings.storage.as_deref().unwrap_or(DEFAULT_STORAGE);
     PersistentVolumeClaim {
         metadata: ObjectMeta {
             name: Some(volume.to_owned()),

@@ -1,6 +1,6 @@
-//! Quantities as Kubernetes writes them (`k8s.io/apimachinery/pkg/api/resource`, `quantity.go`).
+//! Parses and formats Kubernetes quantities (`k8s.io/apimachinery/pkg/api/resource`, `quantity.go`).
 
-/// A quantity in thousandths, rounded up; `None` for what is none, is negative, or is far too great.
+/// Parses a quantity into thousandths, rounded up. Returns `None` if it is invalid, negative or too large.
 #[must_use]
 pub fn parse(text: &str) -> Option<u128> {
     let end = text
@@ -45,13 +45,13 @@ pub fn parse(text: &str) -> Option<u128> {
     Some(digits.checked_mul(up)?.div_ceil(down * suffix_down))
 }
 
-/// An amount of cpu given in thousandths.
+/// Formats a CPU amount given in millicores.
 #[must_use]
 pub fn cpu(thousandths: u128) -> String {
     format!("{thousandths}m")
 }
 
-/// A number of bytes given in thousandths.
+/// Formats a size given in thousandths of a byte.
 #[must_use]
 pub fn bytes(thousandths: u128) -> String {
     const MEBI: u128 = 1024 * 1024;
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_are_read_as_kubernetes_reads_them() {
+    fn quantities_parse_as_in_kubernetes() {
         for (text, thousandths) in [
             ("0", 0),
             ("2", 2_000),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities_are_written_so_that_they_are_read_again() {
+    fn formatted_quantities_round_trip() {
         assert_eq!(cpu(250), "250m");
         assert_eq!(bytes(parse("64Mi").unwrap()), "64Mi");
         assert_eq!(bytes(parse("2Gi").unwrap()), "2048Mi");

@@ -3,11 +3,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use trialnet_agent::supervise::protocol::Spec;
 use trialnet_model::Resources;
-use trialnet_model::spec::{File, Port, Write};
+use trialnet_model::spec::{File, Port, WritePolicy};
 
 use super::*;
 
-/// A component that is trialnet itself.
+/// Returns a component that runs trialnet itself.
 pub(super) fn component(name: &str) -> Component {
     Component {
         name: name.into(),
@@ -22,18 +22,18 @@ pub(super) fn component(name: &str) -> Component {
     }
 }
 
-/// A node with one volume.
+/// Returns a node with one volume.
 pub(super) fn node(name: &str, components: Vec<Component>) -> NodeSpec {
     NodeSpec {
         name: name.into(),
-        place: trialnet_model::spec::Place::default(),
+        placement: trialnet_model::spec::Placement::default(),
         components,
         volumes: vec!["home".into()],
         started: true,
     }
 }
 
-fn file(path: &str, content: &[u8], secret: bool, write: Write) -> File {
+fn file(path: &str, content: &[u8], secret: bool, write: WritePolicy) -> File {
     File {
         volume: "home".into(),
         path: path.into(),
@@ -43,8 +43,8 @@ fn file(path: &str, content: &[u8], secret: bool, write: Write) -> File {
     }
 }
 
-/// A node of two components: the chain's own program, which has the ports, and trialnet itself.
-fn two(name: &str) -> NodeSpec {
+/// Returns a node with two components: the chain's binary, which has the ports, and trialnet itself.
+fn two_component_node(name: &str) -> NodeSpec {
     let core = Component {
         program: Program::Chain {
             binary: Some("chaind".into()),
@@ -58,9 +58,19 @@ fn two(name: &str) -> NodeSpec {
         env: BTreeMap::from([("LEVEL".into(), "yes".into())]),
         ports: vec!["p2p".into(), "rpc".into()],
         files: vec![
-            file("config/config.toml", b"a = 1\n\nb = \"yes\"  \n", false, Write::Always),
-            file("config/key.json", b"{\"private_key\":\"the key\"}", true, Write::Always),
-            file("data/state", &[0xff, 0], false, Write::Once),
+            file(
+                "config/config.toml",
+                b"a = 1\n\nb = \"yes\"  \n",
+                false,
+                WritePolicy::Always,
+            ),
+            file(
+                "config/key.json",
+                b"{\"private_key\":\"the key\"}",
+                true,
+                WritePolicy::Always,
+            ),
+            file("data/state", &[0xff, 0], false, WritePolicy::Once),
         ],
         ..component("core")
     };
@@ -78,9 +88,9 @@ fn two(name: &str) -> NodeSpec {
     node(name, vec![core, app])
 }
 
-fn wanted(specs: &[NodeSpec]) -> Vec<Wanted> {
+fn node_requests(specs: &[NodeSpec]) -> Vec<NodeRequest> {
     let port = |name, number| Port::new(name, number);
-    let of = |spec: &NodeSpec| Wanted {
+    let of = |spec: &NodeSpec| NodeRequest {
         node: spec.name.clone(),
         ports: vec![port("p2p", 26656), port("rpc", 26657)],
         volumes: spec.volumes.clone(),
@@ -119,7 +129,7 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
         },
         persistence: Persistence::Volume,
         lease: Ms::secs(10),
-        own: [
+        agent_command: [
             "/trialnet/bin/ld.so",
             "--library-path",
             "/trialnet/bin/lib",
@@ -135,8 +145,8 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
         )]),
         voting: vec!["validator-0".into()],
         min_available: Some(1),
-        alone: BTreeSet::new(),
-        kept: Vec::new(),
+        dedicated: BTreeSet::new(),
+        reserved_kube_nodes: Vec::new(),
         pinned_to: None,
         shapes: Vec::new(),
         token_digest: "d1".repeat(32),
@@ -144,29 +154,29 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
     }
 }
 
-/// A network of two such nodes that dial each other.
-fn network_of(specs: &[NodeSpec], options: &Options) -> Result<Vec<Object>, Trouble> {
+/// Builds a network of two nodes that dial each other.
+fn network_of(specs: &[NodeSpec], options: &Options) -> Result<Vec<Object>, InfraError> {
     let links = [link("validator-0", "full-0"), link("full-0", "validator-0")];
-    let addresses = addresses(&wanted(specs), &links)?;
+    let addresses = addresses(&node_requests(specs), &links)?;
     network(specs, &addresses, &links, options)
 }
 
 fn specs() -> Vec<NodeSpec> {
     vec![
-        two("validator-0"),
+        two_component_node("validator-0"),
         NodeSpec {
             started: false,
-            ..two("full-0")
+            ..two_component_node("full-0")
         },
     ]
 }
 
-/// The trouble with a node that was changed.
-fn refused(change: impl FnOnce(&mut NodeSpec)) -> Trouble {
+/// Returns the error from building the network after `change` modifies its first node.
+fn error_after(change: impl FnOnce(&mut NodeSpec)) -> InfraError {
     let mut specs = specs();
     let options = options(&specs);
     change(&mut specs[0]);
-    let addresses = addresses(&wanted(&specs), &[]).unwrap();
+    let addresses = addresses(&node_requests(&specs), &[]).unwrap();
     network(&specs, &addresses, &[], &options).unwrap_err()
 }
 
@@ -186,7 +196,7 @@ fn a_whole_network() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
     let again = network_of(&specs, &options(&specs)).unwrap();
-    assert_eq!(objects, again, "the same specs are the same objects");
+    assert_eq!(objects, again, "the output is deterministic");
     let stream: String = objects
         .into_iter()
         .map(|object| object.redacted().yaml().unwrap())
@@ -196,7 +206,7 @@ fn a_whole_network() {
 
 #[test]
 fn a_node_of_six_services_is_one_pod() {
-    // A CITA-Cloud node: each service is a program of its own with a gRPC port.
+    // A CITA-Cloud node: each service is a separate binary with a gRPC port.
     let services = ["network", "consensus", "executor", "storage", "controller", "crypto"];
     let six = |name: &str| {
         let service = |service: &&str| Component {
@@ -206,7 +216,7 @@ fn a_node_of_six_services_is_one_pod() {
         node(name, services.iter().map(service).collect())
     };
     let specs = [six("node-0"), six("node-1")];
-    let wanted = specs.each_ref().map(|spec| Wanted {
+    let wanted = specs.each_ref().map(|spec| NodeRequest {
         node: spec.name.clone(),
         ports: (50_000..)
             .zip(services)
@@ -218,11 +228,11 @@ fn a_node_of_six_services_is_one_pod() {
     let pod = pod_of(&objects, "node-1");
     let containers = pod["containers"].as_array().unwrap();
     let ports = |container: &Value| container["ports"][0]["containerPort"].as_u64();
-    let seen: Vec<_> = containers
+    let observed: Vec<_> = containers
         .iter()
         .map(|container| (container["name"].as_str().unwrap(), ports(container).unwrap()))
         .collect();
-    assert_eq!(seen, Vec::from_iter(services.into_iter().zip(50_000..)));
+    assert_eq!(observed, Vec::from_iter(services.into_iter().zip(50_000..)));
     let reserved =
         json!([{ "name": "net.ipv4.ip_local_reserved_ports", "value": "50000,50001,50002,50003,50004,50005" }]);
     assert_eq!(pod["securityContext"]["sysctls"], reserved);
@@ -236,7 +246,7 @@ fn a_node_of_six_services_is_one_pod() {
 }
 
 #[test]
-fn yaml_says_what_the_api_is_told() {
+fn yaml_matches_the_json_sent_to_the_api() {
     let specs = specs();
     for object in network_of(&specs, &options(&specs)).unwrap() {
         let read: Vec<Value> = serde_saphyr::from_multiple(&object.yaml().unwrap()).unwrap();
@@ -247,7 +257,7 @@ fn yaml_says_what_the_api_is_told() {
 }
 
 #[test]
-fn texts_of_any_kind_survive_yaml() {
+fn arbitrary_strings_round_trip_through_yaml() {
     let texts = [
         "yes",
         "012",
@@ -287,7 +297,7 @@ fn texts_of_any_kind_survive_yaml() {
 }
 
 #[test]
-fn a_node_reaches_another_one_inside_its_own_pod() {
+fn links_use_loopback_addresses_in_the_dialing_pod() {
     let nodes: Vec<NodeSpec> = (0..252).map(|index| node(&format!("n-{index}"), Vec::new())).collect();
     let links = [
         link("n-0", "n-1"),
@@ -295,7 +305,7 @@ fn a_node_reaches_another_one_inside_its_own_pod() {
         link("n-1", "n-250"),
         link("n-1", "n-251"),
     ];
-    let reserved = addresses(&wanted(&nodes), &links).unwrap();
+    let reserved = addresses(&node_requests(&nodes), &links).unwrap();
     let at = |link: &LinkId| reserved.links[link].to_string();
     assert_eq!(
         links.each_ref().map(at),
@@ -313,14 +323,14 @@ fn a_node_reaches_another_one_inside_its_own_pod() {
 }
 
 #[test]
-fn ports_that_are_in_each_others_way_are_refused() {
+fn conflicting_ports_are_rejected() {
     let with = |ports: &[(&'static str, u16)]| {
-        let mut wanted = wanted(&[node("a-0", Vec::new()), node("b-0", Vec::new())]);
+        let mut wanted = node_requests(&[node("a-0", Vec::new()), node("b-0", Vec::new())]);
         for node in &mut wanted {
             let ports = ports.iter();
             node.ports = ports.map(|&(name, number)| Port::new(name, number)).collect();
         }
-        addresses(&wanted, &[link("a-0", "b-0")]).map_err(|trouble| trouble.seen)
+        addresses(&wanted, &[link("a-0", "b-0")]).map_err(|error| error.seen)
     };
     assert!(with(&[("p2p", 26656)]).is_ok());
     assert!(with(&[("p2p", 60_000)]).unwrap_err().contains("60000"));
@@ -332,16 +342,19 @@ fn ports_that_are_in_each_others_way_are_refused() {
 fn credentials_are_copied_and_never_shown() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
-    let held = |object: &Object| {
+    let docker_config = |object: &Object| {
         let value = object.value();
         assert_eq!(value["type"], "kubernetes.io/dockerconfigjson");
         value["data"][".dockerconfigjson"].clone()
     };
     let text = |bytes: &[u8]| serde_json::to_value(ByteString(bytes.to_vec())).unwrap();
     let read = find(&objects, "Secret", "pull.other");
-    assert_eq!(held(read), text(b"{\"auths\":{\"x\":{}}}"));
-    assert_eq!(held(&read.clone().redacted()), text(b"{\"auths\":{}}"));
-    assert_eq!(held(find(&objects, "Secret", "pull.registry")), text(b"{\"auths\":{}}"));
+    assert_eq!(docker_config(read), text(b"{\"auths\":{\"x\":{}}}"));
+    assert_eq!(docker_config(&read.clone().redacted()), text(b"{\"auths\":{}}"));
+    assert_eq!(
+        docker_config(find(&objects, "Secret", "pull.registry")),
+        text(b"{\"auths\":{}}")
+    );
     assert_eq!(
         pod_of(&objects, "validator-0")["imagePullSecrets"],
         json!([{ "name": "pull.registry" }, { "name": "pull.other" }])
@@ -349,12 +362,12 @@ fn credentials_are_copied_and_never_shown() {
 }
 
 #[test]
-fn supervisors_are_told_apart() {
+fn each_supervisor_gets_its_own_spec() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
     let data = find(&objects, "ConfigMap", "full-0").value()["data"].clone();
-    let told = |name: &str| serde_json::from_str::<Spec>(data[name].as_str().unwrap()).unwrap();
-    let (core, app) = (told("core.json"), told("app.json"));
+    let parse_spec = |name: &str| serde_json::from_str::<Spec>(data[name].as_str().unwrap()).unwrap();
+    let (core, app) = (parse_spec("core.json"), parse_spec("app.json"));
     assert_eq!((core.control, app.control), (20_000, 20_001));
     assert_ne!(core.state, app.state);
     assert_eq!(
@@ -378,7 +391,7 @@ fn supervisors_are_told_apart() {
 }
 
 #[test]
-fn trialnet_is_brought_where_an_image_lacks_it() {
+fn trialnet_is_installed_into_images_without_it() {
     let mut specs = specs();
     let mut options = options(&specs);
     let pod = pod_of(&network_of(&specs, &options).unwrap(), "validator-0");
@@ -388,7 +401,7 @@ fn trialnet_is_brought_where_an_image_lacks_it() {
         mounts.iter().any(|mount| mount["mountPath"] == "/trialnet/bin")
     };
     assert!(mounts(0), "the chain's image has no trialnet");
-    assert!(!mounts(1), "its own image has it there already");
+    assert!(!mounts(1), "trialnet's own image already contains it");
     for spec in &mut specs {
         spec.components.remove(0);
         spec.components[0].ports = vec!["p2p".into()];
@@ -428,12 +441,13 @@ fn the_quota_fits_the_plan_exactly() {
     assert_eq!(
         hard(&options),
         json!({
-            // Two nodes and a spare pod; an app asks for half a cpu and 32 MiB, which its limit allows, a core for the usual.
+            // Two nodes and a spare pod. `app` requests half a CPU and 32 MiB (its limit); `core` has the default
+            // requests.
             "pods": "3",
             "requests.memory": "256Mi",
             "persistentvolumeclaims": "2",
             "requests.storage": "2048Mi",
-            // The file's.
+            // From the scenario's settings.
             "requests.cpu": "8",
             "services": "9",
         })
@@ -456,23 +470,23 @@ fn requests_stay_below_limits() {
         resources(1),
         json!({ "requests": { "cpu": "0.5", "memory": "32Mi" }, "limits": { "memory": "32Mi" } })
     );
-    let trouble = refused(|spec| spec.components[0].resources.cpu = Some("lots".into()));
-    assert_eq!(trouble.node.as_deref(), Some("validator-0"));
-    assert!(trouble.to_string().contains("lots"), "{trouble}");
+    let error = error_after(|spec| spec.components[0].resources.cpu = Some("lots".into()));
+    assert_eq!(error.node.as_deref(), Some("validator-0"));
+    assert!(error.to_string().contains("lots"), "{error}");
 }
 
 #[test]
-fn files_that_are_too_large_are_refused() {
-    let large = |secret| file("big", &vec![b'x'; 1024 * 1024 + 1], secret, Write::Always);
+fn oversized_files_are_rejected() {
+    let large = |secret| file("big", &vec![b'x'; 1024 * 1024 + 1], secret, WritePolicy::Always);
     for (secret, kind) in [(false, "ConfigMap"), (true, "Secret")] {
-        let trouble = refused(|spec| spec.components[0].files.push(large(secret)));
-        assert_eq!(trouble.code, "infra/object-too-large");
-        assert!(trouble.expected.contains(kind), "{trouble}");
+        let error = error_after(|spec| spec.components[0].files.push(large(secret)));
+        assert_eq!(error.code, "infra/object-too-large");
+        assert!(error.expected.contains(kind), "{error}");
     }
 }
 
 #[test]
-fn what_cannot_be_a_pod_is_refused() {
+fn invalid_node_specs_are_rejected() {
     for (change, part) in [
         ((|spec| spec.name = "Not-0".into()) as fn(&mut NodeSpec), "name"),
         (|spec| spec.name = format!("n{}", "x".repeat(60)), "name"),
@@ -484,13 +498,16 @@ fn what_cannot_be_a_pod_is_refused() {
         (|spec| spec.volumes.push("trialnet-bin".into()), "trialnet-bin"),
         (
             |spec| spec.components[0].files[0].path = "../../etc/passwd".into(),
-            "leads out",
+            "outside the node's volumes",
         ),
-        (|spec| spec.components[0].files[0].volume = "other".into(), "leads out"),
+        (
+            |spec| spec.components[0].files[0].volume = "other".into(),
+            "outside the node's volumes",
+        ),
         (|spec| spec.components[0].name = "other".into(), "an image"),
     ] {
-        let trouble = refused(change);
-        assert!(trouble.to_string().contains(part), "{part}: {trouble}");
+        let error = error_after(change);
+        assert!(error.to_string().contains(part), "{part}: {error}");
     }
 }
 
@@ -505,7 +522,7 @@ fn names_and_labels_are_valid_for_every_scenario() {
         (&"-x".repeat(90), &"f".repeat(90)),
     ] {
         let name = namespace_name(scenario, run);
-        assert!(is_label(&name, 63), "{name}");
+        assert!(is_dns_label(&name, 63), "{name}");
         for value in [label_value(scenario), label_value(run)] {
             let end = |char: Option<char>| char.is_none_or(|char| char.is_ascii_alphanumeric());
             assert!(
@@ -516,7 +533,7 @@ fn names_and_labels_are_valid_for_every_scenario() {
     }
     assert!(
         namespace_name(&longest, "0badcafe").ends_with("-0badcafe"),
-        "runs stay apart"
+        "different runs get different names"
     );
     assert_eq!(label_value("kill-one"), "kill-one");
     assert_eq!(port_name("a_very.long-port-name"), "a-very-long-por");
@@ -524,7 +541,7 @@ fn names_and_labels_are_valid_for_every_scenario() {
 }
 
 #[test]
-fn secrets_are_not_shown_unless_asked_for() {
+fn keys_appear_only_in_unredacted_secrets() {
     let specs = specs();
     let objects = network_of(&specs, &options(&specs)).unwrap();
     let secret = find(&objects, "Secret", "validator-0");

@@ -1,524 +1,631 @@
 //! Every code that a finding can carry, for `trialnet explain`.
 
-/// Code, title, and what to make of it.
+/// The code, title and explanation of each finding.
 pub const CODES: &[(&str, &str, &str)] = &[
     // Safety.
     (
         "safety/fork",
-        "two nodes gave different blocks for one height",
-        "Every height is compared as soon as two nodes have given it, also for nodes that were killed since. The node that is named is in the smaller group; both headers stand in the finding. On a BFT chain this takes more than a third of the power acting wrongly, or a node that reports what it did not commit. On Ethereum a height is compared once so many blocks stand on it that it counts as final (half of the sealers and one); what is above may differ and is no fork.",
+        "two nodes reported different blocks at the same height",
+        "Each height is compared as soon as two nodes have reported it, including nodes that were killed later. The \
+         finding names a node in the smaller group and shows both headers. On a BFT chain, a fork requires more than a \
+         third of the voting power to be faulty, or a node that reports a block it did not commit. On Ethereum, a \
+         height is compared once it has enough confirmations to count as final (half of the sealers plus one); newer \
+         blocks may differ.",
     ),
     (
         "safety/app-state",
-        "two nodes have different application states at one height",
-        "The same blocks have led to different states: the application is not deterministic, or a node runs another version of it, or its data is damaged. The node that is named is in the smaller group.",
+        "two nodes have different application states at the same height",
+        "The same blocks produced different states: the application is not deterministic, a node runs a different \
+         version of it, or a node's data is corrupted. The finding names a node in the smaller group.",
     ),
     (
         "safety/hash-change",
-        "a node gave another hash for a height than before",
-        "A committed block was replaced on this node, or the node does not report what it has. On Ethereum this is a reorganisation deeper than blocks that count as final.",
+        "a node changed the hash that it reports for a height",
+        "A committed block was replaced on this node, or the node misreports its blocks. On Ethereum, this is a \
+         reorganization of blocks that count as final.",
     ),
     (
         "safety/height-back",
-        "a node's height went back",
-        "A node may begin anew only when its data was removed by a step. Lost writes, a restored snapshot or a rollback show like this. On Ethereum a height may go back by less than the depth at which blocks count as final.",
+        "a node's height decreased",
+        "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
+         snapshot or a rollback. On Ethereum, the height may decrease by less than the finality depth.",
     ),
     (
         "safety/parent-link",
-        "a block does not follow from the block below it",
-        "The parent that a node gave in the header of h+1 is not the hash that it gave for h.",
+        "a block's parent hash does not match the previous block",
+        "The parent hash in a node's header for height h+1 differs from the hash that the same node reported for \
+         height h.",
     ),
     (
         "safety/minority-growth",
-        "a side without a quorum went on by itself",
-        "While a verified fault cut this side from the rest it passed the highest height at the cut by more than the blocks that may have been under way. If the fault later turns out to have had no effect, this counts as infrastructure.",
+        "a side without a quorum committed blocks",
+        "While a verified fault cut this side off from the rest, it exceeded the highest height at the time of the \
+         cut by more than the blocks that may have been in flight. If the fault later turns out to be ineffective, \
+         this counts as an infrastructure error.",
     ),
     (
         "safety/grew-without-quorum",
         "the chain grew although no side had a quorum",
-        "Under the verified faults that were on no group of connected nodes held enough power to decide, and yet a height appeared above the highest at the cut and the blocks that may have been under way.",
+        "Under the active, verified faults, no group of connected nodes held a quorum. The chain still exceeded the \
+         highest height at the time of the cut by more than the blocks that may have been in flight.",
     ),
     (
         "safety/tx-lost",
-        "a committed transaction is gone",
-        "A node that had reported the transaction as committed does not know it any more, and its data was not removed by a step.",
+        "a committed transaction was lost",
+        "A node that reported the transaction as committed no longer has it, and no step removed the node's data.",
     ),
     // Liveness.
     (
         "liveness/stall",
-        "the quorum's height did not grow for too long",
-        "By the arithmetic of quorums the network had to go on under the faults that may have been on, and did not for longer than `max_stall`. Time begins anew with each change of the faults, though not with the batches of an upgrade that the chain has to bear; but three times `max_stall` is too long however often they change.",
+        "the chain stalled",
+        "According to the quorum analysis, the chain had to make progress under the faults that may have been active, \
+         but the quorum height did not grow for longer than `max_stall`. Each change of the faults resets the timer, \
+         except for upgrade batches that the chain must tolerate. A stall of more than three times `max_stall` fails \
+         however often the faults change.",
     ),
     (
         "liveness/lag",
         "a node is too far behind",
-        "Three samples in a row were more than `max_lag` blocks behind the quorum's height, and no declared fault explains it.",
+        "The node was more than `max_lag` blocks behind the quorum height in three consecutive samples, and no \
+         declared fault explains it.",
     ),
     (
         "liveness/silent",
-        "a node does not answer, or its responses are invalid",
-        "Its RPC refused or broke connections, or gave something else than an answer, for longer than three seconds, and no declared fault is on it.",
+        "a node is unreachable, or its responses are invalid",
+        "For more than three seconds, the node's RPC endpoint refused or dropped connections, or returned invalid \
+         responses. No declared fault explains it.",
     ),
     (
         "liveness/hang",
-        "a node takes requests and does not answer them",
-        "Connections to its RPC are accepted, and no answer came in time for longer than three seconds, and no declared fault is on it.",
+        "a node accepts requests but does not respond",
+        "For more than three seconds, the node's RPC endpoint accepted connections but requests timed out. No \
+         declared fault explains it.",
     ),
     (
         "liveness/garbage",
-        "a node gives an answer that cannot be true",
-        "For longer than three seconds it reported a validator set that is empty or has no voting power, and no declared fault is on it. Under such a set nothing could be decided, so it is never believed: the powers that were known before go on to count.",
+        "a node reports an impossible validator set",
+        "For more than three seconds, the node reported a validator set that is empty or has no voting power, and no \
+         declared fault explains it. Such a set could never commit a block, so the judge ignores it and keeps the \
+         previous voting powers.",
     ),
     (
         "liveness/exit",
-        "a process ended that no step ended",
-        "The finding has the exit code or signal, and the log line that states the cause (or else the last lines); the whole log is in the run folder.",
+        "a process exited unexpectedly",
+        "No step caused the exit. The finding has the exit code or signal, and the log line that states the cause (or \
+         else the last lines). The full log is in the run directory.",
     ),
     (
         "liveness/restart",
-        "a process was started again and no step did it",
-        "Something restarted the node: look for an earlier exit, and at what supervises the process.",
+        "a process restarted unexpectedly",
+        "No step caused the restart. Look for an earlier exit, and check what supervises the process.",
     ),
     (
         "liveness/not-recovered",
-        "a node was not with the others again in time",
-        "After the last step all faults end. Within `limits.settle` every node has to pass the highest height of that moment and stay within `max_lag` for three samples. After each fault of a rehearsal the same is asked of its targets, within `recovery` of `[chaos]`. A node that has ended by itself is not awaited: `liveness/exit` says it.",
+        "a node did not catch up in time",
+        "All faults are reverted after the last step. Within `limits.settle`, every node must pass the highest height \
+         at that time and stay within `max_lag` for three samples. The targets of each chaos fault must do the same \
+         within `recovery` of `[chaos]`. A node that exited unexpectedly is reported as `liveness/exit` instead.",
     ),
     // Upgrades.
     (
         "upgrade/exited",
-        "the process of an upgraded node ended by itself",
-        "It was started as the other version on the data that it has, and ended before it had passed its gate. How, and its last lines, stand in the finding; the whole log is in the run folder. Most often the new version cannot read what the old one has written, or does not take its configuration.",
+        "an upgraded node exited",
+        "The node was started with the new version on its existing data, and exited before passing its gate. The \
+         finding has the exit status and the last log lines; the full log is in the run directory. Usually the new \
+         version cannot read the old version's data, or rejects its configuration.",
     ),
     (
         "upgrade/silent",
-        "an upgraded node does not answer",
-        "Its process was started as the other version, runs, and did not answer over RPC within `limits.start`.",
+        "an upgraded node does not respond",
+        "The node was started with the new version and is running, but did not respond over RPC within `limits.start`.",
     ),
     (
         "upgrade/version",
-        "an upgraded node calls itself another version than expected",
-        "Over RPC it does not say what its version `reports`, or what `expect_version` says: another program runs than the one that was meant, or it carries the number of another release.",
+        "an upgraded node reports an unexpected version",
+        "The version reported over RPC does not match the version's `reports` value or `expect_version`. Either the \
+         wrong binary is running, or the binary carries the number of another release.",
     ),
     (
         "upgrade/genesis",
-        "an upgraded node does not run by the genesis that it was given",
-        "The upgrade changed its genesis, such as the height of a hard fork, and over RPC it tells another or none: its program has kept what was in its data, or an argument overrules the file.",
+        "an upgraded node does not use its new genesis",
+        "The upgrade changed the genesis, for example a hard fork's height, but over RPC the node reports a different \
+         value or none. The binary kept the value stored in its data, or an argument overrides the file.",
     ),
     (
         "upgrade/halt",
-        "a node did not stop at the height that it was given",
-        "With `strategy = \"at-height\"` every node's own configuration says after which block it ends, in good order (exit code 0). This one ran on, ended otherwise, or was beyond that height. With a `plan` it has to stand still at exactly that height while its process lives and its RPC answers.",
+        "a node did not halt at the upgrade height",
+        "With `strategy = \"at-height\"`, each node is configured to exit cleanly (exit code 0) after a given block. \
+         This node kept running, exited in another way, or passed that height. With a `plan`, the node must halt at \
+         exactly that height while its process keeps running and its RPC endpoint responds.",
     ),
     (
         "upgrade/plan",
-        "the chain did not pass the plan of an upgrade",
-        "With `plan` the step proposes an upgrade to the chain's governance and has every validator vote for it. No node took the proposal or a vote, it was not decided in time, it was rejected, or its height was over before it could count: then give a greater `height`.",
+        "the upgrade proposal did not pass",
+        "With `plan`, the step submits an upgrade proposal to the chain's governance and votes for it with every \
+         validator. No node accepted the proposal or a vote, the proposal was rejected or not decided in time, or the \
+         chain reached the upgrade height before it passed. In the last case, set a greater `height`.",
     ),
     (
         "upgrade/gate",
-        "an upgraded node, or the network with it, does not go on",
-        "Its gate was not passed in time: the nodes of the batch have to be with the others again, beyond the highest height of the moment at which they answered, and the quorum's height has to grow by `gate.grow` within `gate.within`. The node that is named is not with the others; without a name it is the network that does not grow.",
+        "an upgraded node or the chain does not make progress",
+        "The batch did not pass its gate in time. Its nodes must catch up and pass the highest height at the time \
+         they first responded, and the quorum height must grow by `gate.grow` within `gate.within`. If the finding \
+         names a node, that node has not caught up; otherwise the chain did not grow.",
     ),
     (
         "upgrade/rollback-failed",
-        "a node could not go back to the version that it had",
-        "The upgrade had failed, and its way back has failed too: the older version did not start on the data that the newer one has written, did not answer, says that it is another one, or does not follow. Nothing more is taken back then, since to take further nodes away could cost the network its quorum.",
+        "a node could not be rolled back to its previous version",
+        "The upgrade failed, and so did the rollback: the old version did not start on the data written by the new \
+         one, did not respond, reported the wrong version, or did not catch up. No further nodes are rolled back, \
+         because stopping them could cost the network its quorum.",
     ),
     // Expectations.
     (
         "expect/not-refused",
-        "an eviction went through that the disruption budget had to refuse",
-        "The step says `refused = true`: the namespace's PodDisruptionBudget must not let this pod go, because the network would lose its quorum. The API server evicted it all the same: look at the budget's `minAvailable` and at how many pods it counts as healthy.",
+        "the disruption budget did not block an eviction",
+        "The step sets `refused = true`, so the namespace's PodDisruptionBudget must block the eviction to preserve \
+         the quorum. The API server evicted the pod anyway. Check the budget's `minAvailable` and how many pods it \
+         counts as healthy.",
     ),
     (
         "expect/height",
         "the height is not as expected",
-        "Without `nodes` the quorum's height is meant, with `nodes` the height of each.",
+        "Without `nodes`, the quorum height is checked. With `nodes`, the height of each listed node is checked.",
     ),
     (
         "expect/progress",
-        "the chain did not go on as expected",
-        "The quorum's height did not grow by as many blocks as the step asks for. This counts as failed liveness. A step that starts under a fault counts only the blocks committed while that fault is active.",
+        "the chain did not make the expected progress",
+        "The quorum height did not grow by the requested number of blocks. This counts as a liveness failure. A step \
+         that starts under a fault counts only the blocks committed while that fault is active.",
     ),
     (
         "expect/halt",
         "the chain grew although a halt was expected",
-        "The fault is on and some connected group of nodes still holds a quorum, so that growing broke no promise of the chain; the expectation does not fit the fault.",
+        "The fault is active, but a connected group of nodes still holds a quorum, so the growth is not a safety \
+         violation. The expectation does not match the fault.",
     ),
     (
         "expect/recovery",
-        "a fault's targets did not come back in time",
-        "From the verified revert on each target (of a partition: each node) has to pass the highest height of that moment and stay within `max_lag` of the quorum for three samples. Of a fault that nobody ends the time runs from the begin of the step. A revert that fails is `infra/revert-failed` instead.",
+        "a fault's targets did not recover in time",
+        "After the revert is verified, each target (for a partition, each node) must pass the highest height at that \
+         time and stay within `max_lag` of the quorum height for three samples. If nothing reverts the fault, the \
+         timeout runs from the start of the step. A failed revert is reported as `infra/revert-failed` instead.",
     ),
     (
         "expect/lag",
-        "a node is not as far behind as expected",
-        "Blocks behind the quorum's height.",
+        "a node's lag is not as expected",
+        "Lag is the number of blocks that a node is behind the quorum height.",
     ),
     (
         "expect/peers",
-        "a node has another number of peers than expected",
-        "As the node's RPC says.",
+        "a node's peer count is not as expected",
+        "The peer count comes from the node's RPC endpoint.",
     ),
     (
         "expect/version",
-        "a node runs another version than expected",
-        "What the node calls itself over RPC is compared with the expected name, and with what `[versions]` says that this version reports.",
+        "a node runs an unexpected version",
+        "The version that the node reports over RPC is compared with the expected name, and with that version's \
+         `reports` value in `[versions]`.",
     ),
     (
         "expect/validators",
         "the validator set is not as expected",
-        "As each node reports it. A change takes force a few heights after its transaction.",
+        "The set that each node reports is checked. A change takes effect a few blocks after its transaction.",
     ),
     (
         "expect/log",
-        "the log does not have the expected line, or has one it must not have",
-        "Lines count from the begin of the last step before this one that did something; with `never = true` from the begin of the run.",
+        "an expected log line is missing, or a forbidden one appeared",
+        "Lines count from the start of the last preceding step that is not an expectation. With `never = true`, they \
+         count from the start of the run.",
     ),
     (
         "expect/restarts",
-        "processes ended or restarted by themselves another number of times than expected",
+        "the number of exits and restarts is not as expected",
         "Only exits and restarts that no step caused are counted, over the whole run.",
     ),
     (
         "expect/tx",
         "a transaction was not committed as expected",
-        "It has to be committed with code 0, at one height, on every node in question.",
+        "The transaction must be committed with code 0, at the same height, on every checked node.",
     ),
     (
         "expect/balances",
         "the balances do not add up",
-        "After one and the same block every node in question has to say the same sum of all balances, and it has to be what there is by the chain's own rules: with the Cosmos SDK the bank module's supply of what is staked; with geth what the genesis has given out, less the fees that were burnt. Both stand in the finding. Where a node has not said it in time nothing is known, and the expectation was not evaluated.",
+        "At the same height, every checked node must report the same sum of all balances, and that sum must equal the \
+         total supply. For the Cosmos SDK, that is the bank module's supply of the staking token; for geth, the \
+         genesis allocation minus burned fees. The finding shows both values. If a node does not report in time, the \
+         expectation is not evaluated.",
     ),
     (
         "expect/load",
-        "none of a load's transactions was accepted, or committed",
-        "The counts stand in the finding: the nodes that the load is sent to were down, or refused everything. Or they took them, and of those that were followed, each for a minute at most, none was committed with success by the end of the run. Whether all of a load was accepted or committed is not judged. Send it to nodes without a fault, or look at why they refuse.",
+        "no transaction of a load was accepted or committed",
+        "Either the receiving nodes were down or rejected every transaction, or none of the tracked transactions \
+         (each tracked for up to a minute) was committed successfully by the end of the run. The finding has the \
+         counts. Partial acceptance or commitment is not a failure. Send the load to nodes without a fault, or check \
+         why they reject it.",
     ),
     // Evidence.
     (
         "evidence/not-evaluated",
-        "an expectation or a step was not evaluated to its end",
-        "There is no observation that decides it, and no known cause for that; an expectation with `for` needs answers all the time. A run without this evidence cannot pass.",
+        "an expectation or a step was not fully evaluated",
+        "The observations needed to decide it are missing, for no known reason. An expectation with `for` needs \
+         responses throughout its window. A run without this evidence cannot pass.",
     ),
     (
         "evidence/fault-ended",
         "a fault ended before the expectation that started under it was met",
-        "Any chain grows again once a fault is reverted, so a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` that starts under a fault has to be met while that fault is active. To test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the expectation. To test the chain after the fault, put `expect.recovery` before the expectation.",
+        "Any chain grows again once a fault is reverted, so a `progress`, `height`, `tx`, `lag` or `peers` \
+         expectation with `within` that starts under a fault has to be met while that fault is active. To test the \
+         chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the expectation. \
+         To test the chain after the fault, put `expect.recovery` before the expectation.",
     ),
     (
         "evidence/coverage",
         "not every height was compared between two nodes",
-        "A fork at such a height would have gone unseen. Observe more nodes, or for longer; a network of one node has nothing to compare and is exempt.",
+        "A fork at such a height would go undetected. Observe more nodes, or observe for longer. A single-node \
+         network is exempt.",
     ),
     (
         "evidence/app-state",
-        "no application state was seen",
-        "The chain reached height 10 and two nodes or more answered, but none gave its application's state, so that different states would have gone unseen. See in the nodes' logs why they refuse `/block_results` and `/abci_info`, or switch the invariant `app-state` off.",
+        "no application state was observed",
+        "The chain reached height 10 and at least two nodes responded, but none returned its application state, so \
+         diverging states would go undetected. Check in the nodes' logs why `/block_results` and `/abci_info` fail, or \
+         disable the `app-state` invariant.",
     ),
     (
         "evidence/no-samples",
-        "no node gave a single sample",
-        "Nothing was observed, so nothing is known.",
+        "no node returned a sample",
+        "Without observations, the run cannot be judged.",
     ),
     (
         "evidence/unreachable",
         "a node was never observed",
-        "It was started, no declared fault was on it, and it gave no sample.",
+        "The node was started and no declared fault targeted it, but it never returned a sample.",
     ),
     (
         "evidence/nothing-grew",
-        "nothing was expected and nothing grew",
-        "A run that shows nothing does not pass. Add an expectation, or let it run for some blocks.",
+        "no expectation was met and no block was committed",
+        "A run that demonstrates nothing does not pass. Add an expectation, or run long enough for some blocks.",
     ),
     (
         "evidence/nothing-rehearsed",
-        "no fault of the rehearsal struck",
-        "`[chaos]` has a schedule, and every fault of it was left out or never had its time. A rehearsal in which nothing happens proves nothing: let the steps leave room (nodes that the steps have struck and that are not with the others again count against the budget), raise the budget, or make faults rarer and shorter.",
+        "no chaos fault was injected",
+        "`[chaos]` generated a schedule, but every fault was skipped or never became due, so the run proves nothing. \
+         Leave more of the fault budget free (nodes that steps have targeted count against it until they catch up), \
+         raise the budget, or make faults rarer and shorter.",
     ),
     (
         "evidence/gap",
         "a node was not observed for some time",
-        "Nobody asked it for longer than `max_stall`, so that a stall could not have been seen. Usually trialnet did not get the CPU.",
+        "The node was not polled for longer than `max_stall`, so a stall could have been missed. Usually trialnet was \
+         starved of CPU.",
     ),
     (
         "evidence/starved",
         "trialnet was starved of CPU",
-        "Polls came late by more than a fifth of the limit that was to be judged, so the limit says nothing of the chain. In a cluster the same holds when trialnet's own process beside a node answers late: its container gets no processor, or the way there is slow. Use fewer nodes or slower blocks on this machine.",
+        "Polls were late by more than a fifth of the timeout being judged, so exceeding it proves nothing about the \
+         chain. In a cluster, this also happens when trialnet's process in a node's pod responds late, because its \
+         container is starved of CPU or the connection is slow. Use fewer nodes or a longer block time on this host.",
     ),
     (
         "evidence/load-short",
         "less than half of a load was sent",
-        "At most 64 transactions are under way at once, so nodes that answer slowly hold the others up; or this machine is too slow for the rate. What was judged under this load was judged under another one. Ask for a lower rate, or send it to more nodes.",
+        "At most 64 transactions are in flight at once, so slow nodes throttle the load; the host may also be too \
+         slow for the rate. The results therefore apply to a smaller load than requested. Lower the rate, or send the \
+         load to more nodes.",
     ),
     (
         "evidence/not-ready",
         "the network was never ready",
-        "Ready means: the quorum has reached height 1, and every node that starts by itself answers.",
+        "The network is ready when the quorum height is at least 1 and every auto-started node responds.",
     ),
     (
         "evidence/fault-unverified",
-        "it is unknown whether a fault had its effect",
-        "The run ended before a probe saw it.",
+        "a fault's effect was not verified",
+        "The run ended before a probe confirmed the effect.",
     ),
     (
         "evidence/revert-unverified",
-        "it is unknown whether a fault was taken back",
-        "The run ended before a probe saw it.",
+        "a fault's revert was not verified",
+        "The run ended before a probe confirmed the revert.",
     ),
     // Membership.
     (
         "membership/not-in-force",
-        "the chain's validators did not become what a step asked for",
-        "A `validators` step ends when the validator set that most nodes report has the new power. The application may not know such transactions (CometBFT's `persistent_kvstore` does), too few sealers may have voted, or the chain stands still. The finding says what the set was.",
+        "a validator set change did not take effect",
+        "A `validators` step ends when the validator set that most nodes report has the new voting power. The \
+         application may not support such transactions (CometBFT's `persistent_kvstore` does), too few sealers may \
+         have voted, or the chain may have halted. The finding shows the observed set.",
     ),
     (
         "membership/refused",
-        "nobody took a change of the validators",
-        "No node took the transaction or the vote; their words stand in the finding. The removal of a key that is no validator is never sent, since it halts every CometBFT node.",
+        "no node accepted a validator set change",
+        "Every node rejected the transaction or the vote; the finding has their responses. Trialnet never sends the \
+         removal of a key that is not a validator, because that halts every CometBFT node.",
     ),
     // The run.
     (
         "run/interrupted",
-        "somebody ended the run",
-        "A signal asked trialnet to stop. What had been proved until then stands.",
+        "the run was interrupted",
+        "A signal stopped trialnet. Findings up to that point remain valid.",
     ),
     (
         "run/cut-off",
         "the records end in the middle of the run",
-        "Trialnet itself was killed, or the file is not complete. What had been proved until then stands.",
+        "Trialnet was killed, or the file is incomplete. Findings up to that point remain valid.",
     ),
     (
         "run/limit",
         "the steps took longer than `limits.run`",
-        "Raise `limits.run`, or look at the step that was running.",
+        "Raise `limits.run`, or check the step that was running.",
     ),
     (
         "run/when",
-        "what a step waited for did not come in time",
-        "The condition under `when` was not met within its limit, so the step was not begun.",
+        "a step's `when` condition timed out",
+        "The `when` condition was not met within its timeout, so the step did not start.",
     ),
     (
         "run/join",
-        "a background step did not end in time",
-        "The step that `join` names was still running at the limit.",
+        "a background step did not finish in time",
+        "The step that `join` names was still running when the timeout expired.",
     ),
     // Infrastructure.
     (
         "infra/program-missing",
-        "a program is not there",
-        "The chain's program was not found on PATH, at the given path, or in the version's image. The finding says how to get it.",
+        "a binary was not found",
+        "The chain's binary was not found on PATH, at the given path, or in the version's image. The finding explains \
+         how to install it.",
     ),
     (
         "infra/guard-died",
-        "the guard process died",
-        "The guard owns the nodes; when it dies they all end at once. Look for an out-of-memory kill or a stray signal.",
+        "the local supervisor died",
+        "The local supervisor owns the node processes, so they all terminate when it dies. Look for an OOM kill or a \
+         stray signal.",
     ),
     (
         "infra/start-timeout",
         "the network was not ready in time",
-        "Within `limits.start` the quorum did not commit a first block, or some node gave no valid response; the finding says which, and quotes an invalid response. Look at the node's log.",
+        "Within `limits.start`, the quorum did not commit a first block, or a node returned no valid response. The \
+         finding states which, and quotes any invalid response. Check the node's log.",
     ),
     (
         "infra/exit-at-start",
-        "a process ended while the network started",
-        "The finding has its exit code and the log line that states the cause (or else the last lines): usually a configuration that the program refuses, or an address that is taken.",
+        "a process exited during startup",
+        "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
+         binary rejects its configuration, or an address is already in use.",
     ),
     (
         "infra/fault-no-effect",
-        "a fault had not the effect that was asked",
-        "No probe from outside the injector saw its effect in time, or the effect vanished before its end: while a fault is on it is looked at every ten seconds, shortly before its end, and once more when something was found. A link fault also has no effect if the nodes bypass the link proxies by peer discovery, UDP or QUIC: turn those off, or set `link_faults = \"packets\"` under [backend.kubernetes]. What was judged in its window proves nothing.",
+        "a fault did not have the requested effect",
+        "No independent probe confirmed the effect in time, or the effect vanished before the revert. An active fault \
+         is probed every ten seconds, shortly before its revert, and after a finding. A link fault also has no effect \
+         if the nodes bypass the link proxies by peer discovery, UDP or QUIC: turn those off, or set `link_faults = \
+         \"packets\"` under [backend.kubernetes]. Results from the fault's window prove nothing.",
     ),
     (
         "infra/revert-failed",
-        "a fault could not be taken back",
-        "The injector said undone and a probe still saw the effect. What was judged afterwards proves nothing; the teardown removes the nodes in any case.",
+        "a fault could not be reverted",
+        "The injector reported the revert, but a probe still observed the effect. Later results prove nothing. The \
+         teardown removes the nodes regardless.",
     ),
     (
         "infra/fault-stronger",
-        "a fault struck what no step names",
-        "A process was told to end without a step that says so; or a probe saw links cut or slow that the fault should have left alone, or slower than asked: a fault was stronger than declared, and what was judged in its window proves nothing. The node that is named is at most of these links.",
+        "a fault exceeded its scope",
+        "A process was terminated although no step targets it, or a probe found links that were cut or slowed outside \
+         the fault's scope, or slowed more than requested. Results from the fault's window prove nothing. The finding \
+         names the node with the most affected links.",
     ),
     (
         "infra/lease-lost",
-        "the lease of the faults ran out",
-        "Whoever carries the faults out has not heard from trialnet in time and has reverted them by itself, as it has to.",
+        "the fault lease expired",
+        "Trialnet did not renew the lease in time, so the component that applies the faults reverted them \
+         automatically, as designed.",
     ),
     (
         "infra/stress-ended",
-        "what a fault used beside a program has ended",
-        "The process that used processors or memory beside a program for a `stress` ended before its time: the memory of the container may not have done for it and the program (`memory_limit`), or somebody has ended it. What was judged meanwhile proves nothing.",
+        "a stressor exited early",
+        "The process that consumed CPU or memory for a `stress` fault exited before the revert. The container may \
+         have too little memory for both the stressor and the node (`memory_limit`), or the stressor was killed \
+         externally. Results from the fault's window prove nothing.",
     ),
     (
         "infra/address",
         "no free addresses",
-        "The addresses or ports that the nodes need are taken. `trialnet ps` shows runs that are up, `trialnet gc` removes left ones.",
+        "The addresses or ports that the nodes need are in use. `trialnet ps` lists active runs, and `trialnet gc` \
+         removes leftover ones.",
     ),
     (
         "infra/io",
         "a file or directory could not be read or written",
-        "The finding names it and the system's reason.",
+        "The finding has the path and the operating system's error.",
     ),
     (
         "infra/job-failed",
-        "a preparing job failed",
-        "A chain's own program that runs before the nodes ended with an error or took too long.",
+        "a setup job failed",
+        "A chain command that runs before the nodes start failed or timed out.",
     ),
     (
         "infra/found-pods",
-        "the pods that were found do not fit the file",
-        "With `attach` each pod that the selector matches is one node of the file, in the natural order of their names. The finding names the pods that were found; pods that are on their way out, or have ended, do not count. Nor is a pod removed that nobody would make again, or whose data would go with it unsaid.",
+        "the attached pods do not match the scenario",
+        "With `attach`, each pod that the selector matches becomes one node of the scenario, in the natural order of \
+         the pod names. The finding lists the matching pods; terminating and terminated pods do not count. Trialnet \
+         also refuses to remove a pod that no controller would recreate, or whose data would be lost without the \
+         scenario declaring it.",
     ),
     (
         "infra/found-powers",
-        "found nodes vote with other powers than the file says",
-        "With `attach` nobody knows which pod has which key, so that the `power` of each group says how its nodes vote, and every sum follows from it. Give the groups the powers that the finding names, in the same proportions, and let the file hold every validator.",
+        "the voting powers of the attached nodes differ from the scenario",
+        "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
+         group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
+         validator in the scenario.",
     ),
     (
         "infra/jailed",
-        "the chain has jailed a validator, which no step says",
-        "A chain of the Cosmos SDK takes the power of who signs too few blocks. All sums were made with that power, so that nobody can say whether the chain had to go on. Say it, by `validators = { jailed = [\"…\"] }` after the fault; or make `signed_blocks_window` longer than the fault.",
+        "the chain jailed a validator unexpectedly",
+        "A Cosmos SDK chain removes the voting power of a validator that signs too few blocks. The quorum analysis \
+         assumed that power, so it no longer shows whether the chain had to make progress. Declare the jailing with \
+         `validators = { jailed = [\"…\"] }` after the fault, or make `signed_blocks_window` longer than the fault.",
     ),
     (
         "infra/rpc",
         "a request to a node failed",
-        "A request that a step needs (not the observation) got no valid answer, though the node answers others. Where the node of a `tx` step answers nobody and no fault explains that, its silence is the finding instead.",
+        "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
+         step does not respond at all and no fault explains it, that is reported instead.",
     ),
     (
         "expect/tx-refused",
-        "a node refused a transaction",
-        "The node that a `tx` step names did not take the transaction. Its words stand in the finding.",
+        "a node rejected a transaction",
+        "The node that a `tx` step names did not accept the transaction. The finding has its response.",
     ),
     (
         "infra/fault-failed",
-        "a fault could not be injected, or its effect was not seen",
-        "The step ends there. What the injector or the probe saw last stands in the finding.",
+        "a fault could not be injected or verified",
+        "The step fails at that point. The finding has the last result of the injector or the probe.",
     ),
     (
         "infra/key-not-moved",
         "a validator's key could not be moved to another node",
-        "What a key has signed has to come to the new node with it, and nobody may sign with it meanwhile. Where that is not certain the new node is not started.",
+        "The key's signing state must move to the new node with it, and no node may sign with the key in the \
+         meantime. If trialnet cannot ensure that, it does not start the new node.",
     ),
     (
         "infra/repeat-late",
-        "a fault had to strike again, and the one before it was not over",
-        "With `every` and `times` a fault strikes at fixed moments, and at most five seconds late (what the platform brings back: `limits.start`). A node that takes longer to come back needs a longer `every`.",
+        "a fault's next repetition was due before the previous one ended",
+        "With `every` and `times`, a fault is injected at fixed times and may be at most five seconds late \
+         (`limits.start` if Kubernetes restarts the target). If a node takes longer to recover, increase `every`.",
     ),
     (
         "infra/start-failed",
-        "a node that a step started does not answer",
-        "Its log in the run folder says why.",
+        "a node that a step started does not respond",
+        "Check the node's log in the run directory.",
     ),
     (
         "infra/guard-protocol",
-        "the guard said something that trialnet does not understand",
-        "Trialnet's executable was probably replaced in the middle of a run. Run the scenario again.",
+        "the local supervisor sent an invalid message",
+        "The trialnet binary was probably replaced during the run. Run the scenario again.",
     ),
     (
         "infra/guard-setup",
-        "the guard could not be started",
-        "The words of the system stand in the finding. `trialnet doctor` checks what a guard needs.",
+        "the local supervisor could not be started",
+        "The finding has the operating system's error. `trialnet doctor` checks the local supervisor's requirements.",
     ),
     (
         "infra/guard-silent",
-        "the guard did not answer in time",
-        "The machine may be overloaded, or the guard was stopped by a signal.",
+        "the local supervisor did not respond in time",
+        "The host may be overloaded, or a signal paused the local supervisor.",
     ),
     (
         "infra/home",
-        "a node's home could not be written or removed",
-        "The words of the system stand in the finding: permissions, or a full disk.",
+        "a node's home directory could not be written or removed",
+        "The finding has the operating system's error, usually missing permissions or a full disk.",
     ),
     (
         "infra/job-timeout",
-        "a program that prepares the chain did not end in time",
-        "What it printed stands in the finding.",
+        "a setup job timed out",
+        "The finding has the job's output.",
     ),
     (
         "infra/no-addresses",
-        "every slot of loopback addresses is taken",
-        "Too many runs are up on this machine, or dead ones are left: `trialnet ps` shows them, `trialnet gc` removes what is left.",
+        "all loopback address ranges are in use",
+        "Too many runs are active on this host, or dead runs were left behind. `trialnet ps` lists them, and \
+         `trialnet gc` removes the leftovers.",
     ),
     (
         "infra/node-down",
         "a node that an action needs is not running",
-        "It ended before, by itself or by another fault.",
+        "The node exited earlier, either unexpectedly or because of another fault.",
     ),
     (
         "infra/node-runs",
-        "a node that was to be started runs already",
+        "a node that was to be started is already running",
         "Only a node that is down can be started.",
     ),
     (
         "infra/not-offered",
-        "this backend cannot do what a step asks",
-        "Plans are refused for that before anything starts; look at what the backend was asked to do.",
+        "the backend does not support a step",
+        "Such plans are normally rejected before the run starts. Check which operation the finding names.",
     ),
     (
         "infra/run-folder",
-        "the run folder cannot be used, or could not be written to its end",
-        "The words of the system stand in the finding: permissions, or a full disk. A verdict that nobody can check is none, so that such a run does not pass; what was proved of the chain stands. Give another --run-dir if need be.",
+        "the run directory is unusable or could not be fully written",
+        "The finding has the operating system's error, usually missing permissions or a full disk. A run without \
+         complete records cannot be verified, so it does not pass; findings about the chain remain valid. If \
+         necessary, choose another --run-dir.",
     ),
     (
         "infra/too-many-nodes",
-        "the network has more nodes than a slot of loopback addresses",
+        "the network has more nodes than one loopback address range holds",
         "The local backend runs up to 254 nodes.",
     ),
     (
         "infra/torn-down",
-        "something was asked of a network that is being removed",
-        "It follows from an earlier end of the run; look at the first finding.",
+        "a request was made during the teardown",
+        "This is a consequence of the run ending early. Check the first finding.",
     ),
     (
         "infra/internal",
-        "a bug of trialnet",
-        "A part of trialnet failed; the network was removed all the same. Please report it with the run folder.",
+        "a bug in trialnet",
+        "A trialnet component failed; the network was still removed. Please report the bug and include the run \
+         directory.",
     ),
     (
         "infra/tunnel",
         "trialnet lost its connection to a node",
-        "The way to the node is down, not necessarily the node: the API server or the machine that the pod is on does not answer for a quarter of a minute, or a busy cluster has not opened it for half a minute. What the tunnel saw last stands in the finding.",
+        "The port-forward to the node is down; the node itself may be healthy. The API server or the pod's cluster \
+         node did not respond for 15 seconds, or a busy cluster did not open the port-forward within 30 seconds. The \
+         finding has the port-forward's last error.",
     ),
     (
         "infra/observer-lost",
-        "what the observer in the cluster saw cannot be had",
-        "With `observe.from = \"cluster\"` a pod observes the nodes, and trialnet fetches its records. It could not be reached for a minute, or its pod was replaced, and its records went with it. What was judged until then stands.",
+        "the in-cluster observer's records are unavailable",
+        "With `observe.from = \"cluster\"`, a pod observes the nodes and trialnet fetches its records. That pod was \
+         unreachable for a minute, or it was replaced and its records were lost. Findings up to that point remain \
+         valid.",
     ),
     (
         "infra/image",
-        "the cluster does not have the image of a component",
-        "It could not be pulled, or is not on the machine's disk although nothing pulls it. The finding names the image and what the kubelet says; check the name in `[versions]`, the pull secrets, and whether the image was loaded.",
+        "a component's image is not available in the cluster",
+        "The image could not be pulled, or it is missing on the cluster node and pulling is disabled. The finding has \
+         the image and the kubelet's message. Check the name in `[versions]`, the pull secrets, and whether the image \
+         was loaded.",
     ),
     (
         "infra/crash-loop",
-        "a container ends again and again by itself",
-        "No step caused it. Its exit code and its last lines stand in the finding, everything that it wrote in the run folder.",
+        "a container is in a crash loop",
+        "No step caused the exits. The finding has the exit code and the last log lines; the full log is in the run \
+         directory.",
     ),
     (
         "infra/container",
-        "a container cannot be made",
-        "The kubelet's words stand in the finding: a Secret or ConfigMap that is not there, a program that is not in the image, a user that may not run.",
+        "a container cannot be created",
+        "The finding has the kubelet's message. Typical causes are a missing Secret or ConfigMap, a binary that is \
+         not in the image, or a user that is not permitted.",
     ),
     (
         "infra/unschedulable",
-        "no machine of the cluster has room for a pod",
-        "The scheduler's words stand in the finding. Ask for fewer nodes or resources, or use a bigger cluster; `trialnet doctor` says what there is.",
+        "a pod cannot be scheduled",
+        "The finding has the scheduler's message. Request fewer nodes or resources, or use a larger cluster. \
+         `trialnet doctor` shows the available capacity.",
     ),
     (
         "infra/disk-full",
         "a file system ran out of space or inodes",
-        "The file system of the run directory or of a node's data is full, and no `fill` step filled it. Liveness and expectation failures from then on are not attributed to the chain. Free some space, or choose another --run-dir; on Kubernetes, raise `storage`.",
+        "The file system of the run directory or of a node's data is full, and no `fill` step filled it. Liveness and \
+         expectation failures from then on are not attributed to the chain. Free some space, or choose another \
+         --run-dir; on Kubernetes, raise `storage`.",
     ),
     (
         "infra/out-of-file-descriptors",
         "trialnet or a node reached its limit of open files",
-        "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit -n`. If a node reaches any limit, it leaks descriptors.",
+        "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit \
+         -n`. If a node reaches any limit, it leaks descriptors.",
     ),
     (
         "infra/out-of-memory",
         "a node ran out of memory",
-        "The OOM killer killed a process, or an allocation failed: the container reached its limit, or the host has no more memory. Liveness and expectation failures from then on are not attributed to the chain, unless a `stress` step used the memory. Raise `memory_limit` in the group's `resources`, or run fewer nodes.",
+        "The OOM killer killed a process, or an allocation failed: the container reached its limit, or the host has \
+         no more memory. Liveness and expectation failures from then on are not attributed to the chain, unless a \
+         `stress` step used the memory. Raise `memory_limit` in the group's `resources`, or run fewer nodes.",
     ),
     (
         "infra/evicted",
@@ -528,81 +635,98 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/pod-evicted",
         "a pod was evicted externally",
-        "A drain, an autoscaler or a preemption removed a pod of the run, and no step says so. The finding has the cluster's reason. Run again on cluster nodes that are not being drained.",
+        "A drain, an autoscaler or a preemption removed a pod of the run, and no step requested it. The finding has \
+         the cluster's reason. Run again on cluster nodes that are not being drained.",
     ),
     (
         "infra/pod-deleted",
         "a pod was deleted externally",
-        "A person or a controller deleted a pod of the run, and no step says so. Nothing after that is held against the chain. The API server's audit log shows who deleted it. If an operator may replace attached pods, turn the invariant `restarts` off.",
+        "A person or a controller deleted a pod of the run, and no step requested it. Later failures are not \
+         attributed to the chain. The API server's audit log shows who deleted it. If an operator may replace attached \
+         pods, disable the `restarts` invariant.",
     ),
     (
         "infra/volume",
-        "a volume of a pod cannot be made or mounted",
-        "The words of the cluster stand in the finding: a storage class that is not there, no space, or a disk that another machine holds.",
+        "a pod's volume cannot be provisioned or mounted",
+        "The finding has the cluster's message. Typical causes are a missing storage class, insufficient space, or a \
+         disk that is attached to another cluster node.",
     ),
     (
         "infra/pod-refused",
-        "the cluster refuses to make a pod",
-        "Pod Security or another admission of the cluster does not allow it. Its words stand in the finding.",
+        "the cluster rejected a pod",
+        "Pod Security or another admission controller does not allow the pod. The finding has its message.",
     ),
     (
         "infra/other-chain",
         "a node belongs to another chain",
-        "It reports another chain id than the first node that was seen: its genesis differs, or the address belongs to somebody else.",
+        "The node reports a different chain ID from the first observed node. Its genesis differs, or an unrelated \
+         node is listening on its address.",
     ),
     (
         "infra/node-state",
         "a node was not in the state that an action needs",
-        "For example starting a node that runs already.",
+        "For example, a step tried to start a node that is already running.",
     ),
     (
         "infra/supervisor-protocol",
-        "a supervisor was asked something that it does not understand",
-        "The program in the pods is of another version than the trialnet that speaks to it. Run the scenario again; for a network that is attached, use the same version.",
+        "a supervisor received a request that it does not understand",
+        "The trialnet binary in the pods has a different version from the trialnet that controls them. Run the \
+         scenario again; when attaching to a network, use the same version.",
     ),
     (
         "infra/supervisor-silent",
-        "a supervisor does not answer",
-        "The way to its pod is broken, the pod is gone, or its machine is overloaded. The finding says what was tried and what the cluster says of the pod.",
+        "a supervisor does not respond",
+        "The connection to its pod is broken, the pod is gone, or its cluster node is overloaded. The finding has the \
+         failed operation and the pod's status.",
     ),
     (
         "infra/supervisor-refused",
         "a supervisor rejected the token",
-        "The control port of a pod accepts only the run that created the pod. For a running network the token is in the Secret trialnet-desk; if that was changed, remove the network with `trialnet down`.",
+        "The control port of a pod accepts only the run that created the pod. For a running network the token is in \
+         the Secret trialnet-desk; if that was changed, remove the network with `trialnet down`.",
     ),
     (
         "infra/agent-refused",
-        "an agent of the cluster does not know this run",
-        "The agents that make packets be lost answer only to a run that shows its token, through a port-forward, and act only on the pods that the token names. Another version of trialnet started them, or their Secret in trialnet-system was changed: let the runs that share them end, or run `trialnet gc`.",
+        "a node agent rejected the run's token",
+        "Node agents serve only runs that present a valid token through a port-forward, and act only on the pods that \
+         the token names. A different version of trialnet started the agents, or their Secret in trialnet-system was \
+         changed. Wait for the runs that share them to finish, or run `trialnet gc`.",
     ),
     (
         "infra/agent-failed",
-        "an agent of the cluster could not do what a fault needs",
-        "The kernel of that machine did not take the rules, or the pod's network namespace could not be entered. The finding has the kernel's words, and the agent's own log is in trialnet-system.",
+        "a node agent could not apply a fault",
+        "The cluster node's kernel rejected the rules, or the agent could not enter the pod's network namespace. The \
+         finding has the kernel's error, and the agent's log is in the trialnet-system namespace.",
     ),
     (
         "infra/agent-cannot",
-        "a machine of the cluster cannot do what a fault needs",
-        "The agent tries it when it starts: to make packets be lost the kernel has to have nf_tables with sets that expire and random numbers, and to halt processes of found pods it has to let the agent trace them. In networks that trialnet makes, `delay`, `partition`, `isolate` and `pause` need nothing of the machine.",
+        "a cluster node does not support a fault",
+        "The node agent checks for support when it starts. Dropping packets requires nf_tables with set timeouts and \
+         random numbers, and pausing processes in attached pods requires ptrace. In networks that trialnet creates, \
+         `delay`, `partition`, `isolate` and `pause` need no support from the cluster node.",
     ),
     (
         "infra/agent-silent",
-        "an agent of the cluster does not run or does not answer",
-        "Faults that make packets be lost, and all on found pods but a removal, need a privileged pod of trialnet on each cluster node that hosts a pod of the run, in the namespace trialnet-system. The finding says what the cluster says of it. Rules that nobody renews are forgotten by the kernel.",
+        "a node agent is not running or does not respond",
+        "Faults that drop packets, and all faults on attached pods except removal, need a privileged trialnet pod in \
+         the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that pod's \
+         status. Rules that are not renewed expire in the kernel.",
     ),
     (
         "infra/prober",
-        "the process that looks at a fault's effect failed",
-        "A supervisor starts a second process of trialnet in its container to see whether faults have their effect. It could not be started or ended early: look for an out-of-memory kill or a limit of processes.",
+        "the probe process failed",
+        "A supervisor starts a second trialnet process in its container to verify faults. That process could not be \
+         started or exited early. Look for an OOM kill or a process limit.",
     ),
     (
         "infra/object-too-large",
-        "a node's files do not fit into one object of the cluster",
-        "The files of a node travel as a ConfigMap, its keys as a Secret, and Kubernetes takes at most 1 MiB of each. Make them smaller, or bring large files in the image.",
+        "a node's files do not fit into one Kubernetes object",
+        "A node's files are delivered in a ConfigMap and its keys in a Secret, and Kubernetes limits each to 1 MiB. \
+         Make the files smaller, or put large files in the image.",
     ),
     (
         "infra/render",
-        "the nodes' files could not be made",
-        "The chain's adapter says why.",
+        "the nodes' files could not be generated",
+        "The finding has the chain adapter's error.",
     ),
 ];

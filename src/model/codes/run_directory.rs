@@ -5,42 +5,45 @@ use super::Code;
 pub(super) const CODES: &[Code] = &[
     (
         "folder/missing",
-        "there is no run folder at this path",
-        "A run prints the path of its folder at the end; by default it is under .trialnet/runs.",
+        "the run directory does not exist",
+        "A run prints the path of its directory at the end; by default it is under .trialnet/runs.",
     ),
     (
         "folder/exists",
-        "the folder for a new run is not empty",
-        "Evidence of an earlier run is never overwritten. Give another --run-dir, or remove the folder.",
+        "the directory for a new run is not empty",
+        "Trialnet never overwrites an earlier run. Pass another --run-dir, or remove the directory.",
     ),
     (
         "folder/no-plan",
-        "a run folder without plan.json",
-        "The folder was not written by trialnet, or the run ended before its plan was made. It cannot be judged; run the scenario again.",
+        "the run directory has no plan.json",
+        "The directory was not written by trialnet, or the run ended before its plan was saved. It cannot be judged; \
+         run the scenario again.",
     ),
     (
         "folder/bad-plan",
         "plan.json or verdict.json cannot be read",
-        "The file is not what trialnet writes: it was changed, or cut off. Run the scenario again.",
+        "The file was modified or truncated. Run the scenario again.",
     ),
     (
         "folder/no-records",
-        "a run folder without records.jsonl",
+        "the run directory has no records.jsonl",
         "The run ended before its first record. It cannot be judged; run the scenario again.",
     ),
     (
         "folder/bad-record",
-        "a line of records.jsonl is not a record",
-        "Only the last line may be torn, when trialnet was killed while it wrote. Any other bad line means that the file was changed after the run: its verdict would be worth nothing.",
+        "records.jsonl contains an invalid line",
+        "Only the last line may be incomplete, which happens if trialnet is killed while writing it. Any other \
+         invalid line means that the file was modified after the run, so a verdict could not be trusted.",
     ),
     (
         "folder/format",
-        "the run folder has a format that this version does not know",
-        "It was written by another version of trialnet. Judge it with that version (the first record names it).",
+        "the run directory has an unsupported format version",
+        "It was written by another version of trialnet. Judge it with that version, which is named in the first \
+         record.",
     ),
     (
         "folder/io",
-        "the run folder cannot be read or written",
-        "Look at the cause: permissions, or a full disk. Give another --run-dir if need be.",
+        "the run directory cannot be read or written",
+        "Check permissions and free disk space, or pass another --run-dir.",
     ),
 ];

@@ -4,17 +4,17 @@ use proptest::sample::Index;
 
 use super::*;
 
-fn mesh(engine: Engine, powers: &[u64]) -> Net {
+fn mesh(engine: ConsensusModel, powers: &[u64]) -> NetworkModel {
     let nodes = powers.len();
-    Net {
-        engine,
+    NetworkModel {
+        consensus: engine,
         powers: powers.to_vec(),
         links: (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b))).collect(),
     }
 }
 
-fn bft(powers: &[u64]) -> Net {
-    mesh(Engine::Bft, powers)
+fn bft(powers: &[u64]) -> NetworkModel {
+    mesh(ConsensusModel::Bft, powers)
 }
 
 fn down(nodes: &[usize]) -> Effect {
@@ -37,211 +37,229 @@ fn cut(links: &[(usize, usize)]) -> Effect {
 }
 
 #[track_caller]
-fn reckons(net: &Net, effects: &[Effect], forecast: Forecast, why: &str) {
-    let reckoned = reckon(net, effects);
-    assert_eq!((reckoned.forecast, reckoned.why.as_str()), (forecast, why));
+fn assert_analysis(net: &NetworkModel, effects: &[Effect], forecast: ExpectedLiveness, why: &str) {
+    let analysis = evaluate(net, effects);
+    assert_eq!((analysis.liveness, analysis.explanation.as_str()), (forecast, why));
 }
 
 #[test]
-fn exactly_two_thirds_is_a_halt() {
+fn exactly_two_thirds_online_halts() {
     let net = bft(&[10; 9]);
-    reckons(
+    assert_analysis(
         &net,
         &[down(&[0, 1])],
-        Forecast::MustGoOn,
-        "70 of 90 is more than two thirds (60)",
+        ExpectedLiveness::MustGoOn,
+        "70 of 90 voting power online (61 needed)",
     );
-    reckons(
+    assert_analysis(
         &net,
         &[down(&[0, 1, 2])],
-        Forecast::MustHalt,
-        "60 of 90 is not more than two thirds (60)",
+        ExpectedLiveness::MustHalt,
+        "60 of 90 voting power online (61 needed)",
     );
 }
 
 #[test]
-fn losing_one_of_four_goes_on_and_two_halts() {
+fn four_validators_tolerate_one_failure_but_not_two() {
     let net = bft(&[10; 4]);
-    reckons(&net, &[], Forecast::MustGoOn, "40 of 40 is more than two thirds (26.7)");
-    reckons(
+    assert_analysis(
+        &net,
+        &[],
+        ExpectedLiveness::MustGoOn,
+        "40 of 40 voting power online (27 needed)",
+    );
+    assert_analysis(
         &net,
         &[down(&[3])],
-        Forecast::MustGoOn,
-        "30 of 40 is more than two thirds (26.7)",
+        ExpectedLiveness::MustGoOn,
+        "30 of 40 voting power online (27 needed)",
     );
-    reckons(
+    assert_analysis(
         &net,
         &[down(&[3]), down(&[1])],
-        Forecast::MustHalt,
-        "20 of 40 is not more than two thirds (26.7)",
+        ExpectedLiveness::MustHalt,
+        "20 of 40 voting power online (27 needed)",
     );
 }
 
 #[test]
 fn an_even_split_halts_unless_a_node_relays() {
     let between = [(0, 2), (0, 3), (1, 2), (1, 3)];
-    reckons(
+    assert_analysis(
         &bft(&[10; 4]),
         &[cut(&between)],
-        Forecast::MustHalt,
-        "20 of 40 is not more than two thirds (26.7), in the greatest of 2 connected parts",
+        ExpectedLiveness::MustHalt,
+        "20 of 40 voting power online (27 needed), in the largest of 2 partitions",
     );
     let with_relay = bft(&[10, 10, 10, 10, 0]);
-    reckons(
+    assert_analysis(
         &with_relay,
         &[cut(&between)],
-        Forecast::MustGoOn,
-        "40 of 40 is more than two thirds (26.7)",
+        ExpectedLiveness::MustGoOn,
+        "40 of 40 voting power online (27 needed)",
     );
     assert_eq!(
-        reckon(&with_relay, &[cut(&between), down(&[4])]).forecast,
-        Forecast::MustHalt
+        evaluate(&with_relay, &[cut(&between), down(&[4])]).liveness,
+        ExpectedLiveness::MustHalt
     );
     assert_eq!(
-        reckon(&with_relay, &[cut(&between), leader(&[4])]).forecast,
-        Forecast::MustHalt
+        evaluate(&with_relay, &[cut(&between), leader(&[4])]).liveness,
+        ExpectedLiveness::MustHalt
     );
     assert_eq!(
-        reckon(&with_relay, &[cut(&between), byzantine(&[4])]).forecast,
-        Forecast::Undetermined
+        evaluate(&with_relay, &[cut(&between), byzantine(&[4])]).liveness,
+        ExpectedLiveness::Undetermined
     );
 }
 
 #[test]
-fn a_star_falls_apart_without_its_centre() {
-    let net = Net {
-        engine: Engine::Bft,
+fn star_topology_halts_without_its_hub() {
+    let net = NetworkModel {
+        consensus: ConsensusModel::Bft,
         powers: vec![0, 10, 10, 10, 10],
         links: (1..5).map(|leaf| (0, leaf)).collect(),
     };
-    assert_eq!(reckon(&net, &[down(&[1])]).forecast, Forecast::MustGoOn);
-    assert_eq!(reckon(&net, &[down(&[0])]).forecast, Forecast::MustHalt);
-    assert_eq!(reckon(&net, &[leader(&[0, 1])]).forecast, Forecast::Undetermined);
+    assert_eq!(evaluate(&net, &[down(&[1])]).liveness, ExpectedLiveness::MustGoOn);
+    assert_eq!(evaluate(&net, &[down(&[0])]).liveness, ExpectedLiveness::MustHalt);
+    assert_eq!(
+        evaluate(&net, &[leader(&[0, 1])]).liveness,
+        ExpectedLiveness::Undetermined
+    );
 }
 
 #[test]
-fn a_leader_of_unequal_power_is_undetermined() {
+fn leader_failure_with_unequal_power_can_be_undetermined() {
     let net = bft(&[40, 30, 20, 10]);
-    reckons(
+    assert_analysis(
         &net,
         &[leader(&[0, 1, 2, 3])],
-        Forecast::Undetermined,
-        "at worst 60 of 100 is not more than two thirds (66.7), at best 90 of 100 is more than two thirds (66.7), \
+        ExpectedLiveness::Undetermined,
+        "at worst 60 of 100 voting power online (67 needed), at best 90 of 100 voting power online (67 needed), \
          depending on which nodes fail",
     );
-    reckons(
+    assert_analysis(
         &net,
         &[leader(&[1, 2, 3])],
-        Forecast::MustGoOn,
-        "70 of 100 is more than two thirds (66.7), whichever nodes fail",
+        ExpectedLiveness::MustGoOn,
+        "70 of 100 voting power online (67 needed), whichever nodes fail",
     );
 }
 
 #[test]
 fn misbehaving_power_counts_against_f() {
     let net = bft(&[10; 4]);
-    reckons(
+    assert_analysis(
         &net,
         &[byzantine(&[0])],
-        Forecast::MustGoOn,
-        "30 of 40 is more than two thirds (26.7), without the 10 that may misbehave",
+        ExpectedLiveness::MustGoOn,
+        "30 of 40 voting power online (27 needed), excluding 10 that may misbehave",
     );
-    reckons(
+    assert_analysis(
         &net,
         &[byzantine(&[0]), down(&[1])],
-        Forecast::Undetermined,
-        "at worst 20 of 40 is not more than two thirds (26.7), at best 30 of 40 is more than two thirds (26.7), \
+        ExpectedLiveness::Undetermined,
+        "at worst 20 of 40 voting power online (27 needed), at best 30 of 40 voting power online (27 needed), \
          depending on the 10 that may misbehave",
     );
-    let two = reckon(&net, &[byzantine(&[0, 1])]);
-    assert_eq!(two.forecast, Forecast::Undetermined);
+    let two = evaluate(&net, &[byzantine(&[0, 1])]);
+    assert_eq!(two.liveness, ExpectedLiveness::Undetermined);
     assert!(
-        two.why
-            .ends_with("; 20 is not less than a third (13.3), so that safety is not given either"),
+        two.explanation
+            .ends_with("; 20 is at least one third (13.3), so safety is not guaranteed either"),
         "{}",
-        two.why
+        two.explanation
     );
     assert_eq!(
-        reckon(&net, &[byzantine(&[0]), down(&[1, 2])]).forecast,
-        Forecast::MustHalt
+        evaluate(&net, &[byzantine(&[0]), down(&[1, 2])]).liveness,
+        ExpectedLiveness::MustHalt
     );
     assert_eq!(
-        reckon(&net, &[byzantine(&[0]), down(&[0])]).forecast,
-        Forecast::MustGoOn
+        evaluate(&net, &[byzantine(&[0]), down(&[0])]).liveness,
+        ExpectedLiveness::MustGoOn
     );
 }
 
 #[test]
-fn blocks_of_clique_are_final_under_a_majority() {
-    let depths = [1, 2, 3, 4, 5, 21].map(|sealers| Engine::Clique.depth(sealers));
+fn clique_finality_depth_is_a_majority_of_sealers() {
+    let depths = [1, 2, 3, 4, 5, 21].map(|sealers| ConsensusModel::Clique.finality_depth(sealers));
     assert_eq!(depths, [1, 2, 2, 3, 3, 11]);
-    assert_eq!(Engine::Bft.depth(4), 0);
-    assert_eq!(Engine::LongestChain { depth: 6 }.depth(4), 6);
-    assert_eq!([Engine::Bft.slack(7), Engine::Clique.slack(7)], [1, 4]);
-    assert_eq!(Engine::LongestChain { depth: 6 }.slack(7), 6);
+    assert_eq!(ConsensusModel::Bft.finality_depth(4), 0);
+    assert_eq!(ConsensusModel::LongestChain { depth: 6 }.finality_depth(4), 6);
+    assert_eq!(
+        [
+            ConsensusModel::Bft.max_trailing_blocks(7),
+            ConsensusModel::Clique.max_trailing_blocks(7)
+        ],
+        [1, 4]
+    );
+    assert_eq!(ConsensusModel::LongestChain { depth: 6 }.max_trailing_blocks(7), 6);
 }
 
 #[test]
-fn of_an_unknown_engine_only_a_whole_network_is_sure() {
-    let net = mesh(Engine::Unknown, &[1, 1, 0]);
-    let forecast = |effects: &[Effect]| reckon(&net, effects).forecast;
-    assert_eq!(forecast(&[]), Forecast::MustGoOn);
-    assert_eq!(forecast(&[down(&[2])]), Forecast::MustGoOn);
-    assert_eq!(forecast(&[down(&[0])]), Forecast::Undetermined);
-    assert_eq!(forecast(&[leader(&[0, 1])]), Forecast::Undetermined);
-    assert_eq!(forecast(&[leader(&[2])]), Forecast::MustGoOn, "it does not vote");
+fn unknown_model_is_undetermined_once_a_voter_fails() {
+    let net = mesh(ConsensusModel::Unknown, &[1, 1, 0]);
+    let forecast = |effects: &[Effect]| evaluate(&net, effects).liveness;
+    assert_eq!(forecast(&[]), ExpectedLiveness::MustGoOn);
+    assert_eq!(forecast(&[down(&[2])]), ExpectedLiveness::MustGoOn);
+    assert_eq!(forecast(&[down(&[0])]), ExpectedLiveness::Undetermined);
+    assert_eq!(forecast(&[leader(&[0, 1])]), ExpectedLiveness::Undetermined);
+    assert_eq!(
+        forecast(&[leader(&[2])]),
+        ExpectedLiveness::MustGoOn,
+        "node 2 does not vote"
+    );
     assert!(pick(&net, &[], &[0, 1], Pick::F).is_err());
     assert_eq!(pick(&net, &[], &[0, 1], Pick::Count(1)), Ok(vec![0]));
 }
 
 #[test]
-fn the_other_engines_count_heads() {
-    let clique = mesh(Engine::Clique, &[50, 1, 1, 1, 0]);
-    reckons(
+fn non_bft_models_give_each_node_one_vote() {
+    let clique = mesh(ConsensusModel::Clique, &[50, 1, 1, 1, 0]);
+    assert_analysis(
         &clique,
         &[down(&[0])],
-        Forecast::MustGoOn,
-        "3 of 4 sealers are enough (3)",
+        ExpectedLiveness::MustGoOn,
+        "3 of 4 sealers online (3 needed)",
     );
-    reckons(
+    assert_analysis(
         &clique,
         &[down(&[1, 2])],
-        Forecast::MustHalt,
-        "2 of 4 sealers are too few (3 are needed)",
+        ExpectedLiveness::MustHalt,
+        "2 of 4 sealers online (3 needed)",
     );
-    let raft = mesh(Engine::Raft, &[1, 1, 1]);
-    reckons(
+    let raft = mesh(ConsensusModel::Raft, &[1, 1, 1]);
+    assert_analysis(
         &raft,
         &[down(&[0])],
-        Forecast::MustGoOn,
-        "2 of 3 members are a majority (2)",
+        ExpectedLiveness::MustGoOn,
+        "2 of 3 members online (2 needed)",
     );
-    reckons(
+    assert_analysis(
         &raft,
         &[down(&[0, 1])],
-        Forecast::MustHalt,
-        "1 of 3 members is not a majority (2)",
+        ExpectedLiveness::MustHalt,
+        "1 of 3 members online (2 needed)",
     );
-    reckons(
+    assert_analysis(
         &raft,
         &[byzantine(&[0])],
-        Forecast::Undetermined,
-        "2 of 3 members are a majority (2), but 1 may misbehave, which raft does not tolerate",
+        ExpectedLiveness::Undetermined,
+        "2 of 3 members online (2 needed), but 1 may misbehave, which Raft does not tolerate",
     );
-    let longest = mesh(Engine::LongestChain { depth: 6 }, &[1, 1, 0]);
-    reckons(
+    let longest = mesh(ConsensusModel::LongestChain { depth: 6 }, &[1, 1, 0]);
+    assert_analysis(
         &longest,
         &[cut(&[(0, 1), (0, 2), (1, 2)])],
-        Forecast::MustGoOn,
-        "1 of 2 block producers is up (1 is enough)",
+        ExpectedLiveness::MustGoOn,
+        "1 of 2 block producers online (1 needed)",
     );
-    reckons(
+    assert_analysis(
         &longest,
         &[down(&[0, 1])],
-        Forecast::MustHalt,
-        "none of 2 block producers is up",
+        ExpectedLiveness::MustHalt,
+        "0 of 2 block producers online (1 needed)",
     );
-    reckons(&bft(&[0, 0]), &[], Forecast::MustHalt, "no node votes");
+    assert_analysis(&bft(&[0, 0]), &[], ExpectedLiveness::MustHalt, "no voting nodes");
 }
 
 #[test]
@@ -252,40 +270,41 @@ fn picks_by_power() {
     assert_eq!(choose(&[], &[3, 0, 2, 1], Pick::F), Ok(vec![3, 2]));
     assert_eq!(
         choose(&[down(&[1])], &[0, 2, 3], Pick::F).unwrap_err(),
-        "no node may fail: without any one of them, at best 60 of 100 is not more than two thirds (66.7)"
+        "the chain cannot tolerate a node failure: losing any candidate leaves at best 60 of 100 voting power online \
+         (67 needed)"
     );
     assert_eq!(
         choose(&[down(&[0])], &[1, 2, 3], Pick::F).unwrap_err(),
-        "no node may fail: 60 of 100 is not more than two thirds (66.7)"
+        "the chain cannot tolerate a node failure: 60 of 100 voting power online (67 needed)"
     );
     assert_eq!(choose(&[], &[3, 2, 1, 0], Pick::FPlusOne), Ok(vec![0]));
     assert_eq!(choose(&[], &[3, 2, 1], Pick::FPlusOne), Ok(vec![3, 1]));
     assert_eq!(
         choose(&[], &[3, 2], Pick::FPlusOne).unwrap_err(),
-        "not even the loss of all 2 candidates halts the network: 70 of 100 is more than two thirds (66.7)"
+        "losing all 2 candidates does not halt the chain: 70 of 100 voting power online (67 needed)"
     );
     assert_eq!(choose(&[], &[0, 1, 2, 3], Pick::Minority), Ok(vec![0]));
     assert_eq!(choose(&[], &[1, 0, 2, 3], Pick::Minority), Ok(vec![1, 3]));
     assert_eq!(choose(&[], &[2, 0, 3], Pick::Count(2)), Ok(vec![2, 0]));
     assert_eq!(
         choose(&[], &[2, 0, 3], Pick::Count(4)).unwrap_err(),
-        "4 nodes are asked for, and there are 3 candidates"
+        "4 nodes were requested, but there are 3 candidates"
     );
-    assert_eq!(choose(&[], &[2, 0], Pick::Count(2)), Ok(vec![2, 0]), "all of them");
+    assert_eq!(choose(&[], &[2, 0], Pick::Count(2)), Ok(vec![2, 0]), "all candidates");
     assert_eq!(choose(&[], &[2, 0, 3], Pick::Half), Ok(vec![2]));
     assert_eq!(choose(&[], &[2, 0], Pick::Half), Ok(vec![2]));
     assert_eq!(
         choose(&[], &[2], Pick::Half).unwrap_err(),
-        "half of 1 candidate is none"
+        "half of 1 candidate rounds down to zero"
     );
     assert_eq!(
         choose(&[down(&[2])], &[2], Pick::F).unwrap_err(),
-        "none of the candidates both votes and is up"
+        "no candidate is an online voting node"
     );
 }
 
 #[test]
-fn the_usual_thresholds_of_equal_power() {
+fn equal_power_gives_the_standard_bft_thresholds() {
     for (nodes, f) in [(1, 0), (3, 0), (4, 1), (6, 1), (7, 2), (9, 2), (10, 3), (100, 33)] {
         let net = bft(&vec![10; nodes]);
         let order: Vec<usize> = (0..nodes).rev().collect();
@@ -302,40 +321,49 @@ fn the_usual_thresholds_of_equal_power() {
     }
 }
 
-/// 254 nodes, and more uncertain ones than can be gone through one by one.
+/// 254 nodes, with too many combinations of uncertain nodes to enumerate.
 #[test]
-fn large_networks_are_reckoned_by_bounds() {
+fn large_networks_are_evaluated_with_bounds() {
     let net = bft(&[1_000_000_000_000; 254]);
     let all: BTreeSet<usize> = (0..254).collect();
     let some = |count| Effect::SomeDown {
         among: all.clone(),
         count,
     };
-    assert_eq!(reckon(&net, &[some(84)]).forecast, Forecast::MustGoOn);
-    assert_eq!(reckon(&net, &[some(85)]).forecast, Forecast::MustHalt);
-    assert_eq!(reckon(&net, &[some(42), some(42)]).forecast, Forecast::MustGoOn);
-    assert_eq!(reckon(&net, &[some(43), some(43)]).forecast, Forecast::Undetermined);
-    // One that misbehaves is nothing to a BFT chain, and too many for a raft.
-    assert_eq!(reckon(&net, &[some(42), byzantine(&[0])]).forecast, Forecast::MustGoOn);
-    let raft = mesh(Engine::Raft, &[1; 254]);
-    assert_eq!(reckon(&raft, &[some(42)]).forecast, Forecast::MustGoOn);
+    assert_eq!(evaluate(&net, &[some(84)]).liveness, ExpectedLiveness::MustGoOn);
+    assert_eq!(evaluate(&net, &[some(85)]).liveness, ExpectedLiveness::MustHalt);
     assert_eq!(
-        reckon(&raft, &[some(42), byzantine(&[0])]).forecast,
-        Forecast::Undetermined
+        evaluate(&net, &[some(42), some(42)]).liveness,
+        ExpectedLiveness::MustGoOn
+    );
+    assert_eq!(
+        evaluate(&net, &[some(43), some(43)]).liveness,
+        ExpectedLiveness::Undetermined
+    );
+    // BFT tolerates one Byzantine node; Raft does not.
+    assert_eq!(
+        evaluate(&net, &[some(42), byzantine(&[0])]).liveness,
+        ExpectedLiveness::MustGoOn
+    );
+    let raft = mesh(ConsensusModel::Raft, &[1; 254]);
+    assert_eq!(evaluate(&raft, &[some(42)]).liveness, ExpectedLiveness::MustGoOn);
+    assert_eq!(
+        evaluate(&raft, &[some(42), byzantine(&[0])]).liveness,
+        ExpectedLiveness::Undetermined
     );
 }
 
-/// The definition itself, by going through every possibility: which of the uncertain nodes are down, and which of the misbehaving ones
-/// are silent. Connections by transitive closure.
-fn by_definition(net: &Net, effects: &[Effect]) -> Forecast {
+/// Brute-force reference implementation. Enumerates which uncertain nodes are down and which Byzantine nodes are
+/// unresponsive, and computes connectivity by transitive closure.
+fn brute_force(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     let nodes = net.powers.len();
     let mut downs = vec![0_u32];
-    let mut liars = 0_u32;
+    let mut byzantine_mask = 0_u32;
     let mut cuts = BTreeSet::new();
     for effect in effects {
         match effect {
             Effect::Down(set) => downs.iter_mut().for_each(|mask| *mask |= bits(set)),
-            Effect::Byzantine(set) => liars |= bits(set),
+            Effect::Byzantine(set) => byzantine_mask |= bits(set),
             Effect::Cut(set) => cuts.extend(set.iter().copied()),
             Effect::SomeDown { among, count } => {
                 let choices = (0..1_u32 << nodes).filter(|mask| mask & !bits(among) == 0);
@@ -351,19 +379,21 @@ fn by_definition(net: &Net, effects: &[Effect]) -> Forecast {
     }
     let mut grows = BTreeSet::new();
     for down in downs {
-        for silent in (0..1_u32 << nodes).filter(|mask| mask & !liars == 0) {
+        for silent in (0..1_u32 << nodes).filter(|mask| mask & !byzantine_mask == 0) {
             grows.insert(has_quorum(net, &cuts, down | silent));
         }
-        let active = liars & !down;
-        if net.engine == Engine::Raft && (0..nodes).any(|node| active & 1 << node != 0 && net.powers[node] > 0) {
-            // It may do harm besides being silent.
+        let active = byzantine_mask & !down;
+        if net.consensus == ConsensusModel::Raft
+            && (0..nodes).any(|node| active & 1 << node != 0 && net.powers[node] > 0)
+        {
+            // A Byzantine Raft member can do more harm than being unresponsive.
             grows.insert(false);
         }
     }
     match (grows.contains(&true), grows.contains(&false)) {
-        (true, false) => Forecast::MustGoOn,
-        (false, _) => Forecast::MustHalt,
-        (true, true) => Forecast::Undetermined,
+        (true, false) => ExpectedLiveness::MustGoOn,
+        (false, _) => ExpectedLiveness::MustHalt,
+        (true, true) => ExpectedLiveness::Undetermined,
     }
 }
 
@@ -371,7 +401,7 @@ fn bits(set: &BTreeSet<usize>) -> u32 {
     set.iter().map(|node| 1 << node).sum()
 }
 
-fn has_quorum(net: &Net, cuts: &BTreeSet<(usize, usize)>, off: u32) -> bool {
+fn has_quorum(net: &NetworkModel, cuts: &BTreeSet<(usize, usize)>, off: u32) -> bool {
     let nodes = net.powers.len();
     let on = |node: usize| off & 1 << node == 0;
     let linked = |a: usize, b: usize| {
@@ -391,25 +421,25 @@ fn has_quorum(net: &Net, cuts: &BTreeSet<(usize, usize)>, off: u32) -> bool {
         let part = (0..nodes).filter(|node| row[*node]);
         let power: u64 = part.clone().map(|node| net.powers[node]).sum();
         let heads = part.filter(|node| net.powers[*node] > 0).count() as u64;
-        match net.engine {
-            Engine::Bft => 3 * power > 2 * net.powers.iter().sum::<u64>(),
-            Engine::Clique | Engine::Raft => 2 * heads > members,
-            Engine::LongestChain { .. } => heads > 0,
-            Engine::Unknown => unreachable!("nothing is reckoned for it"),
+        match net.consensus {
+            ConsensusModel::Bft => 3 * power > 2 * net.powers.iter().sum::<u64>(),
+            ConsensusModel::Clique | ConsensusModel::Raft => 2 * heads > members,
+            ConsensusModel::LongestChain { .. } => heads > 0,
+            ConsensusModel::Unknown => unreachable!("the unknown model is never generated"),
         }
     })
 }
 
-fn any_engine() -> impl Strategy<Value = Engine> {
+fn any_engine() -> impl Strategy<Value = ConsensusModel> {
     prop_oneof![
-        3 => Just(Engine::Bft),
-        1 => Just(Engine::Clique),
-        1 => Just(Engine::Raft),
-        1 => Just(Engine::LongestChain { depth: 3 }),
+        3 => Just(ConsensusModel::Bft),
+        1 => Just(ConsensusModel::Clique),
+        1 => Just(ConsensusModel::Raft),
+        1 => Just(ConsensusModel::LongestChain { depth: 3 }),
     ]
 }
 
-fn any_net() -> impl Strategy<Value = Net> {
+fn any_net() -> impl Strategy<Value = NetworkModel> {
     let powers = prop_oneof![vec(0_u64..=4, 1..=7), vec(Just(10_u64), 1..=7)];
     (
         any_engine(),
@@ -444,15 +474,15 @@ fn any_effect(nodes: usize) -> impl Strategy<Value = Effect> {
     ]
 }
 
-fn any_case() -> impl Strategy<Value = (Net, Vec<Effect>)> {
+fn any_case() -> impl Strategy<Value = (NetworkModel, Vec<Effect>)> {
     any_net().prop_flat_map(|net| {
         let nodes = net.powers.len();
         (Just(net), vec(any_effect(nodes), 0..=4))
     })
 }
 
-/// A case and an order of some of its nodes.
-fn any_choice() -> impl Strategy<Value = (Net, Vec<Effect>, Vec<usize>)> {
+/// Generates a test case and a random ordering of some of its nodes.
+fn any_choice() -> impl Strategy<Value = (NetworkModel, Vec<Effect>, Vec<usize>)> {
     (any_case(), vec(any::<Index>(), 7), 1_usize..=7).prop_map(|((net, effects), places, size)| {
         let mut left: Vec<usize> = (0..net.powers.len()).collect();
         let order = places
@@ -468,8 +498,8 @@ fn without(effects: &[Effect], lost: &[usize]) -> Vec<Effect> {
     effects.iter().cloned().chain([down(lost)]).collect()
 }
 
-/// The candidates that F and F + 1 may choose.
-fn voters(net: &Net, effects: &[Effect], order: &[usize]) -> Vec<usize> {
+/// Returns the candidates that `Pick::F` and `Pick::FPlusOne` may select.
+fn voters(net: &NetworkModel, effects: &[Effect], order: &[usize]) -> Vec<usize> {
     let is_down = |node: &usize| {
         effects
             .iter()
@@ -482,10 +512,10 @@ fn voters(net: &Net, effects: &[Effect], order: &[usize]) -> Vec<usize> {
         .collect()
 }
 
-/// What a node counts.
-fn weight(net: &Net, node: usize) -> u64 {
-    match net.engine {
-        Engine::Bft => net.powers[node],
+/// Returns a node's vote weight.
+fn weight(net: &NetworkModel, node: usize) -> u64 {
+    match net.consensus {
+        ConsensusModel::Bft => net.powers[node],
         _ => net.powers[node].min(1),
     }
 }
@@ -494,33 +524,33 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn reckons_by_definition((net, effects) in any_case()) {
-        let Reckoned { forecast, why } = reckon(&net, &effects);
-        prop_assert_eq!(forecast, by_definition(&net, &effects), "{}", why);
+    fn evaluation_matches_brute_force((net, effects) in any_case()) {
+        let QuorumAnalysis { liveness: forecast, explanation: why } = evaluate(&net, &effects);
+        prop_assert_eq!(forecast, brute_force(&net, &effects), "{}", why);
         prop_assert!(!why.is_empty());
     }
 
     #[test]
-    fn another_loss_never_helps((net, effects) in any_case(), more in btree_set(0_usize..7, 0..3)) {
+    fn additional_failure_never_improves_liveness((net, effects) in any_case(), more in btree_set(0_usize..7, 0..3)) {
         let more: Vec<usize> = more.into_iter().filter(|node| *node < net.powers.len()).collect();
-        let before = reckon(&net, &effects).forecast;
-        let after = reckon(&net, &without(&effects, &more)).forecast;
-        prop_assert!(before != Forecast::MustHalt || after == Forecast::MustHalt);
-        // Except that a misbehaving member of a raft does less harm when it is down.
-        prop_assert!(net.engine == Engine::Raft || after != Forecast::MustGoOn || before == Forecast::MustGoOn);
+        let before = evaluate(&net, &effects).liveness;
+        let after = evaluate(&net, &without(&effects, &more)).liveness;
+        prop_assert!(before != ExpectedLiveness::MustHalt || after == ExpectedLiveness::MustHalt);
+        // Exception: a Byzantine Raft member does less harm when it is down.
+        prop_assert!(net.consensus == ConsensusModel::Raft || after != ExpectedLiveness::MustGoOn || before == ExpectedLiveness::MustGoOn);
     }
 
     #[test]
     fn f_survives_and_cannot_be_extended((net, effects, order) in any_choice()) {
         let voters = voters(&net, &effects, &order);
-        let survives = |set: &[usize]| by_definition(&net, &without(&effects, set)) == Forecast::MustGoOn;
+        let survives = |set: &[usize]| brute_force(&net, &without(&effects, set)) == ExpectedLiveness::MustGoOn;
         match pick(&net, &effects, &order, Pick::F) {
             Ok(set) => {
                 prop_assert!(!set.is_empty() && survives(&set));
                 for more in voters.iter().filter(|node| !set.contains(node)) {
                     prop_assert!(!survives(&[set.clone(), vec![*more]].concat()));
                 }
-                // The first in the order that may fail alone is always taken.
+                // The first candidate whose failure alone is tolerated is always selected.
                 prop_assert_eq!(voters.iter().find(|node| survives(&[**node])), set.first());
             }
             Err(_) => prop_assert!(!survives(&[]) || voters.iter().all(|node| !survives(&[*node]))),
@@ -530,7 +560,7 @@ proptest! {
     #[test]
     fn f_plus_one_is_the_first_of_the_smallest_sets((net, effects, order) in any_choice()) {
         let voters = voters(&net, &effects, &order);
-        let halts = |set: &Vec<usize>| by_definition(&net, &without(&effects, set)) == Forecast::MustHalt;
+        let halts = |set: &Vec<usize>| brute_force(&net, &without(&effects, set)) == ExpectedLiveness::MustHalt;
         let first = (1..=voters.len()).find_map(|size| subsets(&voters, size).find(halts));
         let expected = if halts(&Vec::new()) { None } else { first };
         prop_assert_eq!(pick(&net, &effects, &order, Pick::FPlusOne).ok(), expected);
@@ -550,23 +580,24 @@ proptest! {
         }
     }
 
-    /// A rehearsal strikes as many as this, whoever they are: one too many would halt a chain of which a stall is then a finding.
+    /// A chaos run targets this many arbitrary nodes. One too many would halt the chain and cause a false stall
+    /// finding.
     #[test]
-    fn so_many_are_to_spare_whichever_they_are((net, _, present) in any_choice()) {
+    fn fault_tolerance_holds_for_any_choice_of_nodes((net, _, present) in any_choice()) {
         let weigh = |nodes: &[usize]| nodes.iter().map(|node| weight(&net, *node)).sum::<u64>();
         let total = weigh(&Vec::from_iter(0..net.powers.len()));
-        let is_quorum = |power: u64| match net.engine {
-            Engine::Bft => 3 * power > 2 * total,
-            Engine::Clique | Engine::Raft => 2 * power > total,
-            Engine::LongestChain { .. } | Engine::Unknown => power > 0,
+        let is_quorum = |power: u64| match net.consensus {
+            ConsensusModel::Bft => 3 * power > 2 * total,
+            ConsensusModel::Clique | ConsensusModel::Raft => 2 * power > total,
+            ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown => power > 0,
         };
         let survives = |lost: Vec<usize>| is_quorum(weigh(&present) - weigh(&lost));
         let most = (0..=present.len()).take_while(|size| subsets(&present, *size).all(survives)).last();
-        prop_assert_eq!(spare(&net, &present), most);
+        prop_assert_eq!(fault_tolerance(&net, &present), most);
     }
 
     #[test]
-    fn subsets_are_counted(items in 0_usize..8, size in 0_usize..8) {
+    fn subset_count_matches_binomial_coefficient(items in 0_usize..8, size in 0_usize..8) {
         let items: Vec<usize> = (0..items).collect();
         let all: BTreeSet<Vec<usize>> = subsets(&items, size).collect();
         prop_assert_eq!(all.len(), if size <= items.len() { combinations(items.len(), size) } else { 0 });

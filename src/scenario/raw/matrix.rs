@@ -1,7 +1,7 @@
-//! `[matrix]`: one file, several runs, one for each combination of values.
+//! Expands `[matrix]` into one run per combination of values.
 //!
-//! The values of a combination are put into the tables of the file before these are read, each with its place in the matrix. So every run is checked
-//! like a file of its own, and what is wrong with a value is said where it stands.
+//! Each combination is inserted into the TOML tables before they are parsed, and its values keep their spans in the
+//! matrix. Every run is therefore validated like a separate file, and diagnostics point at the matrix entry.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -13,33 +13,33 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use super::read::{From, Read};
+use super::read::{Input, Read};
 use super::value::json;
 use crate::diag::{Problem, did_you_mean};
 
-/// The most runs of a file.
-const MOST: usize = 256;
+/// Maximum number of runs per file.
+const MAX_RUNS: usize = 256;
 
 /// One run of a file.
 #[derive(Clone, Debug)]
 pub(crate) struct Case<'i> {
-    /// What it is called after the scenario's name, for example `0-38-17-validator-4`; empty without a matrix.
+    /// Suffix for the scenario's name, for example `0-38-17-validator-4`. Empty without a matrix.
     pub(crate) suffix: String,
-    /// Its values, by their dotted keys.
+    /// The matrix values of this run, by dotted key.
     pub(crate) values: IndexMap<String, serde_json::Value>,
-    /// The file with these values in it, and without the matrix.
+    /// The document with these values inserted and the matrix removed.
     pub(crate) root: DeTable<'i>,
 }
 
-/// A key, and the values that it takes.
+/// A matrix key and its values.
 struct Axis<'i> {
     key: String,
     at: Range<usize>,
     values: Vec<Spanned<DeValue<'i>>>,
 }
 
-/// The runs of a file. A seed that is given from outside takes the place of all those in the matrix. Where something is wrong with the matrix the file
-/// counts as one without it, so that all else is checked.
+/// Expands a document into its runs. An explicit `seed` replaces the matrix's seeds. An invalid matrix is reported and
+/// ignored, so the rest of the file is still checked.
 pub(crate) fn cases<'i>(
     mut root: DeTable<'i>,
     source: &str,
@@ -47,31 +47,31 @@ pub(crate) fn cases<'i>(
     out: &mut Vec<Problem>,
 ) -> Vec<Case<'i>> {
     let matrix = root.remove_entry("matrix");
-    let whole = |root| Case {
+    let base_case = |root| Case {
         suffix: String::new(),
         values: IndexMap::new(),
         root,
     };
     let Some((key, value)) = matrix else {
-        return vec![whole(root)];
+        return vec![base_case(root)];
     };
     let mut axes = Vec::new();
     let before = out.len();
-    collect("", &From::entry(&key, &value), &mut axes, out);
+    collect("", &Input::entry(&key, &value), &mut axes, out);
     check(&root, &key.span(), &axes, out);
     if out.len() > before {
-        return vec![whole(root)];
+        return vec![base_case(root)];
     }
     axes.retain(|axis| axis.key != "seed" || seed.is_none());
-    let mut cases = vec![whole(root)];
+    let mut cases = vec![base_case(root)];
     for axis in &axes {
         let with = |case: &Case<'i>| -> Vec<Case<'i>> {
             let values = axis.values.iter();
-            values.map(|value| case.with(axis, value, source)).collect()
+            values.map(|value| case.with_value(axis, value, source)).collect()
         };
         cases = cases.iter().flat_map(with).collect();
     }
-    // Values that differ only in what a name cannot have.
+    // Different values can produce the same suffix, so number the duplicates.
     let mut names = BTreeSet::new();
     for case in &mut cases {
         let name = case.suffix.clone();
@@ -85,25 +85,25 @@ pub(crate) fn cases<'i>(
 }
 
 impl<'i> Case<'i> {
-    fn with(&self, axis: &Axis<'i>, value: &Spanned<DeValue<'i>>, source: &str) -> Self {
+    fn with_value(&self, axis: &Axis<'i>, value: &Spanned<DeValue<'i>>, source: &str) -> Self {
         let mut case = self.clone();
-        let word = word(&axis.key, source.get(value.span()).unwrap_or_default());
+        let word = name_part(&axis.key, source.get(value.span()).unwrap_or_default());
         let dash = if self.suffix.is_empty() { "" } else { "-" };
         case.suffix = format!("{}{dash}{word}", self.suffix);
         case.values.insert(axis.key.clone(), json(value.get_ref()));
         if axis.key == "seed" {
-            put(&mut case.root, "seed", &axis.at, value);
+            insert_dotted(&mut case.root, "seed", &axis.at, value);
         } else if let Some(DeValue::Table(network)) = case.root.get_mut("network").map(Spanned::get_mut) {
-            put(network, &axis.key, &axis.at, value);
+            insert_dotted(network, &axis.key, &axis.at, value);
         }
         case
     }
 }
 
-/// The lists of a matrix, by their dotted keys, whether quoted or nested in the file.
-fn collect<'i>(prefix: &str, from: &From<'_, 'i>, axes: &mut Vec<Axis<'i>>, out: &mut Vec<Problem>) {
+/// Collects the matrix's lists by dotted key, whether the keys are quoted or nested.
+fn collect<'i>(prefix: &str, from: &Input<'_, 'i>, axes: &mut Vec<Axis<'i>>, out: &mut Vec<Problem>) {
     for (key, value) in from.table("`matrix`", out).into_iter().flatten() {
-        let entry = From::entry(key, value);
+        let entry = Input::entry(key, value);
         let name = format!("{prefix}{}", key.get_ref());
         match value.get_ref() {
             DeValue::Table(_) => collect(&format!("{name}."), &entry, axes, out),
@@ -112,14 +112,14 @@ fn collect<'i>(prefix: &str, from: &From<'_, 'i>, axes: &mut Vec<Axis<'i>>, out:
                 at: key.span(),
                 values: values.iter().cloned().collect(),
             }),
-            _ => entry.wrong_type("a list", "a list of the values, one for each run", out),
+            _ => entry.wrong_type("a list", "write a list with one value per run", out),
         }
     }
 }
 
-/// What is wrong with a matrix as such; a key or value that the language does not have is found when the runs are read.
+/// Validates the structure of the matrix. Invalid keys and values are reported later, when each run is parsed.
 fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Vec<Problem>) {
-    let odd = |at: &Range<usize>, message: String, help: String| {
+    let problem = |at: &Range<usize>, message: String, help: String| {
         Problem::new(code::MATRIX, at, message)
             .label("in this matrix")
             .help(help)
@@ -127,29 +127,25 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
     let example =
         "for example `version = [\"0.38.17\", \"0.38.26\"]`, `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`";
     if axes.is_empty() && out.is_empty() {
-        out.push(odd(key, "this matrix has no values".into(), example.into()));
+        out.push(problem(key, "this matrix has no values".into(), example.into()));
     }
-    let groups = inner(root, "network").and_then(|network| inner(network, "groups"));
+    let groups = subtable(root, "network").and_then(|network| subtable(network, "groups"));
     for (index, axis) in axes.iter().enumerate() {
         let Axis { key, at, values } = axis;
         if values.is_empty() {
-            let help = "give it a value for each run, or leave it out";
-            out.push(odd(
-                at,
-                format!("`{key}` has no values, so there would be no run"),
-                help.into(),
-            ));
+            let help = "add at least one value, or remove the key";
+            out.push(problem(at, format!("matrix key `{key}` has no values"), help.into()));
         }
         if axes[..index].iter().any(|other| other.key == *key) {
             let help = "a quoted \"a.b\" and a nested a.b are the same key";
-            out.push(odd(at, format!("`{key}` stands twice"), help.into()));
+            out.push(problem(at, format!("duplicate matrix key `{key}`"), help.into()));
         }
-        let seen: Vec<serde_json::Value> = values.iter().map(|value| json(value.get_ref())).collect();
-        if let Some(again) = (1..seen.len()).find(|at| seen[..*at].contains(&seen[*at])) {
-            let help = "`trialnet run --repeat N` runs the same several times";
-            out.push(odd(
-                &values[again].span(),
-                format!("{} stands twice", seen[again]),
+        let json_values: Vec<serde_json::Value> = values.iter().map(|value| json(value.get_ref())).collect();
+        if let Some(duplicate) = (1..json_values.len()).find(|at| json_values[..*at].contains(&json_values[*at])) {
+            let help = "to run the same case several times, use `trialnet run --repeat N`";
+            out.push(problem(
+                &values[duplicate].span(),
+                format!("duplicate matrix value {}", json_values[duplicate]),
                 help.into(),
             ));
         }
@@ -158,25 +154,29 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
             && !groups.contains_key(group)
         {
             let help = did_you_mean(group, groups.keys().map(|key| key.get_ref().as_ref()));
-            out.push(odd(at, format!("the network has no group `{group}`"), help));
+            out.push(problem(at, format!("unknown group `{group}`"), help));
         }
     }
     let runs = axes.iter().map(|axis| axis.values.len()).fold(1, usize::saturating_mul);
-    if runs > MOST {
-        let help = "leave some values out, or write several files";
-        out.push(odd(key, format!("{runs} runs are more than {MOST}"), help.into()));
+    if runs > MAX_RUNS {
+        let help = "remove some values, or split the matrix across several files";
+        out.push(problem(
+            key,
+            format!("the matrix expands to {runs} runs, but the maximum is {MAX_RUNS}"),
+            help.into(),
+        ));
     }
 }
 
-fn inner<'a, 'i>(table: &'a DeTable<'i>, key: &str) -> Option<&'a DeTable<'i>> {
+fn subtable<'a, 'i>(table: &'a DeTable<'i>, key: &str) -> Option<&'a DeTable<'i>> {
     match table.get(key)?.get_ref() {
         DeValue::Table(inner) => Some(inner),
         _ => None,
     }
 }
 
-/// Puts a value where a dotted key leads, from a table on; what stands there goes.
-fn put<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, value: &Spanned<DeValue<'i>>) {
+/// Inserts a value at a dotted key, replacing any existing value.
+fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, value: &Spanned<DeValue<'i>>) {
     let spanned = |key: &str| Spanned::new(at.clone(), Cow::Owned(key.to_owned()));
     match key.split_once('.') {
         Some((first, rest)) if !table.contains_key(key) => {
@@ -185,19 +185,19 @@ fn put<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, value: &Spanne
                 table.insert(spanned(first), Spanned::new(at.clone(), inner));
             }
             if let Some(DeValue::Table(inner)) = table.get_mut(first).map(Spanned::get_mut) {
-                put(inner, rest, at, value);
+                insert_dotted(inner, rest, at, value);
             }
         }
         _ => {
-            // The key would keep its old place.
+            // Remove first, because `insert` would keep the old key's span.
             table.remove(key);
             table.insert(spanned(key), value.clone());
         }
     }
 }
 
-/// What a value adds to the name of its run: `0-38-17`, `validator-4`, `seed-2`.
-fn word(key: &str, value: &str) -> String {
+/// Returns the part of a run's name that a value contributes: `0-38-17`, `validator-4`, `seed-2`.
+fn name_part(key: &str, value: &str) -> String {
     let short = ["groups.", "config."]
         .iter()
         .find_map(|before| key.strip_prefix(before));
@@ -223,12 +223,12 @@ fn word(key: &str, value: &str) -> String {
     word.trim_end_matches('-').to_owned()
 }
 
-/// The place of the matrix in the language; what it says is taken out before the rest is read.
+/// Placeholder for `matrix` in the schema. The matrix itself is removed before the document is parsed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Matrix;
 
 impl Read for Matrix {
-    fn read(_: &From<'_, '_>, _: &mut Vec<Problem>) -> Option<Self> {
+    fn read(_: &Input<'_, '_>, _: &mut Vec<Problem>) -> Option<Self> {
         Some(Self)
     }
 }
@@ -240,7 +240,7 @@ impl JsonSchema for Matrix {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         let list = |kind: &str| json_schema!({ "type": "array", "items": { "type": kind }, "minItems": 1 });
         json_schema!({
-            "description": "Lists of values by the dotted names of keys of `network`, and `seed`.",
+            "description": "Lists of values for `seed` and for dotted keys of `network`.",
             "type": "object",
             "properties": { "version": list("string"), "seed": list("integer") },
             "additionalProperties": { "anyOf": [{ "type": "array", "minItems": 1 }, { "type": "object" }] }
@@ -255,7 +255,7 @@ mod tests {
 
     fn runs(text: &str, seed: Option<u64>) -> Vec<(String, serde_json::Value)> {
         let mut problems = Vec::new();
-        let root = raw::document(text, &mut problems).unwrap();
+        let root = raw::parse_document(text, &mut problems).unwrap();
         let cases = cases(root, text, seed, &mut problems);
         assert_eq!(problems, []);
         let run = |case: Case<'_>| (case.suffix, json(&DeValue::Table(case.root)));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn each_combination_is_the_file_with_its_values() {
+    fn expands_every_combination() {
         let text = "seed = 9\n[network]\nversion = \"a\"\nconfig = { \"x.y\" = 1 }\ngroups.v.count = 4\n\
                     [matrix]\nversion = [\"1.0\", \"2.0\"]\ngroups.v.count = [1, 7]\n\"config.x.y\" = [2]\n";
         let found = runs(text, None);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_seed_is_the_only_one() {
+    fn explicit_seed_replaces_matrix_seeds() {
         let text = "[network]\n[matrix]\nseed = [1, 2]\nversion = [\"a.b\", \"a-b\"]\n";
         let names = |seed| -> Vec<String> { runs(text, seed).into_iter().map(|(name, _)| name).collect() };
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Reading tables and words: every value with its place, every mistake a problem.
+//! Parses tables and keywords, keeping the span of every value and reporting every error.
 
 use std::borrow::Cow;
 use std::ops::{Deref, Range};
@@ -10,12 +10,12 @@ use trialnet_model::codes::scenario as code;
 
 use crate::diag::{Problem, did_you_mean};
 
-/// A value and where it stands.
+/// A value with its source spans.
 #[derive(Clone, Debug)]
 pub(crate) struct At<T> {
-    /// The key that introduces it; in a list, the value itself.
+    /// Span of the key. For a list element, the span of the value.
     pub(crate) key: Range<usize>,
-    /// The value.
+    /// Span of the value.
     pub(crate) at: Range<usize>,
     pub(crate) value: T,
 }
@@ -42,24 +42,24 @@ impl<T: JsonSchema> JsonSchema for At<T> {
     }
 }
 
-/// What can be read out of a TOML value. `None` always leaves a problem behind.
+/// A type that can be parsed from a TOML value. `read` always reports a problem when it returns `None`.
 pub(crate) trait Read: Sized {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self>;
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self>;
 }
 
-/// A value that is to be read.
+/// A TOML value to parse, with its key and spans.
 #[derive(Clone, Debug)]
-pub(crate) struct From<'a, 'i> {
+pub(crate) struct Input<'a, 'i> {
     /// The key, for messages.
     pub(super) name: &'a str,
-    /// Where the key stands.
+    /// Span of the key.
     pub(super) key: Range<usize>,
-    /// Where the value stands.
+    /// Span of the value.
     pub(super) at: Range<usize>,
     pub(super) value: &'a DeValue<'i>,
 }
 
-impl<'a, 'i> From<'a, 'i> {
+impl<'a, 'i> Input<'a, 'i> {
     pub(super) fn entry(key: &'a Spanned<DeString<'i>>, value: &'a Spanned<DeValue<'i>>) -> Self {
         Self {
             name: key.get_ref().as_ref(),
@@ -77,27 +77,27 @@ impl<'a, 'i> From<'a, 'i> {
         })
     }
 
-    /// Complains that the value is of another type than `wanted`.
+    /// Reports that the value does not have the type `wanted`.
     pub(super) fn wrong_type(&self, wanted: &str, help: &str, out: &mut Vec<Problem>) {
-        let seen = describe(self.value);
+        let actual = describe(self.value);
         let mut problem = Problem::new(
             code::WRONG_TYPE,
             &self.at,
-            format!("`{}` wants {wanted}, not {seen}", self.name),
+            format!("invalid type for `{}`: expected {wanted}, found {actual}", self.name),
         )
-        .label(format!("this is {seen}"));
+        .label(format!("found {actual}"));
         if !help.is_empty() {
             problem = problem.help(help);
         }
         out.push(problem);
     }
 
-    /// The entries of a table in the order of the file.
+    /// Returns the entries of a table in file order.
     pub(super) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Entries<'a, 'i>> {
         let DeValue::Table(table) = self.value else {
             self.wrong_type(
                 "a table",
-                &format!("{title} is written `{} = {{ key = value, … }}`", self.name),
+                &format!("write {title} as `{} = {{ key = value, … }}`", self.name),
                 out,
             );
             return None;
@@ -110,7 +110,7 @@ type Entries<'a, 'i> = Vec<(&'a Spanned<DeString<'i>>, &'a Spanned<DeValue<'i>>)
 
 fn entries<'a, 'i>(table: &'a DeTable<'i>) -> Entries<'a, 'i> {
     let mut entries: Entries<'a, 'i> = table.iter().collect();
-    // The parser sorts by name; people think in the order that they wrote.
+    // The parser sorts by key; restore the file order.
     entries.sort_by_key(|(key, _)| key.span().start);
     entries
 }
@@ -118,20 +118,21 @@ fn entries<'a, 'i>(table: &'a DeTable<'i>) -> Entries<'a, 'i> {
 fn describe(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a string",
-        DeValue::Integer(_) => "a whole number",
-        DeValue::Float(_) => "a number with a point",
-        DeValue::Boolean(_) => "true or false",
+        DeValue::Integer(_) => "an integer",
+        DeValue::Float(_) => "a float",
+        DeValue::Boolean(_) => "a boolean",
         DeValue::Datetime(_) => "a date or time",
         DeValue::Array(_) => "a list",
         DeValue::Table(_) => "a table",
     }
 }
 
-/// The tables of a document. Where its syntax is broken, only that is said: what comes after cannot be trusted.
-pub(crate) fn document<'i>(source: &'i str, out: &mut Vec<Problem>) -> Option<DeTable<'i>> {
+/// Parses the TOML document. After a syntax error, reports only syntax errors and returns `None`, because the recovered
+/// tables are unreliable.
+pub(crate) fn parse_document<'i>(source: &'i str, out: &mut Vec<Problem>) -> Option<DeTable<'i>> {
     let (root, errors) = DeTable::parse_recoverable(source);
     if !errors.is_empty() {
-        syntax(source, &errors, out);
+        report_syntax_errors(source, &errors, out);
         return None;
     }
     Some(root.into_inner())
@@ -139,7 +140,7 @@ pub(crate) fn document<'i>(source: &'i str, out: &mut Vec<Problem>) -> Option<De
 
 /// Reads a whole document.
 pub(crate) fn read<T: Read>(root: DeTable<'_>, out: &mut Vec<Problem>) -> Option<T> {
-    let from = From {
+    let from = Input {
         name: "the scenario",
         key: 0..0,
         at: 0..0,
@@ -148,8 +149,9 @@ pub(crate) fn read<T: Read>(root: DeTable<'_>, out: &mut Vec<Problem>) -> Option
     T::read(&from, out)
 }
 
-/// One problem for a line that cannot be read, five at most. After something that is never closed all else is noise.
-fn syntax(source: &str, errors: &[toml::de::Error], out: &mut Vec<Problem>) {
+/// Reports at most one syntax error per line and five in total. If a delimiter is unclosed, reports only the first,
+/// because the others are follow-on errors.
+fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<Problem>) {
     let mut found: Vec<(Range<usize>, &str)> = errors
         .iter()
         .map(|error| (error.span().unwrap_or(0..0), error.message()))
@@ -158,82 +160,95 @@ fn syntax(source: &str, errors: &[toml::de::Error], out: &mut Vec<Problem>) {
     let unclosed = found.iter().any(|(_, message)| message.starts_with("unclosed"));
     let mut lines = std::collections::BTreeSet::new();
     for (span, message) in found {
-        let line = crate::diag::place(source, span.start).0;
+        let line = crate::diag::line_column(source, span.start).0;
         if lines.len() == 5 || (unclosed && lines.len() == 1) || !lines.insert(line) {
             continue;
         }
         out.push(
-            Problem::new(code::SYNTAX, &span, format!("this is not TOML: {message}"))
-                .label("cannot be read")
-                .help("text stands in quotes, lists in [ ], tables in { } on one line or under a [header]; see https://toml.io"),
+            Problem::new(code::SYNTAX, &span, format!("invalid TOML: {message}"))
+                .label("syntax error")
+                .help(
+                    "strings need quotes, lists use [ ], and tables use { } on one line or a [header]; see \
+                     https://toml.io",
+                ),
         );
     }
 }
 
-/// A Rust field as the file writes it.
+/// Returns the TOML key for a Rust field name.
 pub(super) fn word(field: &'static str) -> &'static str {
     field.strip_prefix("r#").unwrap_or(field)
 }
 
 pub(super) fn unknown_key(key: &Spanned<DeString<'_>>, title: &str, known: &[&str]) -> Problem {
     let name = key.get_ref().as_ref();
-    if let Some((_, why)) = LATER.iter().find(|(word, _)| *word == name)
+    if let Some((_, why)) = RESERVED_KEYS.iter().find(|(word, _)| *word == name)
         && !known.contains(&name)
     {
         return Problem::new(
             code::NOT_YET,
             &key.span(),
-            format!("`{name}` is not part of this version: {why}"),
+            format!("`{name}` is not supported yet: {why}"),
         )
-        .label("not yet")
-        .help(format!("known in {title}: {}", known.join(", ")));
+        .label("not supported yet")
+        .help(format!("valid keys in {title}: {}", known.join(", ")));
     }
-    let elsewhere = ELSEWHERE.iter().find(|(word, of, _)| *word == name && *of == title);
+    let elsewhere = MISPLACED_KEYS
+        .iter()
+        .find(|(word, of, _)| *word == name && *of == title);
     let help = elsewhere.map_or_else(
         || did_you_mean(name, known.iter().copied()),
         |(.., help)| (*help).to_owned(),
     );
-    Problem::new(code::UNKNOWN_KEY, &key.span(), format!("{title} has no key `{name}`"))
-        .label("unknown key")
-        .help(help)
+    Problem::new(
+        code::UNKNOWN_KEY,
+        &key.span(),
+        format!("unknown key `{name}` in {title}"),
+    )
+    .label("unknown key")
+    .help(help)
 }
 
-/// Words that stand elsewhere than where one may look for them: each with the table that does not have it, and where it is.
-const ELSEWHERE: &[(&str, &str, &str)] = &[(
+/// Commonly misplaced keys, as (key, title of the wrong table, help).
+const MISPLACED_KEYS: &[(&str, &str, &str)] = &[(
     "wipe",
     "a step",
-    "data go with what takes a node down: `stop = { nodes = [\"full-0\"], wipe = true }`, and likewise with `kill` and `restart`",
+    "`wipe` is an option of `kill`, `stop` and `restart`: `stop = { nodes = [\"full-0\"], wipe = true }`",
 )];
 
-/// Words of the language that a later version brings, each with what it will do.
-const LATER: &[(&str, &str)] = &[
+/// Keys reserved for a future version, with their planned effect.
+const RESERVED_KEYS: &[(&str, &str)] = &[
     ("clock", "it will shift a node's clock"),
     ("disk", "it will fill or slow a node's disk"),
 ];
 
-pub(super) fn missing_key(from: &From<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
-    Problem::new(code::MISSING_KEY, &from.key, format!("{title} needs the key `{key}`"))
+pub(super) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
+    Problem::new(code::MISSING_KEY, &from.key, format!("missing key `{key}` in {title}"))
         .label(format!("`{key}` is missing"))
-        .help(format!("keys of {title}: {}", known.join(", ")))
+        .help(format!("valid keys in {title}: {}", known.join(", ")))
 }
 
-pub(super) fn unknown_word(from: &From<'_, '_>, word: &str, known: &[&str], later: &[&str]) -> Problem {
+pub(super) fn unknown_word(from: &Input<'_, '_>, word: &str, known: &[&str], later: &[&str]) -> Problem {
     let name = from.name;
     if later.contains(&word) {
         return Problem::new(
             code::NOT_YET,
             &from.at,
-            format!("`{name} = \"{word}\"` is not part of this version"),
+            format!("`{name} = \"{word}\"` is not supported yet"),
         )
-        .label("not yet")
-        .help(format!("known now: {}", known.join(", ")));
+        .label("not supported yet")
+        .help(format!("supported values: {}", known.join(", ")));
     }
-    Problem::new(code::UNKNOWN_WORD, &from.at, format!("`{name}` cannot be \"{word}\""))
-        .label("unknown word")
-        .help(did_you_mean(word, known.iter().copied()))
+    Problem::new(
+        code::UNKNOWN_WORD,
+        &from.at,
+        format!("invalid value \"{word}\" for `{name}`"),
+    )
+    .label("unknown value")
+    .help(did_you_mean(word, known.iter().copied()))
 }
 
-/// A table of the language: its keys, required ones first, with a reader that finds every mistake.
+/// Defines a scenario table with required (`needs`) and optional (`may`) keys, and a parser that reports every error.
 macro_rules! table {
     ($(#[$meta:meta])* $name:ident $title:literal {
         needs { $($(#[$need_meta:meta])* $need:ident: $need_type:ty,)* }
@@ -245,21 +260,21 @@ macro_rules! table {
         pub(super) struct $name {
             $($(#[$need_meta])* #[schemars(required)] pub(super) $need: Option<At<$need_type>>,)*
             $($(#[$may_meta])* pub(super) $may: Option<At<$may_type>>,)*
-            /// Every key that the table has, known or not.
+            /// All keys present in the table, including unknown ones.
             #[schemars(skip)]
             pub(super) table: Vec<(String, std::ops::Range<usize>)>,
         }
 
         impl $crate::raw::read::Read for $name {
             fn read(
-                from: &$crate::raw::read::From<'_, '_>,
+                from: &$crate::raw::read::Input<'_, '_>,
                 out: &mut Vec<$crate::diag::Problem>,
             ) -> Option<Self> {
-                use $crate::raw::read::{From, unknown_key, word};
+                use $crate::raw::read::{Input, unknown_key, word};
                 let known: &[&str] = &[$(word(stringify!($need)),)* $(word(stringify!($may)),)*];
                 let mut read = Self::default();
                 for (key, value) in from.table($title, out)? {
-                    let entry = From::entry(key, value);
+                    let entry = Input::entry(key, value);
                     read.table.push((entry.name.to_owned(), key.span()));
                     match entry.name {
                         $(name if name == word(stringify!($need)) => read.$need = entry.read(out),)*
@@ -279,7 +294,7 @@ macro_rules! table {
 }
 pub(super) use table;
 
-/// A choice between words, each standing for a value of the model; `later` words are known but refused.
+/// Defines a choice of keywords, each mapped to a model value. Keywords in `later` are reserved and rejected.
 macro_rules! words {
     ($(#[$meta:meta])* $name:ident $key:literal -> $model:ty {
         $($(#[doc = $doc:literal])* $word:literal => $value:expr,)*
@@ -290,7 +305,7 @@ macro_rules! words {
 
         impl $crate::raw::read::Read for $name {
             fn read(
-                from: &$crate::raw::read::From<'_, '_>,
+                from: &$crate::raw::read::Input<'_, '_>,
                 out: &mut Vec<$crate::diag::Problem>,
             ) -> Option<Self> {
                 let text = <String as $crate::raw::read::Read>::read(from, out)?;

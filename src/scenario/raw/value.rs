@@ -1,4 +1,4 @@
-//! Reading single values: text, numbers, durations, lists, maps, and the few that may be one thing or another.
+//! Parses individual values: strings, numbers, durations, lists, maps, and values with several possible types.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -8,12 +8,12 @@ use toml::de::{DeInteger, DeValue};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
-use super::Asked;
-use super::read::{At, From, Read, unknown_word};
+use super::RpcRequest;
+use super::read::{At, Input, Read, unknown_word};
 use crate::diag::Problem;
 
 impl Read for String {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         if let DeValue::String(text) = from.value {
             return Some(text.as_ref().to_owned());
         }
@@ -28,31 +28,31 @@ impl Read for String {
 }
 
 impl Read for bool {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         if let DeValue::Boolean(value) = from.value {
             return Some(*value);
         }
-        from.wrong_type("true or false", "without quotes", out);
+        from.wrong_type("a boolean", "write `true` or `false`, without quotes", out);
         None
     }
 }
 
 impl Read for u64 {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let DeValue::Integer(number) = from.value else {
             let help = match from.value {
                 DeValue::String(text) if text.parse::<u64>().is_ok() => {
-                    format!("without quotes: `{} = {text}`", from.name)
+                    format!("remove the quotes: `{} = {text}`", from.name)
                 }
                 _ => String::new(),
             };
-            from.wrong_type("a whole number", &help, out);
+            from.wrong_type("an integer", &help, out);
             return None;
         };
-        let read = whole(number);
+        let read = parse_u64(number);
         if read.is_none() {
             let message = format!(
-                "`{}` wants a whole number from 0 to {}, not {number}",
+                "`{}` must be an integer between 0 and {}, found {number}",
                 from.name,
                 u64::MAX
             );
@@ -62,12 +62,12 @@ impl Read for u64 {
     }
 }
 
-fn whole(number: &DeInteger<'_>) -> Option<u64> {
+fn parse_u64(number: &DeInteger<'_>) -> Option<u64> {
     u64::from_str_radix(number.as_str(), number.radix()).ok()
 }
 
 impl Read for f64 {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let read = match from.value {
             DeValue::Float(number) => number.as_str().parse().ok(),
             DeValue::Integer(number) if number.radix() == 10 => number.as_str().parse().ok(),
@@ -81,14 +81,14 @@ impl Read for f64 {
 }
 
 impl<T: Read> Read for Vec<At<T>> {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let DeValue::Array(array) = from.value else {
             let help = match from.value {
-                DeValue::String(text) => format!("write a list, also for one: `{} = [\"{text}\"]`", from.name),
+                DeValue::String(text) => format!("wrap the value in a list: `{} = [\"{text}\"]`", from.name),
                 DeValue::Table(_) if from.name == "steps" => {
-                    "each step begins with `[[steps]]`, two brackets each".into()
+                    "start each step with `[[steps]]`, in double brackets".into()
                 }
-                _ => "a list stands in [ ], also a list of one".into(),
+                _ => "wrap the value in [ ], even if there is only one element".into(),
             };
             from.wrong_type("a list", &help, out);
             return None;
@@ -96,7 +96,7 @@ impl<T: Read> Read for Vec<At<T>> {
         let read: Vec<Option<At<T>>> = array
             .iter()
             .map(|element| {
-                let element = From {
+                let element = Input {
                     name: from.name,
                     key: element.span(),
                     at: element.span(),
@@ -105,7 +105,8 @@ impl<T: Read> Read for Vec<At<T>> {
                 element.read(out)
             })
             .collect();
-        // A list of steps is still worth checking without those that cannot be read; a list of nodes is not the same without one.
+        // The remaining steps are still worth checking if one is invalid, but a partial list of nodes would mean
+        // something else.
         if from.name == "steps" {
             return Some(read.into_iter().flatten().collect());
         }
@@ -118,16 +119,16 @@ impl<T: Read> Read for Vec<At<T>> {
 pub(crate) struct Time(pub(crate) Ms);
 
 impl Read for Time {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let bad = |message: String, help: String| {
             Problem::new(code::BAD_DURATION, &from.at, message)
-                .label("a duration is a string with a unit")
+                .label("expected a string with a unit")
                 .help(help)
         };
         let text = match from.value {
             DeValue::String(text) => text.as_ref(),
             DeValue::Integer(number) => {
-                let message = format!("`{}` is a duration and needs a unit", from.name);
+                let message = format!("missing unit in duration `{}`", from.name);
                 out.push(bad(
                     message,
                     format!("write `{} = \"{number}s\"` for seconds, or \"{number}ms\"", from.name),
@@ -135,7 +136,7 @@ impl Read for Time {
                 return None;
             }
             DeValue::Float(number) => {
-                let message = format!("`{}` is a duration and needs a unit", from.name);
+                let message = format!("missing unit in duration `{}`", from.name);
                 let millis = (number.as_str().parse::<f64>().unwrap_or(1.0) * 1000.0).round();
                 out.push(bad(
                     message,
@@ -152,24 +153,24 @@ impl Read for Time {
                 return None;
             }
         };
-        match duration(text) {
+        match parse_duration(text) {
             Ok(time) => Some(Self(time)),
             Err(why) => {
                 let help = match text.trim().parse::<u64>() {
-                    Ok(number) => format!("\"{number}s\" for seconds, \"{number}ms\" for milliseconds"),
-                    Err(_) => "units are ms, s, m and h, as in \"500ms\", \"5s\", \"1m30s\"".into(),
+                    Ok(number) => format!("write \"{number}s\" for seconds, or \"{number}ms\" for milliseconds"),
+                    Err(_) => "valid units are ms, s, m and h, for example \"500ms\", \"5s\" or \"1m30s\"".into(),
                 };
-                out.push(bad(format!("\"{text}\" is no duration: {why}"), help));
+                out.push(bad(format!("invalid duration \"{text}\": {why}"), help));
                 None
             }
         }
     }
 }
 
-fn duration(text: &str) -> Result<Ms, String> {
+fn parse_duration(text: &str) -> Result<Ms, String> {
     let duration = trialnet_model::duration::parse(text).map_err(|error| error.to_string())?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
-        return Err("it is not a whole number of milliseconds".into());
+        return Err("must be a whole number of milliseconds".into());
     }
     Ok(duration.into())
 }
@@ -186,12 +187,12 @@ impl JsonSchema for Time {
     }
 }
 
-/// Bits a second, as a whole number with a unit (the names that `tc` has for them; a kilobit is 1000 bits).
+/// A rate in bits per second, written as an integer with a `tc` unit. One kbit is 1000 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate(pub(crate) u64);
 
 impl Read for Rate {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let DeValue::String(text) = from.value else {
             from.wrong_type(
                 "a rate",
@@ -200,26 +201,30 @@ impl Read for Rate {
             );
             return None;
         };
-        let rate = bits(text.trim()).filter(|rate| LEAST_RATE <= *rate && *rate <= MOST_RATE);
+        let rate = parse_rate(text.trim()).filter(|rate| MIN_RATE <= *rate && *rate <= MAX_RATE);
         if rate.is_none() {
             let message = format!(
-                "`{}` is a rate from \"100kbit\" to \"100mbit\", not \"{text}\"",
+                "`{}` must be a rate between \"100kbit\" and \"100mbit\", found \"{text}\"",
                 from.name
             );
             let problem = Problem::new(code::OUT_OF_RANGE, &from.at, message)
-                .label("not such a rate")
-                .help("kbit and mbit are 1000 and 1000000 bits a second, as in \"500kbit\"; to let nothing pass, use `partition` or `isolate`");
+                .label("invalid rate")
+                .help(
+                    "use kbit (1000 bits per second) or mbit (1000000), for example \"500kbit\"; to block all \
+                     traffic, use `partition` or `isolate`",
+                );
             out.push(problem);
         }
         rate.map(Self)
     }
 }
 
-/// What can be measured: below, the burst that always passes is most of what does; above, more datagrams are sent than a small machine can.
-const LEAST_RATE: u64 = 100_000;
-const MOST_RATE: u64 = 100_000_000;
+/// The range that probes can verify. Below it, the initial burst dominates the measurement. Above it, a small host
+/// cannot send enough datagrams.
+const MIN_RATE: u64 = 100_000;
+const MAX_RATE: u64 = 100_000_000;
 
-fn bits(text: &str) -> Option<u64> {
+fn parse_rate(text: &str) -> Option<u64> {
     let units = [("kbit", 1000), ("mbit", 1_000_000)];
     let (number, unit) = units
         .into_iter()
@@ -239,7 +244,7 @@ impl JsonSchema for Rate {
     }
 }
 
-/// How long a killed node is held down.
+/// How long a killed node stays down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Down {
     For(Ms),
@@ -248,7 +253,7 @@ pub(crate) enum Down {
 }
 
 impl Read for Down {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {
             DeValue::String(text) if text == "until-start" => Some(Self::UntilStart),
             DeValue::String(text) if text == "platform" => Some(Self::Platform),
@@ -274,18 +279,18 @@ impl JsonSchema for Down {
     }
 }
 
-/// How slow links are: all alike, or by the names of two regions with a dash between them.
+/// Link latency: one value for all links, or one per pair of regions (keyed like `eu-us`).
 #[derive(Clone, Debug)]
 pub(crate) enum Latency {
-    One(Time),
-    Between(Named<Time>),
+    Uniform(Time),
+    ByRegion(Named<Time>),
 }
 
 impl Read for Latency {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {
-            DeValue::Table(_) => Named::read(from, out).map(Self::Between),
-            _ => Time::read(from, out).map(Self::One),
+            DeValue::Table(_) => Named::read(from, out).map(Self::ByRegion),
+            _ => Time::read(from, out).map(Self::Uniform),
         }
     }
 }
@@ -305,18 +310,18 @@ impl JsonSchema for Latency {
 /// One voting power for all nodes of a group, or one for each.
 #[derive(Clone, Debug)]
 pub(crate) enum Power {
-    One(u64),
-    Each(Vec<At<u64>>),
+    Uniform(u64),
+    PerNode(Vec<At<u64>>),
 }
 
 impl Read for Power {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {
-            DeValue::Array(_) => Vec::read(from, out).map(Self::Each),
-            DeValue::Integer(_) => u64::read(from, out).map(Self::One),
+            DeValue::Array(_) => Vec::read(from, out).map(Self::PerNode),
+            DeValue::Integer(_) => u64::read(from, out).map(Self::Uniform),
             _ => {
-                let help = "write `power = 10`, or a list with one number a node: `power = [40, 30, 20, 10]`";
-                from.wrong_type("a whole number or a list of them", help, out);
+                let help = "write `power = 10`, or a list with one number per node: `power = [40, 30, 20, 10]`";
+                from.wrong_type("an integer or a list of integers", help, out);
                 None
             }
         }
@@ -336,28 +341,28 @@ impl JsonSchema for Power {
     }
 }
 
-/// A table whose keys are names that the file chooses, in the order of the file.
+/// A table with user-defined keys, in file order.
 #[derive(Clone, Debug)]
 pub(crate) struct Named<T>(pub(crate) Vec<(At<String>, At<T>)>);
 
 impl<T: Read> Read for Named<T> {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let before = out.len();
         let entries = from.table(&format!("`{}`", from.name), out)?;
         let wanted = entries.len();
         let read: Vec<_> = entries
             .into_iter()
             .filter_map(|(key, value)| {
-                let name = name_of(key.span(), key.get_ref());
-                Some((name, From::entry(key, value).read(out)?))
+                let name = spanned_name(key.span(), key.get_ref());
+                Some((name, Input::entry(key, value).read(out)?))
             })
             .collect();
-        // Names that are missing here would be complained about wherever they are used.
+        // Reject a partial table, because every reference to a dropped name would cause a follow-on error.
         (read.len() == wanted || out.len() == before).then_some(Self(read))
     }
 }
 
-fn name_of(span: Range<usize>, name: &str) -> At<String> {
+fn spanned_name(span: Range<usize>, name: &str) -> At<String> {
     At {
         key: span.clone(),
         at: span,
@@ -377,12 +382,12 @@ impl<T: JsonSchema> JsonSchema for Named<T> {
     }
 }
 
-/// Any value, as JSON has it.
+/// An arbitrary value, converted to JSON.
 #[derive(Clone, Debug)]
 pub(crate) struct Json(pub(crate) serde_json::Value);
 
 impl Read for Json {
-    fn read(from: &From<'_, '_>, _out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, _out: &mut Vec<Problem>) -> Option<Self> {
         Some(Self(json(from.value)))
     }
 }
@@ -399,23 +404,23 @@ impl JsonSchema for Json {
     }
 }
 
-/// A question to a node: its text, or a table that has parameters as well.
+/// An RPC query: a string, or a table with parameters.
 #[derive(Clone, Debug)]
-pub(crate) enum Question {
+pub(crate) enum RpcQuery {
     Text(String),
-    Table(Asked),
+    Table(RpcRequest),
 }
 
-impl Read for Question {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+impl Read for RpcQuery {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {
-            DeValue::Table(_) => Asked::read(from, out).map(Self::Table),
+            DeValue::Table(_) => RpcRequest::read(from, out).map(Self::Table),
             _ => String::read(from, out).map(Self::Text),
         }
     }
 }
 
-impl JsonSchema for Question {
+impl JsonSchema for RpcQuery {
     fn inline_schema() -> bool {
         true
     }
@@ -423,16 +428,16 @@ impl JsonSchema for Question {
         "question".into()
     }
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [{ "type": "string" }, generator.subschema_for::<Asked>()] })
+        json_schema!({ "anyOf": [{ "type": "string" }, generator.subschema_for::<RpcRequest>()] })
     }
 }
 
-/// The chain's own keys: dotted names, whether quoted or nested in the file.
+/// Chain-specific configuration by dotted key, whether the keys are quoted or nested.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Config(pub(crate) Vec<(At<String>, At<serde_json::Value>)>);
 
 impl Read for Config {
-    fn read(from: &From<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let mut found = Vec::new();
         collect("", from, &mut found, out)?;
         Some(Self(found))
@@ -441,12 +446,12 @@ impl Read for Config {
 
 fn collect(
     prefix: &str,
-    from: &From<'_, '_>,
+    from: &Input<'_, '_>,
     found: &mut Vec<(At<String>, At<serde_json::Value>)>,
     out: &mut Vec<Problem>,
 ) -> Option<()> {
     for (key, value) in from.table("`config`", out)? {
-        let entry = From::entry(key, value);
+        let entry = Input::entry(key, value);
         let name = format!("{prefix}{}", entry.name);
         if matches!(entry.value, DeValue::Table(_)) {
             collect(&format!("{name}."), &entry, found, out)?;
@@ -457,7 +462,7 @@ fn collect(
             at: entry.at.clone(),
             value: json(entry.value),
         };
-        found.push((name_of(key.span(), &name), value));
+        found.push((spanned_name(key.span(), &name), value));
     }
     Some(())
 }
@@ -466,7 +471,7 @@ pub(crate) fn json(value: &DeValue<'_>) -> serde_json::Value {
     match value {
         DeValue::String(text) => text.as_ref().into(),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).map_or_else(
-            |_| whole(number).map_or_else(|| number.to_string().into(), Into::into),
+            |_| parse_u64(number).map_or_else(|| number.to_string().into(), Into::into),
             Into::into,
         ),
         DeValue::Float(number) => number
@@ -501,10 +506,10 @@ mod tests {
 
     #[test]
     fn durations_have_units() {
-        assert_eq!(duration("1m30s"), Ok(Ms(90_000)));
-        assert_eq!(duration("500ms"), Ok(Ms(500)));
-        assert!(duration("5").is_err());
-        assert!(duration("10us").is_err());
-        assert!(duration("").is_err());
+        assert_eq!(parse_duration("1m30s"), Ok(Ms(90_000)));
+        assert_eq!(parse_duration("500ms"), Ok(Ms(500)));
+        assert!(parse_duration("5").is_err());
+        assert!(parse_duration("10us").is_err());
+        assert!(parse_duration("").is_err());
     }
 }

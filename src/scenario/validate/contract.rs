@@ -1,48 +1,49 @@
-//! Contracts: code that a transaction leaves on an Ethereum chain, and calls of it.
+//! Validates Ethereum contract deployments and calls.
 
 use std::ops::Range;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Call, Expect, Step, Tx, TxBody, What};
+use trialnet_model::{Action, Call, Condition, Expect, Step, Tx, TxBody};
 
-use super::{Check, Refer};
+use super::{Checker, RefKind};
 use crate::raw::At;
 
-/// The longest code that Ethereum takes (EIP-3860), in bytes.
-const LONGEST: usize = 49_152;
+/// Maximum size of Ethereum init code (EIP-3860), in bytes.
+const MAX_CODE_BYTES: usize = 49_152;
 
-impl Check<'_> {
-    /// A contract to be made.
+impl Checker<'_> {
+    /// Validates a contract deployment.
     pub(super) fn tx_code(&mut self, code: &At<String>) -> Option<TxBody> {
-        self.has_contracts(code)?;
-        Some(TxBody::Code(self.digits(code)?))
+        self.require_contracts(code)?;
+        Some(TxBody::Code(self.hex_digits(code)?))
     }
 
-    /// A call of a contract that an earlier step has made and waited for.
-    pub(super) fn call(&mut self, call: &At<String>, input: Option<&At<String>>) -> Option<Call> {
-        self.has_contracts(call)?;
-        self.refer(call, Refer::Tx)?;
+    /// Validates a call. Earlier steps must deploy the contract and wait for the deployment.
+    pub(super) fn contract_call(&mut self, call: &At<String>, input: Option<&At<String>>) -> Option<Call> {
+        self.require_contracts(call)?;
+        self.resolve_ref(call, RefKind::Tx)?;
         let named = self.plan.steps.iter().find_map(|step| match &step.action {
             Action::Tx(Tx { id, body, .. }) if *id == call.value => Some(body),
             _ => None,
         });
-        // What is not there has a problem of its own.
+        // A step that is missing from the plan has already been reported.
         if !matches!(named, None | Some(TxBody::Code(_))) {
-            let message = format!("`{}` makes no contract", call.value);
-            let help = "name a step with `tx = { code = \"0x…\" }`";
-            return self.odd(code::TX, &call.at, message, "nothing to call", help);
+            let message = format!("step `{}` does not deploy a contract", call.value);
+            let help = "refer to a step with `tx = { code = \"0x…\" }`";
+            return self.reject(code::TX, &call.at, message, "not a contract", help);
         }
-        let awaited = |step: &Step| matches!(&step.action, Action::Expect(Expect { what: What::Tx { of }, .. }) if *of == call.value);
+        let awaited = |step: &Step| matches!(&step.action, Action::Expect(Expect { what: Condition::Tx { of }, .. }) if *of == call.value);
         if named.is_some() && !self.plan.steps.iter().any(awaited) {
-            let message = format!("nobody waits until the contract `{}` is there", call.value);
+            let message = format!("no step waits for contract `{}` to be deployed", call.value);
             let help = format!(
-                "a call of nothing succeeds: first `expect.tx = {{ of = \"{}\" }}`",
+                "a call to an address without code always succeeds; add `expect.tx = {{ of = \"{}\" }}` before this \
+                 step",
                 call.value
             );
-            return self.odd(code::TX, &call.at, message, "perhaps not there yet", &help);
+            return self.reject(code::TX, &call.at, message, "may not be deployed yet", &help);
         }
         let input = match input {
-            Some(input) => self.digits(input)?,
+            Some(input) => self.hex_digits(input)?,
             None => String::new(),
         };
         Some(Call {
@@ -51,8 +52,8 @@ impl Check<'_> {
         })
     }
 
-    /// Complains about an `input` that nobody gets: `keys` are those of its table.
-    pub(super) fn input_of_a_call(
+    /// Reports an `input` without a `call`. `keys` are the keys of the enclosing table.
+    pub(super) fn check_call_input(
         &mut self,
         input: Option<&At<String>>,
         keys: &[(String, Range<usize>)],
@@ -60,30 +61,30 @@ impl Check<'_> {
         let Some(input) = input.filter(|_| keys.iter().all(|(key, _)| key != "call")) else {
             return Some(());
         };
-        let message = "`input` is what a `call` hands over";
-        let help = "leave it out, or say `call`";
-        self.odd(code::TX, &input.key, message, "to nobody", help)
+        let message = "`input` requires `call`";
+        let help = "add `call`, or remove `input`";
+        self.reject(code::TX, &input.key, message, "no effect", help)
     }
 
-    fn has_contracts(&mut self, at: &At<String>) -> Option<()> {
+    fn require_contracts(&mut self, at: &At<String>) -> Option<()> {
         if self.adapter?.contract_tx(&self.plan, "", None, "").is_some() {
             return Some(());
         }
-        let message = "trialnet knows contracts only on Ethereum";
+        let message = "contracts are only supported on Ethereum";
         let help = "send a `value`, or use `chain = \"ethereum\"`";
-        self.odd(code::NOT_OFFERED, &at.key, message, "not on this chain", help)
+        self.reject(code::NOT_OFFERED, &at.key, message, "not supported on this chain", help)
     }
 
-    /// What stands in hexadecimal behind `0x`, without that.
-    fn digits(&mut self, text: &At<String>) -> Option<String> {
+    /// Validates `0x`-prefixed hex and returns the digits without the prefix.
+    fn hex_digits(&mut self, text: &At<String>) -> Option<String> {
         let bytes = text.value.strip_prefix("0x").map(hex::decode);
         if let Some(Ok(bytes)) = bytes
-            && (1..=LONGEST).contains(&bytes.len())
+            && (1..=MAX_CODE_BYTES).contains(&bytes.len())
         {
             return Some(hex::encode(bytes));
         }
-        let message = format!("these are not 1 to {LONGEST} bytes in hexadecimal");
-        let help = "write two digits for each byte after `0x`, as compilers print them";
-        self.odd(code::TX, &text.at, message, "not these", help)
+        let message = format!("expected 1 to {MAX_CODE_BYTES} bytes in hexadecimal");
+        let help = "write `0x` followed by two hex digits per byte";
+        self.reject(code::TX, &text.at, message, "invalid hex data", help)
     }
 }

@@ -1,21 +1,21 @@
-//! Damage to the files of nodes that are held down.
+//! Validates `corrupt`, which damages files of nodes that are down.
 
 use std::ops::Range;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Corrupt};
 
-use super::{Check, Here};
+use super::{Checker, StepContext};
 use crate::diag::Problem;
 use crate::raw;
 use crate::raw::At;
 use crate::select::Nodes;
 
-/// How many bytes of a file, where the step does not say.
-const BYTES: u64 = 16;
+/// Default number of bytes to corrupt in each file.
+const DEFAULT_BYTES: u64 = 16;
 
-impl Check<'_> {
-    pub(super) fn corrupt(&mut self, here: &Here, corrupt: &At<raw::Corrupt>) -> Option<Action> {
+impl Checker<'_> {
+    pub(super) fn corrupt(&mut self, here: &StepContext, corrupt: &At<raw::Corrupt>) -> Option<Action> {
         let raw::Corrupt {
             nodes,
             file,
@@ -23,29 +23,29 @@ impl Check<'_> {
             table: _,
         } = &corrupt.value;
         let bytes = match bytes {
-            Some(_) => self.number(bytes.as_ref(), "bytes", 1, 4096),
-            None => Some(BYTES),
+            Some(_) => self.number_in_range(bytes.as_ref(), "bytes", 1, 4096),
+            None => Some(DEFAULT_BYTES),
         };
         let file = file.as_ref().filter(|file| {
-            let good = Corrupt::is_path(file);
-            if !good {
+            let valid = Corrupt::is_path(file);
+            if !valid {
                 let problem = Problem::new(
                     code::CORRUPT,
                     &file.at,
-                    format!("\"{}\" names no file below a node's home", file.value),
+                    format!("\"{}\" is not a path inside the node's home directory", file.value),
                 )
-                .label("not a path below it")
-                .help("names with `/` between them, without `..` and without one at the beginning: \"data/cs.wal/*\"");
+                .label("invalid path")
+                .help("use a relative path without `..`, for example \"data/cs.wal/*\"");
                 self.problems.push(problem);
             }
-            good
+            valid
         });
         let selectors = nodes.as_ref()?;
         let nodes = self.select(selectors)?;
-        if !self.all_started(&nodes, selectors) {
+        if !self.require_started(&nodes, selectors) {
             return None;
         }
-        self.held_down(&nodes, &selectors.at, (code::CORRUPT, "damage the files"))?;
+        self.require_down(&nodes, &selectors.at, (code::CORRUPT, "corrupt the files"))?;
         Some(Action::Corrupt(Corrupt {
             id: here.id.clone(),
             nodes: self.names(&nodes),
@@ -54,34 +54,35 @@ impl Check<'_> {
         }))
     }
 
-    /// Complains unless earlier steps hold whole nodes down for certain: what is to be done to their data, by its code and in words.
-    pub(super) fn held_down(
+    /// Reports a problem unless earlier steps definitely keep all components of the nodes down. `what` describes the
+    /// operation for the message.
+    pub(super) fn require_down(
         &mut self,
         nodes: &Nodes,
         at: &Range<usize>,
         (code, what): (&'static str, &str),
     ) -> Option<()> {
-        // One component of several may be down while others write.
+        // If only one component is down, the others may still write.
         let whole = |node: &usize| {
             self.timeline
-                .down(*node, false)
-                .is_some_and(|live| live.fault.component.is_none())
+                .fault_keeping_down(*node, false)
+                .is_some_and(|tracked| tracked.fault.component.is_none())
         };
         let Some(up) = nodes.iter().find(|node| !whole(node)) else {
             return Some(());
         };
-        if self.may_have_been(&["kill", "stop"]) {
+        if self.may_have_rejected(&["kill", "stop"]) {
             return None;
         }
         let name = self.plan.network.nodes[*up].name.clone();
         let problem = Problem::new(
             code,
             at,
-            format!("`{name}` is not certainly down at this step, and nobody may {what} of a node that writes them"),
+            format!("cannot {what} of `{name}`: the node may still be running"),
         )
-        .label("may run here")
+        .label("may be running here")
         .help(format!(
-            "put `kill = {{ nodes = [\"{name}\"] }}` before it, without a duration, and a `heal` after it"
+            "add `kill = {{ nodes = [\"{name}\"] }}` without a duration before this step, and `heal` it afterwards"
         ));
         self.problems.push(problem);
         None

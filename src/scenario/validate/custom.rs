@@ -1,24 +1,27 @@
-//! A chain that the file describes: what runs, how it is asked, and what cannot be had of it.
+//! Validates a custom chain: its binary, its RPC queries, and the features that it does not support.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::Value;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::custom::{Ask, Block, Custom, Dialect, PEER_WORDS, Question, Questions, WORDS, placeholders};
-use trialnet_model::quorum::Engine;
-use trialnet_model::{BackendKind, ChainKind, Corrupt, Told, Version};
+use trialnet_model::custom::{
+    BlockQuery, Custom, Dialect, PEER_PLACEHOLDERS, PLACEHOLDERS, RpcQueries, RpcQuery, RpcRequest, placeholders,
+};
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::{BackendKind, ChainKind, Corrupt, RpcData, Version};
 
-use super::Check;
+use super::Checker;
 use crate::diag::{Problem, did_you_mean};
 use crate::raw;
-use crate::raw::{At, Config, Json, Named, Spoken};
+use crate::raw::{At, BuiltinDialect, Config, Json, Named};
 
-/// Where RPC listens if the file does not say.
-const RPC_PORT: u16 = 8545;
+/// Default RPC port.
+const DEFAULT_RPC_PORT: u16 = 8545;
 
-impl Check<'_> {
-    /// What the file says of its own chain, and whether it should. Versions that it declares are known.
+impl Checker<'_> {
+    /// Validates `[network.custom]`, which must be present exactly when `chain = "custom"`. Call it after `versions` is
+    /// processed.
     pub(super) fn custom(
         &mut self,
         chain: &At<raw::Chain>,
@@ -26,26 +29,26 @@ impl Check<'_> {
         version: Option<&At<String>>,
     ) {
         let _: Option<()> = match (chain.0 == ChainKind::Custom, custom) {
-            (true, Some(custom)) => self.described(custom, version),
-            (true, None) => self.odd(
+            (true, Some(custom)) => self.custom_definition(custom, version),
+            (true, None) => self.reject(
                 code::CUSTOM,
                 &chain.at,
-                "nothing says what the nodes of this chain are",
-                "not described",
+                "`chain = \"custom\"` requires a `[network.custom]` table",
+                "missing definition",
                 "add `[network.custom]` with `binary = \"…\"`, `args = [\"…\"]` and `dialect = \"ethereum\"`",
             ),
-            (false, Some(custom)) => self.odd(
+            (false, Some(custom)) => self.reject(
                 code::CUSTOM,
                 &custom.key,
-                "`custom` describes a chain of your own, and this one is known",
+                "`custom` only applies to `chain = \"custom\"`",
                 "no effect",
-                "use `chain = \"custom\"`, or leave it out",
+                "use `chain = \"custom\"`, or remove `custom`",
             ),
             (false, None) => None,
         };
     }
 
-    fn described(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) -> Option<()> {
+    fn custom_definition(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) -> Option<()> {
         let raw::Custom {
             binary,
             image,
@@ -63,25 +66,25 @@ impl Check<'_> {
             depth,
             table: _,
         } = &custom.value;
-        self.plan.network.engine = self.counts(engine.as_ref(), depth.as_ref());
+        self.plan.network.engine = self.consensus_model(engine.as_ref(), depth.as_ref());
         let dialect = self.dialect(custom, dialect.as_ref(), rpc.as_ref());
         let ports = self.ports(ports.as_ref());
         if self.plan.network.attach.is_some() {
-            let of_made = [binary, image, program].map(|text| text.as_ref().map(|text| &text.key));
+            let binary_keys = [binary, image, program].map(|text| text.as_ref().map(|text| &text.key));
             let more = [
                 args.as_ref().map(|args| &args.key),
                 env.as_ref().map(|env| &env.key),
                 files.as_ref().map(|files| &files.key),
             ];
-            for at in of_made.into_iter().chain(more).flatten() {
-                self.not_for_found(
+            for at in binary_keys.into_iter().chain(more).flatten() {
+                self.reject_if_attached(
                     at,
-                    "found nodes run already",
-                    "leave it out: only how they are asked counts",
+                    "attached pods are already running, so launch settings do not apply",
+                    "remove this key; only the RPC settings are used",
                 );
             }
         } else {
-            self.runs(custom, version);
+            self.custom_binary(custom, version);
         }
         let text = |text: &Option<At<String>>, usual: &str| {
             text.as_ref()
@@ -93,8 +96,8 @@ impl Check<'_> {
                 .flat_map(|args| &args.value)
                 .map(|arg| arg.value.clone())
                 .collect(),
-            env: texts(env.as_ref()),
-            files: texts(files.as_ref()),
+            env: string_map(env.as_ref()),
+            files: string_map(files.as_ref()),
             ports,
             peer: text(peer, "{address}"),
             separator: text(separator, ","),
@@ -102,47 +105,47 @@ impl Check<'_> {
             dialect: dialect?,
         };
         if let Some(knock) = knock
-            && described.knock_bytes().is_none()
+            && described.handshake_bytes().is_none()
         {
-            let message = format!("\"{}\" is not written in hex", knock.value);
-            let help = "after `0x` come two digits for each byte; a text stands as it is";
-            let _: Option<()> = self.odd(code::CUSTOM, &knock.at, message, "no bytes", help);
+            let message = format!("invalid hex string \"{}\"", knock.value);
+            let help = "write `0x` followed by two hex digits per byte, or plain text without the prefix";
+            let _: Option<()> = self.reject(code::CUSTOM, &knock.at, message, "invalid hex data", help);
         }
-        self.known_peers(custom, &described);
+        self.check_peer_setup(custom, &described);
         for (path, _) in files.iter().flat_map(|files| &files.value.0) {
             if !Corrupt::is_path(path) {
-                let message = format!("\"{}\" is no file below a node's home", path.value);
-                let help = "names with `/` between them, for example \"config/genesis.json\"";
-                let _: Option<()> = self.odd(code::CUSTOM, &path.at, message, "not such a path", help);
+                let message = format!("\"{}\" is not a path inside the node's home directory", path.value);
+                let help = "use a relative path, for example \"config/genesis.json\"";
+                let _: Option<()> = self.reject(code::CUSTOM, &path.at, message, "invalid path", help);
             }
         }
         self.plan.network.custom = Some(described);
         Some(())
     }
 
-    /// How it counts.
-    fn counts(&mut self, engine: Option<&At<raw::Counts>>, depth: Option<&At<u64>>) -> Engine {
+    /// Resolves `engine` and `depth` to a consensus model.
+    fn consensus_model(&mut self, engine: Option<&At<raw::Consensus>>, depth: Option<&At<u64>>) -> ConsensusModel {
         match (engine.map(|engine| (engine.0, &engine.at)), depth) {
-            (Some((Engine::LongestChain { .. }, _)), Some(_)) => Engine::LongestChain {
-                depth: self.number(depth, "depth", 1, 10_000).unwrap_or(1),
+            (Some((ConsensusModel::LongestChain { .. }, _)), Some(_)) => ConsensusModel::LongestChain {
+                depth: self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1),
             },
-            (Some((engine @ Engine::LongestChain { .. }, at)), None) => {
-                let message = "nothing says from which depth on a block of this chain is final";
-                let _: Option<()> = self.odd(code::CUSTOM, at, message, "no `depth`", "add `depth = 6`");
+            (Some((engine @ ConsensusModel::LongestChain { .. }, at)), None) => {
+                let message = "`engine = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
+                let _: Option<()> = self.reject(code::CUSTOM, at, message, "missing `depth`", "add `depth = 6`");
                 engine
             }
             (engine, Some(depth)) => {
-                let message = "blocks of this chain are final by other rules than their depth";
-                let help = "leave it out, or use `engine = \"longest-chain\"`";
-                let _: Option<()> = self.odd(code::CUSTOM, &depth.key, message, "no effect", help);
-                engine.map_or(Engine::Unknown, |(engine, _)| engine)
+                let message = "`depth` only applies to `engine = \"longest-chain\"`";
+                let help = "remove `depth`, or use `engine = \"longest-chain\"`";
+                let _: Option<()> = self.reject(code::CUSTOM, &depth.key, message, "no effect", help);
+                engine.map_or(ConsensusModel::Unknown, |(engine, _)| engine)
             }
-            (engine, None) => engine.map_or(Engine::Unknown, |(engine, _)| engine),
+            (engine, None) => engine.map_or(ConsensusModel::Unknown, |(engine, _)| engine),
         }
     }
 
-    /// What its nodes run, as the version of the network.
-    fn runs(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) {
+    /// Validates the binary or image, and registers it as the network's version.
+    fn custom_binary(&mut self, custom: &At<raw::Custom>, version: Option<&At<String>>) {
         let raw::Custom {
             binary, image, program, ..
         } = &custom.value;
@@ -152,25 +155,25 @@ impl Check<'_> {
         let (at, message, help) = match given {
             Some(given) if declared => (
                 &given.key,
-                "the version that the nodes run says already which program that is",
-                "say it in one of the two places",
+                "the binary is already defined by the network's `version`",
+                "define it in either `[network.custom]` or `[versions]`, not both",
             ),
-            // An unknown version is complained of as any other.
+            // An unknown version is reported by the general version check.
             None if version.is_some() => return,
             None => (
                 &custom.key,
-                "nothing says which program the nodes run",
-                "add `binary = \"…\"`: a program on PATH, or a path",
+                "missing binary for the custom chain",
+                "add `binary = \"…\"` with a name on PATH or a path",
             ),
             Some(image) if binary.is_none() && !images => (
                 &image.key,
-                "the local backend runs programs, and this is an image",
-                "add `binary = \"…\"`: a program on PATH, or a path",
+                "the local backend cannot run an image",
+                "add `binary = \"…\"` with a name on PATH or a path",
             ),
             Some(image) if binary.is_none() && program.is_none() => (
                 &image.key,
-                "nothing says which program of the image the nodes run",
-                "add `program = \"…\"`, its name or path in the image: trialnet starts it itself",
+                "`image` requires `program`",
+                "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
             ),
             Some(given) => {
                 let last = given.value.rsplit('/').next().unwrap_or(&given.value);
@@ -189,23 +192,26 @@ impl Check<'_> {
                 return;
             }
         };
-        let _: Option<()> = self.odd(code::CUSTOM, at, message, "this program", help);
+        let _: Option<()> = self.reject(code::CUSTOM, at, message, "cannot determine the binary to run", help);
     }
 
-    /// The ports by name; `rpc` is always there.
+    /// Returns the ports by name, always including `rpc`.
     fn ports(&mut self, ports: Option<&At<Named<u64>>>) -> BTreeMap<String, u16> {
-        let mut all = BTreeMap::from([("rpc".to_owned(), RPC_PORT)]);
+        let mut all = BTreeMap::from([("rpc".to_owned(), DEFAULT_RPC_PORT)]);
         for (name, number) in ports.into_iter().flat_map(|ports| &ports.value.0) {
-            // As Kubernetes names ports.
-            let good = self.name("a port", name, 15);
-            if good && WORDS.iter().any(|(word, _)| *word == name.value) {
-                let message = format!(
-                    "a port cannot be called `{}`, which stands for something else",
-                    name.value
+            // Kubernetes limits port names to 15 characters.
+            let valid = self.check_name("port name", name, 15);
+            if valid && PLACEHOLDERS.iter().any(|(word, _)| *word == name.value) {
+                let message = format!("port name `{}` conflicts with a built-in placeholder", name.value);
+                let _: Option<()> = self.reject(
+                    code::BAD_NAME,
+                    &name.at,
+                    message,
+                    "reserved name",
+                    "choose another name",
                 );
-                let _: Option<()> = self.odd(code::BAD_NAME, &name.at, message, "taken", "choose another name");
             }
-            let number = self.number(Some(number), &name.value, 1, 65_535);
+            let number = self.number_in_range(Some(number), &name.value, 1, 65_535);
             if let Some(number) = number.and_then(|number| u16::try_from(number).ok()) {
                 all.insert(name.value.clone(), number);
             }
@@ -213,8 +219,9 @@ impl Check<'_> {
         all
     }
 
-    /// Complains of words in braces that stand for nothing, and of keys of the network's `config` that stand nowhere. Files may be full of other braces.
-    pub(super) fn known_words(&mut self, custom: &At<raw::Custom>, config: Option<&At<Config>>) {
+    /// Reports unknown placeholders, and keys of the network's `config` that no placeholder uses. Braces in `files` are
+    /// not checked, because files may use them for other purposes.
+    pub(super) fn check_placeholders(&mut self, custom: &At<raw::Custom>, config: Option<&At<Config>>) {
         let Some(described) = self.plan.network.custom.clone() else {
             return;
         };
@@ -222,107 +229,121 @@ impl Check<'_> {
         let args = args.iter().flat_map(|args| &args.value);
         let env = env.iter().flat_map(|env| env.value.0.iter().map(|(_, text)| text));
         let ports = described.ports.keys().map(String::as_str);
-        let mut known: Vec<&str> = WORDS.iter().map(|(word, _)| *word).chain(ports).collect();
+        let mut known: Vec<&str> = PLACEHOLDERS.iter().map(|(word, _)| *word).chain(ports).collect();
         for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
             let word = key.value.as_str();
             if known.contains(&word) {
-                let message = format!("`{{{word}}}` stands for something else");
-                let _: Option<()> = self.odd(code::CONFIG, &key.at, message, "taken", "choose another name");
-            } else if words_of(&described).all(|used| used != word) {
-                let message = format!("nobody knows what `{word}` would be to this chain");
-                let help = "write a key in braces where its value belongs, in `args`, `env` or `files` of `[network.custom]`; it has letters, digits, `_` and `-`";
-                let _: Option<()> = self.odd(code::CONFIG, &key.at, message, "this key", help);
+                let message = format!("`{{{word}}}` is already a placeholder");
+                let _: Option<()> = self.reject(
+                    code::CONFIG,
+                    &key.at,
+                    message,
+                    "name already in use",
+                    "choose another name",
+                );
+            } else if used_placeholders(&described).all(|used| used != word) {
+                let message = format!("config key `{word}` is never used");
+                let help = "use the key as a placeholder, in braces, in `args`, `env` or `files` of \
+                            `[network.custom]`; names may contain letters, digits, `_` and `-`";
+                let _: Option<()> = self.reject(code::CONFIG, &key.at, message, "unused key", help);
             }
             known.push(word);
         }
-        let of_peers: Vec<&str> = PEER_WORDS.iter().map(|(word, _)| *word).collect();
+        let of_peers: Vec<&str> = PEER_PLACEHOLDERS.iter().map(|(word, _)| *word).collect();
         let texts = args.chain(env).map(|text| (text, &known));
         for (text, known) in texts.chain(peer.iter().map(|text| (text, &of_peers))) {
             for word in placeholders(text).filter(|word| !known.contains(word)) {
-                let message = format!("nothing stands for `{{{word}}}` here");
+                let message = format!("unknown placeholder `{{{word}}}`");
                 let problem = Problem::new(code::CUSTOM, &text.at, message)
-                    .label("unknown placeholder")
+                    .label("not defined here")
                     .help(did_you_mean(word, known.iter().copied()));
                 self.problems.push(problem);
             }
         }
     }
 
-    /// Some nodes can have values of their own only for what the others have one for too.
-    pub(super) fn own_words(&mut self, config: Option<&At<Config>>) {
+    /// Checks that every key that a custom chain overrides for some nodes has a network-wide default.
+    pub(super) fn require_config_defaults(&mut self, config: Option<&At<Config>>) {
         for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
             let network = &self.plan.network;
             if network.custom.is_some() && !network.config.contains_key(&key.value) {
-                let message = format!("nothing says what `{}` is otherwise", key.value);
-                let help = "give it a value in `[network.config]` too";
-                let _: Option<()> = self.odd(code::CONFIG, &key.at, message, "this key", help);
+                let message = format!("config key `{}` has no default value for the other nodes", key.value);
+                let help = "also set it in `[network.config]`";
+                let _: Option<()> = self.reject(code::CONFIG, &key.at, message, "missing default", help);
             }
         }
     }
 
-    /// Whoever is dialled has a port for it, and whoever dials has to be told.
-    fn known_peers(&mut self, custom: &At<raw::Custom>, described: &Custom) {
-        let told = words_of(described).any(|word| word == "peer" || word == "peers");
-        if told == described.dials() || self.plan.network.attach.is_some() {
+    /// Checks that a `p2p` port and a peer placeholder are either both present or both absent.
+    fn check_peer_setup(&mut self, custom: &At<raw::Custom>, described: &Custom) {
+        let uses_peers = used_placeholders(described).any(|word| word == "peer" || word == "peers");
+        if uses_peers == described.has_p2p() || self.plan.network.attach.is_some() {
             return;
         }
         let at = custom.value.ports.as_ref().map_or(&custom.key, |ports| &ports.key);
-        let (message, help) = if told {
+        let (message, help) = if uses_peers {
             (
-                "nothing says at which port a node is dialled by its peers",
-                "name it: `ports = { rpc = 8545, p2p = 30303 }`",
+                "peer placeholders require a `p2p` port",
+                "add the port: `ports = { rpc = 8545, p2p = 30303 }`",
             )
         } else {
             (
-                "the nodes have a port `p2p`, and none is told whom to dial",
-                "write `{peers}` or `{peer}` in `args`, `env` or `files`, or leave `p2p` out",
+                "a `p2p` port is defined, but the nodes are not given any peers to dial",
+                "use `{peers}` or `{peer}` in `args`, `env` or `files`, or remove `p2p`",
             )
         };
-        let _: Option<()> = self.odd(code::CUSTOM, at, message, "peers", help);
+        let _: Option<()> = self.reject(code::CUSTOM, at, message, "incomplete peer setup", help);
     }
 
-    /// Nodes that do not know each other agree on nothing.
-    pub(super) fn strangers(&mut self, at: &Range<usize>) {
+    /// Reports validators that need a quorum but are not connected to each other.
+    pub(super) fn require_connected(&mut self, at: &Range<usize>) {
         let network = &self.plan.network;
-        let alone = network.custom.as_ref().is_some_and(|custom| !custom.dials()) && network.attach.is_none();
+        let unconnected = network.custom.as_ref().is_some_and(|custom| !custom.has_p2p()) && network.attach.is_none();
         let voting = network.nodes.iter().filter(|node| node.power > 0).count();
-        if alone && voting > 1 && !matches!(network.engine, Engine::Unknown | Engine::LongestChain { .. }) {
-            let message = format!("{voting} nodes that do not know each other have no quorum");
-            let help = "give them a port `p2p` and write `{peers}` in `args` or `files`, or leave `engine` out";
-            let _: Option<()> = self.odd(code::CUSTOM, at, message, "strangers", help);
+        if unconnected
+            && voting > 1
+            && !matches!(
+                network.engine,
+                ConsensusModel::Unknown | ConsensusModel::LongestChain { .. }
+            )
+        {
+            let message =
+                format!("{voting} validators cannot form a quorum, because they are not connected to each other");
+            let help = "add a `p2p` port and use `{peers}` in `args` or `files`, or remove `engine`";
+            let _: Option<()> = self.reject(code::CUSTOM, at, message, "nodes have no peers", help);
         }
     }
 
     fn dialect(
         &mut self,
         custom: &At<raw::Custom>,
-        spoken: Option<&At<raw::Speaks>>,
+        builtin: Option<&At<raw::Dialect>>,
         rpc: Option<&At<raw::Rpc>>,
     ) -> Option<Dialect> {
         let unreadable = || custom.table.iter().any(|(key, _)| key == "dialect" || key == "rpc");
-        match (spoken.map(|spoken| spoken.0), rpc) {
-            (Some(Spoken::Ethereum), None) => Some(Dialect::Eth),
-            (Some(Spoken::Cometbft), None) => Some(Dialect::Comet),
-            (None, Some(rpc)) => self.questions(rpc).map(Dialect::Own),
-            (Some(_), Some(rpc)) => self.odd(
+        match (builtin.map(|builtin| builtin.0), rpc) {
+            (Some(BuiltinDialect::Ethereum), None) => Some(Dialect::Eth),
+            (Some(BuiltinDialect::Cometbft), None) => Some(Dialect::Comet),
+            (None, Some(rpc)) => self.rpc_queries(rpc).map(Dialect::Own),
+            (Some(_), Some(rpc)) => self.reject(
                 code::CUSTOM,
                 &rpc.key,
-                "`dialect` says already how the nodes are asked",
-                "second way",
-                "leave one of the two out",
+                "`rpc` cannot be combined with `dialect`",
+                "conflicts with `dialect`",
+                "remove one of the two keys",
             ),
             (None, None) if unreadable() => None,
-            (None, None) => self.odd(
+            (None, None) => self.reject(
                 code::CUSTOM,
                 &custom.key,
-                "nothing says how the nodes are asked for their height",
-                "no `dialect` and no `rpc`",
+                "a custom chain requires `dialect` or `rpc` to query the nodes' height",
+                "missing `dialect` or `rpc`",
                 "add `dialect = \"ethereum\"` or \"cometbft\", or `rpc = { height = \"/status#/height\" }`",
             ),
         }
     }
 
-    fn questions(&mut self, rpc: &At<raw::Rpc>) -> Option<Questions> {
+    fn rpc_queries(&mut self, rpc: &At<raw::Rpc>) -> Option<RpcQueries> {
         let raw::Rpc {
             height,
             block,
@@ -333,23 +354,23 @@ impl Check<'_> {
             headers,
             table: _,
         } = &rpc.value;
-        // What is wrong with one of them was said; the others are checked all the same.
+        // An invalid query has already been reported; keep checking the others.
         let [height, peers, syncing, version] = [height, peers, syncing, version].map(|question| {
             let question = question.as_ref()?;
-            self.question(question)
+            self.rpc_query(question)
         });
-        let block = block.as_ref().and_then(|block| self.block(block));
+        let block = block.as_ref().and_then(|block| self.block_query(block));
         for (name, value) in headers.iter().flat_map(|headers| &headers.value.0) {
             let token =
                 |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
             if !token(name) || !value.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
-                let message = format!("`{}` is no header of HTTP", name.value);
-                let help = "a name of letters, digits and dashes, and visible ASCII characters";
-                let _: Option<()> = self.odd(code::CUSTOM, &name.at, message, "this header", help);
+                let message = format!("invalid HTTP header `{}`", name.value);
+                let help = "use letters, digits and dashes in the name, and printable ASCII characters in the value";
+                let _: Option<()> = self.reject(code::CUSTOM, &name.at, message, "invalid header", help);
             }
         }
-        Some(Questions {
-            headers: texts(headers.as_ref()),
+        Some(RpcQueries {
+            headers: string_map(headers.as_ref()),
             numbers: numbers.as_ref().map(|numbers| numbers.0).unwrap_or_default(),
             height: height?,
             block,
@@ -359,20 +380,20 @@ impl Check<'_> {
         })
     }
 
-    fn question(&mut self, question: &At<raw::Question>) -> Option<Question> {
+    fn rpc_query(&mut self, question: &At<raw::RpcQuery>) -> Option<RpcQuery> {
         let (text, params) = match &question.value {
-            raw::Question::Text(text) => (text, None),
-            raw::Question::Table(raw::Asked { ask, params, table: _ }) => (&ask.as_ref()?.value, params.as_ref()),
+            raw::RpcQuery::Text(text) => (text, None),
+            raw::RpcQuery::Table(raw::RpcRequest { ask, params, table: _ }) => (&ask.as_ref()?.value, params.as_ref()),
         };
         let (ask, at) = text.split_once('#').unwrap_or((text.as_str(), ""));
-        let at = self.pointer(at, &question.at)?;
-        Some(Question {
+        let at = self.json_pointer(at, &question.at)?;
+        Some(RpcQuery {
             ask: self.request(ask, &question.at, params)?,
             at,
         })
     }
 
-    fn block(&mut self, block: &At<raw::Block>) -> Option<Block> {
+    fn block_query(&mut self, block: &At<raw::Block>) -> Option<BlockQuery> {
         let raw::Block {
             ask,
             params,
@@ -383,22 +404,23 @@ impl Check<'_> {
         } = &block.value;
         let ask = ask.as_ref()?;
         let request = self.request(ask, &ask.at, params.as_ref())?;
-        let [hash, parent, state] = [hash, parent, state].map(|at| at.as_ref().and_then(|at| self.pointer(at, &at.at)));
+        let [hash, parent, state] =
+            [hash, parent, state].map(|at| at.as_ref().and_then(|at| self.json_pointer(at, &at.at)));
         let names_it = |text: &str| text.contains("{height}");
         let asks = match &request {
-            Ask::Get(path) => names_it(path),
-            Ask::Call { params, .. } => names_it(&params.to_string()),
+            RpcRequest::Get(path) => names_it(path),
+            RpcRequest::Call { params, .. } => names_it(&params.to_string()),
         };
         if !asks {
-            return self.odd(
+            return self.reject(
                 code::CUSTOM,
                 &ask.at,
-                "this asks for the same block whatever the height",
-                "no `{height}`",
+                "the block query does not depend on the height",
+                "missing `{height}`",
                 "write `{height}` in the path, or in the parameters: `params = [\"{height}\"]`",
             );
         }
-        Some(Block {
+        Some(BlockQuery {
             ask: request,
             hash: hash.unwrap_or_default(),
             parent,
@@ -406,21 +428,22 @@ impl Check<'_> {
         })
     }
 
-    fn request(&mut self, text: &str, at: &Range<usize>, params: Option<&At<Vec<At<Json>>>>) -> Option<Ask> {
+    fn request(&mut self, text: &str, at: &Range<usize>, params: Option<&At<Vec<At<Json>>>>) -> Option<RpcRequest> {
         let path = text.starts_with('/');
-        let good = !text.is_empty() && !text.starts_with("//") && text.chars().all(|c| c.is_ascii_graphic());
-        if !good {
-            let message = format!("\"{text}\" is neither a path nor a method");
-            let help = "a path begins with one `/` (\"/status\"), a method does not (\"getinfo\"); neither has blanks";
-            return self.odd(code::CUSTOM, at, message, "cannot be asked", help);
+        let valid = !text.is_empty() && !text.starts_with("//") && text.chars().all(|c| c.is_ascii_graphic());
+        if !valid {
+            let message = format!("\"{text}\" is not a valid HTTP path or JSON-RPC method");
+            let help = "a path starts with a single `/` (\"/status\") and a method does not (\"getinfo\"); neither may \
+                 contain spaces";
+            return self.reject(code::CUSTOM, at, message, "invalid request", help);
         }
         if let Some(params) = params.filter(|_| path) {
-            let help = "write them into the path: \"/blocks/{height}?full=false\"";
-            return self.odd(
+            let help = "put the parameters in the path: \"/blocks/{height}?full=false\"";
+            return self.reject(
                 code::CUSTOM,
                 &params.key,
-                "a path has no parameters",
-                "for methods",
+                "`params` cannot be used with an HTTP path",
+                "only for JSON-RPC methods",
                 help,
             );
         }
@@ -428,76 +451,72 @@ impl Check<'_> {
             .flat_map(|params| &params.value)
             .map(|param| param.0.clone())
             .collect();
-        Some(Ask::of(text, params.into()))
+        Some(RpcRequest::of(text, params.into()))
     }
 
-    /// A JSON pointer as it is.
-    fn pointer(&mut self, text: &str, at: &Range<usize>) -> Option<String> {
+    /// Validates a JSON pointer.
+    fn json_pointer(&mut self, text: &str, at: &Range<usize>) -> Option<String> {
         if text.is_empty() || text.starts_with('/') {
             return Some(text.to_owned());
         }
-        let message = format!("\"{text}\" is no JSON pointer");
-        let help = "each name follows a `/`: \"/result/height\"; a place in a list is its number: \"/0\"";
-        self.odd(code::CUSTOM, at, message, "nothing is found there", help)
+        let message = format!("invalid JSON pointer \"{text}\"");
+        let help = "start each key with `/`, as in \"/result/height\"; use an index for a list element, as in \"/0\"";
+        self.reject(code::CUSTOM, at, message, "must start with `/`", help)
     }
 
-    /// Complains of an expectation about what nodes do not tell; `None`: they do not.
-    pub(super) fn told(&mut self, what: Told, at: &Range<usize>) -> Option<()> {
-        if self.plan.network.tells(what) {
+    /// Reports a problem and returns `None` if the nodes cannot be queried for `what`.
+    pub(super) fn require_query(&mut self, what: RpcData, at: &Range<usize>) -> Option<()> {
+        if self.plan.network.exposes(what) {
             return Some(());
         }
         let (message, help) = match what {
-            Told::Peers => (
-                "nobody knows how to ask these nodes for their peers",
-                "add `peers` to `rpc`",
-            ),
-            Told::Version => (
-                "nobody knows how to ask these nodes for their version",
+            RpcData::Peers => ("no RPC query is defined for the nodes' peers", "add `peers` to `rpc`"),
+            RpcData::Version => (
+                "no RPC query is defined for the nodes' version",
                 "add `version` to `rpc`",
             ),
-            Told::Blocks | Told::Parents | Told::States => (
-                "nobody knows how to ask these nodes for a block",
-                "add `block` to `rpc`",
-            ),
-            Told::Validators => ("these nodes do not say who votes", "leave it out"),
+            RpcData::Blocks | RpcData::Parents | RpcData::States => {
+                ("no RPC query is defined for blocks", "add `block` to `rpc`")
+            }
+            RpcData::Validators => ("these nodes do not report the validator set", "remove this expectation"),
         };
-        self.odd(code::NOT_OFFERED, at, message, "not told", help)
+        self.reject(code::NOT_OFFERED, at, message, "not available over RPC", help)
     }
 
-    /// Complains of what needs to know who has which consensus key where only the file does; `None`: it does.
-    pub(crate) fn known_keys(&mut self, at: &Range<usize>) -> Option<()> {
+    /// Reports a problem and returns `None` on a custom chain, where the nodes' consensus keys are unknown.
+    pub(crate) fn require_known_keys(&mut self, at: &Range<usize>) -> Option<()> {
         if self.plan.network.custom.is_none() {
             return Some(());
         }
-        let message = "nobody knows which node of this chain has which consensus key";
-        self.odd(
+        let message = "the consensus keys of a custom chain's nodes are unknown";
+        self.reject(
             code::NOT_OFFERED,
             at,
             message,
-            "not on this chain",
-            "name the nodes, or pick them by number",
+            "not supported on this chain",
+            "list the nodes, or pick a number of them",
         )
     }
 
-    /// Complains of transactions to a chain of which none are known; `None`: there are none.
-    pub(super) fn transactions(&mut self, at: &Range<usize>) -> Option<()> {
+    /// Reports a problem and returns `None` if trialnet cannot build transactions for this chain.
+    pub(super) fn require_transactions(&mut self, at: &Range<usize>) -> Option<()> {
         let custom = self.plan.network.custom.as_ref();
         if custom.is_none_or(|custom| custom.dialect == Dialect::Comet) {
             return Some(());
         }
-        let message = "nobody knows what a transaction of this chain is";
-        let help = "leave it out, or send your own from beside the run";
-        self.odd(code::NOT_OFFERED, at, message, "not on this chain", help)
+        let message = "trialnet cannot build transactions for this custom chain";
+        let help = "remove this, or send transactions with an external tool during the run";
+        self.reject(code::NOT_OFFERED, at, message, "not supported on this chain", help)
     }
 }
 
-/// The words in braces in all that a node is given.
-fn words_of(Custom { args, env, files, .. }: &Custom) -> impl Iterator<Item = &str> {
+/// Returns the placeholders used in `args`, `env` and `files`.
+fn used_placeholders(Custom { args, env, files, .. }: &Custom) -> impl Iterator<Item = &str> {
     let texts = args.iter().chain(env.values()).chain(files.values());
     texts.flat_map(|text| placeholders(text))
 }
 
-fn texts(named: Option<&At<Named<String>>>) -> BTreeMap<String, String> {
+fn string_map(named: Option<&At<Named<String>>>) -> BTreeMap<String, String> {
     let texts = named.into_iter().flat_map(|named| &named.value.0);
     texts
         .map(|(name, text)| (name.value.clone(), text.value.clone()))

@@ -1,18 +1,18 @@
-//! Expectations: the question, whom it is asked of, and when it has to hold.
+//! Validates expectations: the condition, the nodes to check, and the time window.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Bounds, Expect, Ms, NodeName, Told, What, Window};
+use trialnet_model::{Action, Bounds, Condition, Expect, Ms, NodeName, RpcData, Window};
 
-use super::{Check, Here, Refer};
+use super::{Checker, RefKind, StepContext};
 use crate::diag::Problem;
 use crate::raw;
 use crate::raw::{At, Named, Selectors, Time};
 
-/// The questions of the language.
-const QUESTIONS: [&str; 12] = [
+/// The condition keys of `expect`.
+const CONDITIONS: [&str; 12] = [
     "height",
     "progress",
     "halt",
@@ -27,14 +27,14 @@ const QUESTIONS: [&str; 12] = [
     "balances",
 ];
 
-/// When an expectation has to hold, as it is written.
-struct Times<'a> {
+/// The unvalidated time window of an expectation.
+struct WindowKeys<'a> {
     within: Option<&'a At<Time>>,
     lasts: Option<&'a At<Time>>,
     never: Option<&'a At<bool>>,
 }
 
-/// Whether an expectation goes on to the end of the run.
+/// Returns whether an expectation has `never = true`, so that it lasts until the end of the run.
 pub(super) fn is_never(expect: &raw::Expect) -> bool {
     let never = |field: Option<&At<bool>>| field.is_some_and(|never| never.value);
     let numbers = [&expect.lag, &expect.peers, &expect.restarts];
@@ -51,10 +51,10 @@ pub(super) fn is_never(expect: &raw::Expect) -> bool {
         || expect.log.as_ref().is_some_and(|log| never(log.never.as_ref()))
 }
 
-impl Check<'_> {
-    pub(super) fn expect(&mut self, here: &Here, expect: &At<raw::Expect>) -> Option<Action> {
-        self.one_question(expect)?;
-        let question = expect.table.iter().find(|(key, _)| QUESTIONS.contains(&key.as_str()));
+impl Checker<'_> {
+    pub(super) fn expect(&mut self, here: &StepContext, expect: &At<raw::Expect>) -> Option<Action> {
+        self.require_one_condition(expect)?;
+        let condition = expect.table.iter().find(|(key, _)| CONDITIONS.contains(&key.as_str()));
         let raw::Expect {
             height,
             progress,
@@ -79,64 +79,68 @@ impl Check<'_> {
         } else if let Some(recovery) = recovery {
             self.recovery(here, recovery)
         } else if let Some(lag) = lag {
-            self.numbers(here, lag, What::Lag, true)
+            self.expect_number(here, lag, Condition::Lag, true)
         } else if let Some(peers) = peers {
-            self.told(Told::Peers, &peers.key)?;
-            self.numbers(here, peers, What::Peers, true)
+            self.require_query(RpcData::Peers, &peers.key)?;
+            self.expect_number(here, peers, Condition::Peers, true)
         } else if let Some(version) = version {
-            self.told(Told::Version, &version.key)?;
-            self.is(here, version)
+            self.require_query(RpcData::Version, &version.key)?;
+            self.expect_version(here, version)
         } else if let Some(validators) = validators {
-            self.told(Told::Validators, &validators.key)?;
+            self.require_query(RpcData::Validators, &validators.key)?;
             self.validators(here, validators)
         } else if let Some(log) = log {
             self.log(here, log)
         } else if let Some(restarts) = restarts {
-            self.numbers(here, restarts, What::Restarts, false)
+            self.expect_number(here, restarts, Condition::Restarts, false)
         } else if let Some(tx) = tx {
-            self.committed(tx)
+            self.expect_tx(tx)
         } else {
             self.balances(balances.as_ref()?)
         }?;
         if expect.window == Window::Never && here.background {
-            let problem = Problem::new(code::POINTLESS, &here.key, "`never` goes on beside the steps by itself")
-                .label("in the background anyway")
-                .help("leave `background` out");
+            let problem = Problem::new(
+                code::POINTLESS,
+                &here.key,
+                "a `never` expectation already runs in the background",
+            )
+            .label("`background` has no effect")
+            .help("remove `background`");
             self.problems.push(problem);
         }
-        if let Some((message, help)) = self.foregone(here, &expect) {
-            let at = question.map_or(&here.key, |(_, at)| at);
-            return self.odd(code::BOUNDS, at, message, "the same in every run", &help);
+        if let Some((message, help)) = self.detect_vacuous(here, &expect) {
+            let at = condition.map_or(&here.key, |(_, at)| at);
+            return self.reject(code::BOUNDS, at, message, "same result in every run", &help);
         }
         Some(Action::Expect(expect))
     }
 
-    fn one_question(&mut self, expect: &At<raw::Expect>) -> Option<()> {
-        let asked: Vec<&(String, Range<usize>)> = expect
+    fn require_one_condition(&mut self, expect: &At<raw::Expect>) -> Option<()> {
+        let conditions: Vec<&(String, Range<usize>)> = expect
             .table
             .iter()
-            .filter(|(key, _)| QUESTIONS.contains(&key.as_str()))
+            .filter(|(key, _)| CONDITIONS.contains(&key.as_str()))
             .collect();
-        let problem = match asked.as_slice() {
+        let problem = match conditions.as_slice() {
             [_] => return Some(()),
             [] if !expect.table.is_empty() => return None,
-            [] => Problem::new(code::ONE_ACTION, &expect.key, "this `expect` asks nothing")
-                .label("no question")
-                .help(format!("give it one of: {}", QUESTIONS.join(", "))),
+            [] => Problem::new(code::ONE_ACTION, &expect.key, "this `expect` has no condition")
+                .label("missing condition")
+                .help(format!("add one of: {}", CONDITIONS.join(", "))),
             [(first, first_at), (second, at), ..] => Problem::new(
                 code::ONE_ACTION,
                 at,
-                format!("an `expect` asks one question, but this one asks for `{first}` and `{second}`"),
+                format!("an `expect` takes exactly one condition, found `{first}` and `{second}`"),
             )
-            .label("second question")
-            .related(first_at, "first question")
-            .help("write a [[steps]] of its own for each"),
+            .label("second condition")
+            .related(first_at, "first condition")
+            .help("use a separate [[steps]] entry for each"),
         };
         self.problems.push(problem);
         None
     }
 
-    fn height(&mut self, here: &Here, height: &At<raw::Height>) -> Option<Expect> {
+    fn height(&mut self, here: &StepContext, height: &At<raw::Height>) -> Option<Expect> {
         let raw::Height {
             at_least,
             at_most,
@@ -146,29 +150,29 @@ impl Check<'_> {
             never,
             table: _,
         } = &height.value;
-        let times = Times {
+        let times = WindowKeys {
             within: within.as_ref(),
             lasts: lasts.as_ref(),
             never: never.as_ref(),
         };
         let bounds = self.bounds(height, &height.table, at_least.as_ref(), at_most.as_ref());
         let window = self.window(here, &times);
-        let nodes = self.of(here, nodes.as_ref(), window, true)?;
+        let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
         Some(Expect {
-            what: What::Height(bounds?),
+            what: Condition::Height(bounds?),
             nodes,
             window: window?,
         })
     }
 
-    fn numbers(
+    fn expect_number(
         &mut self,
-        here: &Here,
-        numbers: &At<raw::Numbers>,
-        what: fn(Bounds) -> What,
-        asks_node: bool,
+        here: &StepContext,
+        numbers: &At<raw::ExpectNumber>,
+        what: fn(Bounds) -> Condition,
+        queries_node: bool,
     ) -> Option<Expect> {
-        let raw::Numbers {
+        let raw::ExpectNumber {
             at_least,
             at_most,
             nodes,
@@ -177,14 +181,14 @@ impl Check<'_> {
             never,
             table: _,
         } = &numbers.value;
-        let times = Times {
+        let times = WindowKeys {
             within: within.as_ref(),
             lasts: lasts.as_ref(),
             never: never.as_ref(),
         };
         let bounds = self.bounds(numbers, &numbers.table, at_least.as_ref(), at_most.as_ref());
         let window = self.window(here, &times);
-        let nodes = self.of(here, nodes.as_ref(), window, asks_node)?;
+        let nodes = self.checked_nodes(here, nodes.as_ref(), window, queries_node)?;
         Some(Expect {
             what: what(bounds?),
             nodes,
@@ -198,64 +202,69 @@ impl Check<'_> {
             within,
             table: _,
         } = &progress.value;
-        let blocks = self.number(blocks.as_ref(), "blocks", 1, 1_000_000);
-        let within = self.limited(within.as_ref());
+        let blocks = self.number_in_range(blocks.as_ref(), "blocks", 1, 1_000_000);
+        let within = self.check_timeout(within.as_ref());
         Some(Expect {
-            what: What::Progress { blocks: blocks? },
+            what: Condition::Progress { blocks: blocks? },
             nodes: None,
             window: Window::Within(within?),
         })
     }
 
-    fn halt(&mut self, here: &Here, halt: &At<raw::Halt>) -> Option<Expect> {
+    fn halt(&mut self, here: &StepContext, halt: &At<raw::Halt>) -> Option<Expect> {
         let raw::Halt {
             of,
             r#for: lasts,
             table: _,
         } = &halt.value;
-        let lasts = self.lasting(lasts.as_ref());
+        let lasts = self.positive_duration(lasts.as_ref());
         if let Some(time) = lasts {
-            self.passes(here, time);
-            // A chain that goes on shows no block in so short a time either.
+            self.advance_time(here, time);
+            // A healthy chain may also produce no block in such a short time.
             let block = self.plan.network.block_time;
-            if self.sound && self.plan.network.attach.is_none() && time.0 < 2 * block.0 {
+            if self.nodes_known && self.plan.network.attach.is_none() && time.0 < 2 * block.0 {
                 let at = halt.value.r#for.as_ref().map_or(&halt.key, |lasts| &lasts.at);
-                let message = format!("a halt of {time} is no evidence: a block takes {block} here");
+                let message = format!("{time} is too short to prove a halt: the block time is {block}");
                 let problem = Problem::new(code::BOUNDS, at, message)
-                    .label("less than two blocks")
-                    .help(format!("watch for {} at least", Ms(2 * block.0)));
+                    .label("less than two block times")
+                    .help(format!("set `for` to at least {}", Ms(2 * block.0)));
                 self.problems.push(problem);
             }
         }
         let of = of.as_ref()?;
-        self.refer(of, Refer::Cause)?;
+        self.resolve_ref(of, RefKind::HaltCause)?;
         Some(Expect {
-            what: What::Halt { of: of.value.clone() },
+            what: Condition::Halt { of: of.value.clone() },
             nodes: None,
             window: Window::For(lasts?),
         })
     }
 
-    fn recovery(&mut self, here: &Here, recovery: &At<raw::Recovery>) -> Option<Expect> {
+    fn recovery(&mut self, here: &StepContext, recovery: &At<raw::Recovery>) -> Option<Expect> {
         let raw::Recovery { of, within, table: _ } = &recovery.value;
-        let within = self.limited(within.as_ref());
+        let within = self.check_timeout(within.as_ref());
         let of = of.as_ref()?;
-        self.refer(of, Refer::Fault)?;
-        if !here.background && !here.go_on {
+        self.resolve_ref(of, RefKind::Fault)?;
+        if !here.background && !here.continue_on_failure {
             // The run only gets past this step once the fault's revert was verified.
-            for live in self.timeline.faults.iter_mut().filter(|live| live.fault.id == of.value) {
-                live.ended = true;
+            for tracked in self
+                .timeline
+                .faults
+                .iter_mut()
+                .filter(|tracked| tracked.fault.id == of.value)
+            {
+                tracked.ended = true;
             }
         }
         Some(Expect {
-            what: What::Recovery { of: of.value.clone() },
+            what: Condition::Recovery { of: of.value.clone() },
             nodes: None,
             window: Window::Within(within?),
         })
     }
 
-    fn is(&mut self, here: &Here, version: &At<raw::Is>) -> Option<Expect> {
-        let raw::Is {
+    fn expect_version(&mut self, here: &StepContext, version: &At<raw::ExpectVersion>) -> Option<Expect> {
+        let raw::ExpectVersion {
             is,
             nodes,
             within,
@@ -263,22 +272,22 @@ impl Check<'_> {
             never,
             table: _,
         } = &version.value;
-        let times = Times {
+        let times = WindowKeys {
             within: within.as_ref(),
             lasts: lasts.as_ref(),
             never: never.as_ref(),
         };
         let window = self.window(here, &times);
-        let nodes = self.of(here, nodes.as_ref(), window, true)?;
-        let is = self.some_text(is.as_ref()?)?;
+        let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
+        let is = self.non_empty_text(is.as_ref()?)?;
         Some(Expect {
-            what: What::Version { is },
+            what: Condition::Version { is },
             nodes,
             window: window?,
         })
     }
 
-    fn validators(&mut self, here: &Here, validators: &At<raw::Validators>) -> Option<Expect> {
+    fn validators(&mut self, here: &StepContext, validators: &At<raw::Validators>) -> Option<Expect> {
         let raw::Validators {
             count,
             powers,
@@ -288,7 +297,7 @@ impl Check<'_> {
             never,
             table: keys,
         } = &validators.value;
-        let times = Times {
+        let times = WindowKeys {
             within: within.as_ref(),
             lasts: lasts.as_ref(),
             never: never.as_ref(),
@@ -297,37 +306,41 @@ impl Check<'_> {
             let problem = Problem::new(
                 code::BOUNDS,
                 &validators.key,
-                "this expectation says nothing of the validator set",
+                "`validators` requires `count` or `powers`",
             )
-            .label("no `count` and no `powers`")
+            .label("missing `count` or `powers`")
             .help("write `validators = { count = 4 }` or `validators = { powers = { validator-0 = 10 } }`");
             self.problems.push(problem);
         }
         let most = self.plan.network.nodes.len().max(1) as u64;
         let counted = match count {
-            Some(_) if self.sound => self.number(count.as_ref(), "count", 1, most).map(Some),
+            Some(_) if self.nodes_known => self.number_in_range(count.as_ref(), "count", 1, most).map(Some),
             _ => Some(None),
         };
         if let Some(powers) = powers {
-            let help = "expect their number by `count`";
-            if !self.not_for_found(&powers.key, "nobody knows which found node has which key", help) {
-                self.known_keys(&powers.key)?;
+            let help = "check the number of validators with `count` instead";
+            if !self.reject_if_attached(
+                &powers.key,
+                "cannot check `powers`: the keys of attached pods are unknown",
+                help,
+            ) {
+                self.require_known_keys(&powers.key)?;
             }
         }
         if let Some(powers) = powers
             && powers.value.0.is_empty()
             && count.is_none()
         {
-            let problem = Problem::new(code::BOUNDS, &powers.key, "every set has the powers of no validator")
-                .label("names nobody")
-                .help("name validators, as in `powers = { validator-0 = 10 }`, or give their `count`");
+            let problem = Problem::new(code::BOUNDS, &powers.key, "this can never fail: `powers` is empty")
+                .label("no validators listed")
+                .help("list validators, as in `powers = { validator-0 = 10 }`, or set `count`");
             self.problems.push(problem);
         }
         let powers = self.named_powers(powers.as_ref());
         let window = self.window(here, &times);
-        let nodes = self.of(here, nodes.as_ref(), window, true)?;
+        let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
         Some(Expect {
-            what: What::Validators {
+            what: Condition::Validators {
                 count: counted?,
                 powers: powers?,
             },
@@ -338,15 +351,15 @@ impl Check<'_> {
 
     fn named_powers(&mut self, powers: Option<&At<Named<u64>>>) -> Option<BTreeMap<NodeName, u64>> {
         let mut named = BTreeMap::new();
-        let mut good = true;
+        let mut valid = true;
         for (name, power) in powers.into_iter().flat_map(|powers| &powers.value.0) {
-            good &= self.node(name).is_some();
+            valid &= self.resolve_node(name).is_some();
             named.insert(name.value.clone(), power.value);
         }
-        good.then_some(named)
+        valid.then_some(named)
     }
 
-    fn log(&mut self, here: &Here, log: &At<raw::Log>) -> Option<Expect> {
+    fn log(&mut self, here: &StepContext, log: &At<raw::Log>) -> Option<Expect> {
         let raw::Log {
             contains,
             nodes,
@@ -354,107 +367,113 @@ impl Check<'_> {
             never,
             table: keys,
         } = &log.value;
-        let times = Times {
+        let times = WindowKeys {
             within: within.as_ref(),
             lasts: None,
             never: never.as_ref(),
         };
         if !keys.iter().any(|(key, _)| key == "within" || key == "never") {
-            let problem = Problem::new(
-                code::WINDOW,
-                &log.key,
-                "a log has no state: say until when the line has to come",
-            )
-            .label("no `within` and no `never`")
-            .help("add `within = \"10s\"`, or `never = true` if it must not come");
+            let problem = Problem::new(code::WINDOW, &log.key, "`log` requires `within` or `never`")
+                .label("missing `within` or `never`")
+                .help("add `within = \"10s\"`, or `never = true` if the line must not appear");
             self.problems.push(problem);
         }
         let window = self.window(here, &times);
-        let nodes = self.of(here, nodes.as_ref(), window, false)?;
-        let contains = self.some_text(contains.as_ref()?)?;
+        let nodes = self.checked_nodes(here, nodes.as_ref(), window, false)?;
+        let contains = self.non_empty_text(contains.as_ref()?)?;
         Some(Expect {
-            what: What::Log { contains },
+            what: Condition::Log { contains },
             nodes,
             window: window?,
         })
     }
 
-    fn committed(&mut self, tx: &At<raw::Committed>) -> Option<Expect> {
-        let raw::Committed { of, within, table: _ } = &tx.value;
-        let within = self.limited(within.as_ref());
+    fn expect_tx(&mut self, tx: &At<raw::ExpectTx>) -> Option<Expect> {
+        let raw::ExpectTx { of, within, table: _ } = &tx.value;
+        let within = self.check_timeout(within.as_ref());
         let of = of.as_ref()?;
-        self.refer(of, Refer::Tx)?;
+        self.resolve_ref(of, RefKind::Tx)?;
         Some(Expect {
-            what: What::Tx { of: of.value.clone() },
+            what: Condition::Tx { of: of.value.clone() },
             nodes: None,
             window: Window::Within(within?),
         })
     }
 
     fn balances(&mut self, balances: &At<raw::Balances>) -> Option<Expect> {
-        let within = self.limited(balances.value.within.as_ref());
-        let (at, help) = (&balances.key, "leave it out; `expect.tx` sees to single transactions");
-        if self.not_for_found(at, "nobody knows which accounts a found network has", help) {
+        let within = self.check_timeout(balances.value.within.as_ref());
+        let (at, help) = (
+            &balances.key,
+            "remove this expectation; use `expect.tx` to check individual transactions",
+        );
+        if self.reject_if_attached(
+            at,
+            "cannot check balances: the accounts of an attached network are unknown",
+            help,
+        ) {
             return None;
         }
         let adapter = self.adapter?;
-        // Without a word of its own a program is believed to be as new as it has to be.
+        // A version without `reports` is assumed to be recent enough.
         let reports = |version: &String| self.plan.versions.get(version).and_then(|known| known.reports.clone());
-        let called = self.runs.iter().map(|version| reports(version).unwrap_or_default());
-        let silent = called.map(|version| (adapter.tells_balances(&version), version));
-        match silent.into_iter().find(|(tells, _)| *tells != Some(true)) {
+        let reported = self
+            .node_versions
+            .iter()
+            .map(|version| reports(version).unwrap_or_default());
+        let support = reported.map(|version| (adapter.reports_balances(&version), version));
+        match support.into_iter().find(|(supported, _)| *supported != Some(true)) {
             None => {}
             Some((None, _)) => {
-                let message = "there is no money on this chain, so no balances that could add up";
-                return self.odd(code::NOT_OFFERED, at, message, "not on this chain", help);
+                let message = "this chain has no account balances";
+                return self.reject(code::NOT_OFFERED, at, message, "not supported on this chain", help);
             }
             Some((Some(_), version)) => {
-                let message = format!("nodes of version {version} do not say who holds how much");
-                let help = "take a later version, or upgrade the nodes before this step";
-                return self.odd(code::NOT_OFFERED, at, message, "not told", help);
+                let message = format!("version {version} does not report account balances");
+                let help = "use a later version, or upgrade the nodes before this step";
+                return self.reject(code::NOT_OFFERED, at, message, "not available over RPC", help);
             }
         }
         Some(Expect {
-            what: What::Balances,
+            what: Condition::Balances,
             nodes: None,
             window: Window::Within(within?),
         })
     }
 
-    fn some_text(&mut self, text: &At<String>) -> Option<String> {
+    fn non_empty_text(&mut self, text: &At<String>) -> Option<String> {
         if text.trim().is_empty() {
-            let problem = Problem::new(code::BOUNDS, &text.at, "an empty text is found everywhere")
+            let problem = Problem::new(code::BOUNDS, &text.at, "the expected text must not be empty")
                 .label("empty")
-                .help("say what has to be there");
+                .help("specify the text to match");
             self.problems.push(problem);
             return None;
         }
         Some(text.value.clone())
     }
 
-    /// The nodes that are asked. `Some(None)`: those that are free at the moment of judging.
+    /// Resolves the nodes to check. `Some(None)` means the nodes that have no active fault at evaluation time.
     #[expect(
         clippy::option_option,
-        reason = "outside: whether a problem was reported; inside: the plan's own option"
+        reason = "outer: whether a problem was reported; inner: the optional value in the plan"
     )]
-    fn of(
+    fn checked_nodes(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         nodes: Option<&At<Selectors>>,
         window: Option<Window>,
-        asks_node: bool,
+        queries_node: bool,
     ) -> Option<Option<Vec<NodeName>>> {
         let Some(selectors) = nodes else {
             return Some(None);
         };
         let nodes = self.select(selectors)?;
-        if !self.all_started(&nodes, selectors) {
+        if !self.require_started(&nodes, selectors) {
             return None;
         }
-        // Later steps may bring a node back while these are waited for.
+        // A later step may bring a node back while this expectation is pending.
         let later = here.background || window == Some(Window::Never);
-        if asks_node && !later {
-            self.none_down(&nodes, selectors, true)?;
+        if queries_node && !later {
+            self.require_up(&nodes, selectors, true)?;
         }
         Some(Some(self.names(&nodes)))
     }
@@ -468,26 +487,33 @@ impl Check<'_> {
     ) -> Option<Bounds> {
         let example = "write `at_least = 5`, `at_most = 10`, or both";
         let problem = match (at_least, at_most) {
-            // A bound that could not be read was complained about.
+            // The parse error in the bound has already been reported.
             (None, None) if keys.iter().any(|(key, _)| key == "at_least" || key == "at_most") => return None,
-            (None, None) => Problem::new(code::BOUNDS, &table.key, "this expectation names no number")
-                .label("no `at_least` and no `at_most`")
-                .help(example),
+            (None, None) => Problem::new(
+                code::BOUNDS,
+                &table.key,
+                "this expectation requires `at_least` or `at_most`",
+            )
+            .label("missing `at_least` or `at_most`")
+            .help(example),
             (Some(least), Some(most)) if least.value > most.value => Problem::new(
                 code::BOUNDS,
                 &most.at,
-                format!("nothing is at least {} and at most {}", least.value, most.value),
+                format!(
+                    "`at_least` ({}) is greater than `at_most` ({})",
+                    least.value, most.value
+                ),
             )
             .label("less than `at_least`")
-            .related(&least.at, "at least this")
-            .help("exchange the two numbers, or leave one out"),
+            .related(&least.at, "lower bound set here")
+            .help("swap the two values, or remove one"),
             (Some(least), None) if least.value == 0 => Problem::new(
                 code::BOUNDS,
                 &least.at,
-                "everything is at least 0, so this can never fail",
+                "this can never fail: every value is at least 0",
             )
-            .label("always so")
-            .help("give a number of 1 or more"),
+            .label("always true")
+            .help("use 1 or more"),
             _ => {
                 return Some(Bounds {
                     at_least: at_least.map(|least| least.value),
@@ -499,15 +525,15 @@ impl Check<'_> {
         None
     }
 
-    /// When an expectation has to hold.
-    fn window(&mut self, here: &Here, times: &Times<'_>) -> Option<Window> {
-        let Times { within, lasts, never } = times;
+    /// Validates an expectation's time window.
+    fn window(&mut self, here: &StepContext, times: &WindowKeys<'_>) -> Option<Window> {
+        let WindowKeys { within, lasts, never } = times;
         if let Some(never) = never
             && !never.value
         {
-            let problem = Problem::new(code::POINTLESS, &never.key, "`never = false` says nothing")
+            let problem = Problem::new(code::POINTLESS, &never.key, "`never = false` has no effect")
                 .label("no effect")
-                .help("leave it out");
+                .help("remove `never`");
             self.problems.push(problem);
             return None;
         }
@@ -523,20 +549,20 @@ impl Check<'_> {
             let problem = Problem::new(
                 code::WINDOW,
                 second,
-                "an expectation holds `within` a time, `for` a time, or `never`: one of these",
+                "`within`, `for` and `never` are mutually exclusive",
             )
             .label("second window")
             .related(first, "first window")
-            .help("write two steps if both are meant");
+            .help("use two steps to check both");
             self.problems.push(problem);
             return None;
         }
         if let Some(within) = within {
-            return self.limited(Some(within)).map(Window::Within);
+            return self.check_timeout(Some(within)).map(Window::Within);
         }
         if let Some(lasts) = lasts {
-            let time: Ms = self.lasting(Some(lasts))?;
-            self.passes(here, time);
+            let time: Ms = self.positive_duration(Some(lasts))?;
+            self.advance_time(here, time);
             return Some(Window::For(time));
         }
         Some(if never.is_some() { Window::Never } else { Window::Now })

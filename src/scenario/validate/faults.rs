@@ -1,28 +1,29 @@
-//! Faults: whom they strike, what they cut, when they end.
+//! Validates faults: their targets, the links that they affect, and their duration.
 
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, ChainKind, Fault, FaultKind, Keys, Lasts, Ms, NodeName, OnRestart, Outage, Persistence, Removal, Targets,
+    Action, ChainKind, Fault, FaultDuration, FaultKind, Keys, Ms, NodeName, OnRestart, Outage, Persistence, Removal,
+    Targets,
 };
 
-use super::{Check, Here};
+use super::{Checker, StepContext};
 use crate::diag::{Problem, did_you_mean, list};
-use crate::raw::{At, Down, Ends, Latency, Selectors, Time};
-use crate::select::{Live, Nodes};
+use crate::raw::{At, Down, KillMethod, Latency, Selectors, Time};
+use crate::select::{Nodes, TrackedFault};
 use crate::{misbehave, raw};
 
-/// What a step says of its targets' data.
-struct Losing<'a> {
+/// The options of a step that determine data loss.
+struct WipeOptions<'a> {
     wipe: Option<&'a At<bool>>,
     unsafe_double_sign: Option<&'a At<bool>>,
-    /// Only one component is struck.
+    /// Whether the fault targets a single component.
     component: bool,
 }
 
-/// A fault on whole nodes that leaves their data alone.
-pub(super) fn plain(here: &Here, kind: FaultKind, targets: Targets, lasts: Lasts) -> Fault {
+/// Builds a fault that targets whole nodes and keeps their data.
+pub(super) fn basic_fault(here: &StepContext, kind: FaultKind, targets: Targets, lasts: FaultDuration) -> Fault {
     Fault {
         id: here.id.clone(),
         kind,
@@ -34,18 +35,18 @@ pub(super) fn plain(here: &Here, kind: FaultKind, targets: Targets, lasts: Lasts
     }
 }
 
-impl Check<'_> {
-    pub(super) fn kill(&mut self, here: &Here, kill: &At<raw::Kill>) -> Option<Action> {
+impl Checker<'_> {
+    pub(super) fn kill(&mut self, here: &StepContext, kill: &At<raw::Kill>) -> Option<Action> {
         if kill.how.is_none() && kill.table.iter().any(|(key, _)| key == "how") {
             return None;
         }
-        match kill.how.as_ref().map_or(Ends::Process, |how| how.0) {
-            Ends::Process => self.kill_process(here, kill),
+        match kill.how.as_ref().map_or(KillMethod::Process, |how| how.0) {
+            KillMethod::Process => self.kill_process(here, kill),
             pod => self.kill_pod(here, kill, pod),
         }
     }
 
-    fn kill_process(&mut self, here: &Here, kill: &At<raw::Kill>) -> Option<Action> {
+    fn kill_process(&mut self, here: &StepContext, kill: &At<raw::Kill>) -> Option<Action> {
         let raw::Kill {
             nodes,
             pick,
@@ -62,53 +63,57 @@ impl Check<'_> {
         } = &kill.value;
         let left_to_platform = down.as_ref().is_some_and(|down| down.value == Down::Platform);
         if self.plan.network.attach.is_some() && !left_to_platform {
-            self.needs_supervisor("a process that stays down", &here.key);
+            self.report_needs_supervisor("keeping a killed process down", &here.key);
             return None;
         }
-        let mut good = true;
+        let mut valid = true;
         if let Some(grace) = grace {
-            let help = "leave `grace` out, or use `stop`, or `how = \"delete\"`";
-            good = self.odd_kill(&grace.key, "a process is killed at once, without a grace", help);
+            let help = "remove `grace`, or use `stop` or `how = \"delete\"`";
+            valid = self.reject_kill(
+                &grace.key,
+                "`grace` does not apply to a process kill, which is immediate",
+                help,
+            );
         }
         if let Some(refused) = refused {
-            let help = "leave it out, or say `how = \"evict\"`";
-            good = self.odd_kill(&refused.key, "only an eviction can be refused", help);
+            let help = "remove `refused`, or set `how = \"evict\"`";
+            valid = self.reject_kill(&refused.key, "`refused` only applies to evictions", help);
         }
         let lasts = match down.as_ref().map(|down| (down.value, down)) {
-            None | Some((Down::UntilStart, _)) => Some(Lasts::UntilHealed),
-            Some((Down::Platform, _)) => Some(Lasts::Platform),
+            None | Some((Down::UntilStart, _)) => Some(FaultDuration::UntilHealed),
+            Some((Down::Platform, _)) => Some(FaultDuration::Platform),
             Some((Down::For(time), at)) => {
                 let at = At {
                     key: at.key.clone(),
                     at: at.at.clone(),
                     value: Time(time),
                 };
-                self.lasting(Some(&at)).map(Lasts::For)
+                self.positive_duration(Some(&at)).map(FaultDuration::For)
             }
         };
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref());
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
         let component = match component {
             Some(name) => self.component(name)?,
             None => None,
         };
-        let losing = Losing {
+        let wipe_options = WipeOptions {
             wipe: wipe.as_ref(),
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: component.is_some(),
         };
         let (targets, lasts) = (targets?, lasts?);
-        let wipe = self.loss(here, &FaultKind::Kill, lasts, &targets, &losing)?;
+        let wipe = self.check_data_loss(here, &FaultKind::Kill, lasts, &targets, &wipe_options)?;
         let fault = Fault {
             component,
             wipe,
-            ..plain(here, FaultKind::Kill, targets, lasts)
+            ..basic_fault(here, FaultKind::Kill, targets, lasts)
         };
-        let again = self.again(here, (every.as_ref(), times.as_ref()), &fault)?;
-        good.then(|| self.repeated(fault, again))
+        let again = self.check_repetition(here, (every.as_ref(), times.as_ref()), &fault)?;
+        valid.then(|| self.plan_with_repeats(fault, again))
     }
 
-    /// Deletes or evicts pods; the platform makes new ones.
-    fn kill_pod(&mut self, here: &Here, kill: &At<raw::Kill>, ends: Ends) -> Option<Action> {
+    /// Validates a `kill` that deletes or evicts pods, which Kubernetes then recreates.
+    fn kill_pod(&mut self, here: &StepContext, kill: &At<raw::Kill>, method: KillMethod) -> Option<Action> {
         let raw::Kill {
             nodes,
             pick,
@@ -124,139 +129,144 @@ impl Check<'_> {
             table: _,
         } = &kill.value;
         let how = how.as_ref()?;
-        if self.options.capabilities.lacks.contains_key("pods") {
+        if self.options.capabilities.unsupported.contains_key("pods") {
             let word = self.source.get(how.at.clone()).unwrap_or_default();
             let shown = format!("how = {word}");
-            self.not_offered_as("pods", &shown, &how.at);
+            self.report_unsupported_as("pods", &shown, &how.at);
             return None;
         }
-        let mut good = true;
+        let mut valid = true;
         if let Some(down) = down.as_ref().filter(|down| down.value != Down::Platform) {
-            let help = "leave `down` out; to hold a node down, kill its process (`how = \"process\"`)";
-            good = self.odd_kill(
+            let help = "remove `down`; to keep a node down, kill its process (`how = \"process\"`)";
+            valid = self.reject_kill(
                 &down.key,
-                "nothing holds a pod down: the platform makes a new one at once",
+                "a removed pod cannot be kept down: Kubernetes recreates it immediately",
                 help,
             );
         }
         if let Some(component) = component {
-            let help = "leave `component` out, or kill its process (`how = \"process\"`)";
-            good = self.odd_kill(&component.key, "a pod goes with all its components", help);
+            let help = "remove `component`, or kill the process (`how = \"process\"`)";
+            valid = self.reject_kill(&component.key, "removing a pod terminates all of its components", help);
         }
-        let removal = match ends {
-            Ends::Pod => self.pod_grace(grace.as_ref()).map(|grace| Removal::Delete { grace }),
-            Ends::PodByForce => Some(Removal::Force),
+        let removal = match method {
+            KillMethod::Delete => self.pod_grace(grace.as_ref()).map(|grace| Removal::Delete { grace }),
+            KillMethod::ForceDelete => Some(Removal::Force),
             _ => Some(Removal::Evict),
         };
         if let Some(grace) = grace
-            && ends != Ends::Pod
+            && method != KillMethod::Delete
         {
-            let help = "leave `grace` out, or say `how = \"delete\"`";
-            good = self.odd_kill(&grace.key, "only a deletion takes a grace", help);
+            let help = "remove `grace`, or set `how = \"delete\"`";
+            valid = self.reject_kill(&grace.key, "`grace` only applies to pod deletion", help);
         }
         let refuses = refused.as_ref().is_some_and(|refused| refused.value);
         if let Some(refused) = refused
-            && ends != Ends::PodByEviction
+            && method != KillMethod::Evict
         {
-            let help = "leave it out, or say `how = \"evict\"`";
-            good = self.odd_kill(&refused.key, "only an eviction can be refused", help);
+            let help = "remove `refused`, or set `how = \"evict\"`";
+            valid = self.reject_kill(&refused.key, "`refused` only applies to evictions", help);
         }
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref())?;
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref())?;
         if refuses {
             let Targets::Nodes(nodes) = targets else {
                 let at = pick.as_ref().map_or(&here.key, |pick| &pick.at);
-                self.odd_kill(
+                self.reject_kill(
                     at,
-                    "a refused eviction strikes nobody, so there is no leader to find",
-                    "name the nodes",
+                    "`refused` cannot be combined with `pick = \"leader\"`",
+                    "list the nodes in `nodes`",
                 );
                 return None;
             };
             if let Some(wipe) = wipe {
-                good = self.odd_kill(&wipe.key, "a refused eviction takes no data", "leave `wipe` out");
+                valid = self.reject_kill(&wipe.key, "`wipe` has no effect on a refused eviction", "remove `wipe`");
             }
             if let Some(key) = every.as_ref().map(|at| &at.key).or(times.as_ref().map(|at| &at.key)) {
-                good = self.odd_kill(key, "a refused eviction is no fault to repeat", "leave it out");
+                valid = self.reject_kill(
+                    key,
+                    "a refused eviction cannot be repeated",
+                    "remove `every` and `times`",
+                );
             }
-            return good.then_some(Action::Evict { nodes, drain: false });
+            return valid.then_some(Action::Evict { nodes, drain: false });
         }
-        good &= self.has_place(here, targets.nodes());
+        valid &= self.require_schedulable(here, targets.nodes());
         let kind = FaultKind::Remove(removal?);
-        let losing = Losing {
+        let wipe_options = WipeOptions {
             wipe: wipe.as_ref(),
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let wipe = self.loss(here, &kind, Lasts::Platform, &targets, &losing)?;
+        let wipe = self.check_data_loss(here, &kind, FaultDuration::Platform, &targets, &wipe_options)?;
         let fault = Fault {
             wipe,
-            ..plain(here, kind, targets, Lasts::Platform)
+            ..basic_fault(here, kind, targets, FaultDuration::Platform)
         };
-        let again = self.again(here, (every.as_ref(), times.as_ref()), &fault)?;
-        good.then(|| self.repeated(fault, again))
+        let again = self.check_repetition(here, (every.as_ref(), times.as_ref()), &fault)?;
+        valid.then(|| self.plan_with_repeats(fault, again))
     }
 
-    /// Whether another pod of these nodes finds a place: a volume may hold it to its machine, and that may take none.
-    pub(super) fn has_place(&mut self, here: &Here, nodes: &[NodeName]) -> bool {
-        let Some(id) = self.strikes_machine_of(nodes, |kind| *kind == FaultKind::Cordon) else {
+    /// Checks that replacement pods for these nodes can be scheduled. A volume may bind a pod to a cordoned cluster
+    /// node.
+    pub(super) fn require_schedulable(&mut self, here: &StepContext, nodes: &[NodeName]) -> bool {
+        let Some(id) = self.active_fault_on(nodes, |kind| *kind == FaultKind::Cordon) else {
             return true;
         };
-        let message = format!("its machine takes no pods (`{id}`), so another pod may have no place");
-        self.odd_machines(&here.key, &message, "heal that before")
+        let message = format!("the replacement pod may be unschedulable: `{id}` has cordoned its cluster node");
+        self.reject_kube_node_fault(&here.key, &message, "heal that fault first")
     }
 
-    /// A fault that is on and strikes the machine of one of these nodes so.
-    fn strikes_machine_of(&self, nodes: &[NodeName], so: impl Fn(&FaultKind) -> bool) -> Option<String> {
-        let strikes = |live: &&Live| {
-            let struck = live.fault.targets.nodes();
-            so(&live.fault.kind) && nodes.iter().any(|node| struck.contains(node))
+    /// Returns the ID of an active fault that targets one of these nodes and whose kind matches the predicate.
+    fn active_fault_on(&self, nodes: &[NodeName], matches_kind: impl Fn(&FaultKind) -> bool) -> Option<String> {
+        let applies = |tracked: &&TrackedFault| {
+            let target_nodes = tracked.fault.targets.nodes();
+            matches_kind(&tracked.fault.kind) && nodes.iter().any(|node| target_nodes.contains(node))
         };
-        self.timeline.on().find(strikes).map(|live| live.fault.id.clone())
+        self.timeline
+            .active_faults()
+            .find(applies)
+            .map(|tracked| tracked.fault.id.clone())
     }
 
-    /// The grace of a deletion: whole seconds, at least one. `None`: a problem was reported.
+    /// Validates a deletion's grace period: whole seconds, at least one. Returns `None` if a problem was reported.
     #[expect(
         clippy::option_option,
-        reason = "outside: whether a problem was reported; inside: the plan's own option"
+        reason = "outer: whether a problem was reported; inner: the optional value in the plan"
     )]
     fn pod_grace(&mut self, grace: Option<&At<Time>>) -> Option<Option<Ms>> {
         let Some(grace) = grace else { return Some(None) };
         let Ms(millis) = grace.value.0;
         if millis == 0 {
-            let help = "say `how = \"force-delete\"` if that is meant: it can run one validator twice";
-            self.odd_kill(
-                &grace.at,
-                "a grace of zero deletes by force, which is a fault of its own",
-                help,
-            );
+            let help = "use `how = \"force-delete\"` if that is intended; it can run two instances of a validator";
+            self.reject_kill(&grace.at, "a grace period of zero is a force deletion", help);
             return None;
         }
         if !millis.is_multiple_of(1000) {
-            self.odd_kill(
+            self.reject_kill(
                 &grace.at,
-                "Kubernetes counts a grace in whole seconds",
+                "`grace` must be a whole number of seconds",
                 "for example \"1s\"",
             );
             return None;
         }
-        self.time(Some(grace), Ms::secs(1), Ms::secs(300)).map(Some)
+        self.duration_in_range(Some(grace), Ms::secs(1), Ms::secs(300))
+            .map(Some)
     }
 
-    /// Complains about parts of a `kill` that do not go together; `false`, for the sake of the callers.
-    fn odd_kill(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
-        let _: Option<()> = self.odd(code::KILL, at, message, "does not go with the rest", help);
+    /// Reports conflicting options of a `kill`. Always returns `false`.
+    fn reject_kill(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
+        let _: Option<()> = self.reject(code::KILL, at, message, "invalid for this `kill`", help);
         false
     }
 
-    /// A component that the nodes have; `Some(None)`: their only one, which is the whole node.
+    /// Validates a component name. `Some(None)` means that it is the only component, and so the whole node.
     #[expect(
         clippy::option_option,
-        reason = "outside: whether a problem was reported; inside: the plan's own option"
+        reason = "outer: whether a problem was reported; inner: the optional value in the plan"
     )]
     fn component(&mut self, name: &At<String>) -> Option<Option<String>> {
         if self.plan.network.attach.is_some() {
-            // What somebody else calls the containers shows in the cluster.
-            self.object_name(name, 63);
+            // The container names of attached pods are only known at run time.
+            self.check_object_name(name, 63);
             return Some(Some(name.value.clone()));
         }
         let known = self.adapter?.components(&self.plan.network);
@@ -274,17 +284,18 @@ impl Check<'_> {
         None
     }
 
-    /// Whether the data of the targets go with them, and whether the file says so knowingly. `None`: a problem was reported.
-    fn loss(
+    /// Returns whether the targets lose their data, and checks that the step acknowledges the loss. Returns `None` if a
+    /// problem was reported.
+    fn check_data_loss(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         kind: &FaultKind,
-        lasts: Lasts,
+        lasts: FaultDuration,
         targets: &Targets,
-        losing: &Losing<'_>,
+        wipe_options: &WipeOptions<'_>,
     ) -> Option<bool> {
         let network = &self.plan.network;
-        let wipe = losing.wipe.filter(|wipe| wipe.value);
+        let wipe = wipe_options.wipe.filter(|wipe| wipe.value);
         let validators: Vec<&str> = targets
             .nodes()
             .iter()
@@ -292,59 +303,60 @@ impl Check<'_> {
             .map(String::as_str)
             .collect();
         let voting = list(&validators, 6);
-        let meant = losing.unsafe_double_sign.is_some_and(|meant| meant.value);
-        let left_to_platform = *kind == FaultKind::Kill && lasts == Lasts::Platform;
+        let allowed = wipe_options.unsafe_double_sign.is_some_and(|allowed| allowed.value);
+        let left_to_platform = *kind == FaultKind::Kill && lasts == FaultDuration::Platform;
         let removed = matches!(kind, FaultKind::Remove(_) | FaultKind::Drain);
         let kept = network.persistence;
         let ephemeral = kept.is_lost(removed);
         let at = wipe.map_or(&here.key, |wipe| &wipe.key);
         let (message, help) = match wipe {
             _ if left_to_platform && (ephemeral || wipe.is_some()) => (
-                "nobody can empty the volumes of a process that is left to the platform: nothing comes between its end and its start".to_owned(),
-                "hold it down (`down = \"5s\"`), delete the pod (`how = \"delete\"`), or use `persistence = \"volume\"` without `wipe`",
+                "cannot wipe data with `down = \"platform\"`: trialnet does not control the restart".to_owned(),
+                "keep the node down (`down = \"5s\"`), delete the pod (`how = \"delete\"`), or use `persistence = \
+                 \"volume\"` without `wipe`",
             ),
-            _ if losing.component && (ephemeral || wipe.is_some()) => (
-                "the data belong to the whole node, whose other components go on".to_owned(),
+            _ if wipe_options.component && (ephemeral || wipe.is_some()) => (
+                "cannot wipe data when killing one component: the node's other components still use it".to_owned(),
                 "kill the whole node, or use `persistence = \"volume\"` without `wipe`",
             ),
             None if ephemeral => (
                 format!(
-                    "`{}` takes the nodes' data with it, since persistence is \"{}\", and the step does not say so",
-                    here.word,
-                    kept.word()
+                    "`{}` deletes the nodes' data with `persistence = \"{}\"`, but `wipe` is not set",
+                    here.action,
+                    kept.as_str()
                 ),
                 "add `wipe = true`, or use `persistence = \"volume\"`",
             ),
             Some(_) if removed && !ephemeral => (
-                "the volume of a node outlives its pod, so a deletion of the pod cannot remove the data".to_owned(),
-                "leave `wipe` out; or kill the process with `wipe = true`; or use `persistence = \"ephemeral\"`",
+                "removing a pod cannot wipe its data, because the volume outlives the pod".to_owned(),
+                "remove `wipe`, kill the process with `wipe = true`, or use `persistence = \"ephemeral\"`",
             ),
             Some(_) if network.keys == Keys::InPlace && !validators.is_empty() => (
-                format!("the only copy of a key goes with the data: {voting}"),
-                "leave validators out, or use `keys = \"seed\"`",
+                format!("`wipe` would delete the only copy of a validator key: {voting}"),
+                "exclude validators, or use `keys = \"seed\"`",
             ),
-            Some(_) if !validators.is_empty() && !meant => (
-                format!("a validator without its data has forgotten what it signed and may sign twice: {voting}"),
-                "strike nodes that do not vote; or add `unsafe_double_sign = true` if that is what is to be tried",
+            Some(_) if !validators.is_empty() && !allowed => (
+                format!("a wiped validator loses its signing state and may double-sign: {voting}"),
+                "target only non-validators, or add `unsafe_double_sign = true` to test this deliberately",
             ),
-            None if meant => (
-                "`unsafe_double_sign` is about `wipe`, which is not said".to_owned(),
-                "leave it out, or add `wipe = true`",
+            None if allowed => (
+                "`unsafe_double_sign` has no effect without `wipe`".to_owned(),
+                "remove `unsafe_double_sign`, or add `wipe = true`",
             ),
             _ => return Some(wipe.is_some()),
         };
-        if self.broken {
+        if self.step_has_parse_error {
             return None;
         }
         let problem = Problem::new(code::WIPE, at, message)
-            .label("data is lost here")
+            .label("affects the nodes' data")
             .help(help);
         self.problems.push(problem);
         None
     }
 
-    pub(super) fn pause(&mut self, here: &Here, fault: &At<raw::Lasting>) -> Option<Action> {
-        let raw::Lasting {
+    pub(super) fn pause(&mut self, here: &StepContext, fault: &At<raw::TimedFault>) -> Option<Action> {
+        let raw::TimedFault {
             nodes,
             pick,
             r#for: lasts,
@@ -353,23 +365,29 @@ impl Check<'_> {
             on_restart,
             table: _,
         } = &fault.value;
-        let lasts = self.until(lasts.as_ref());
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref());
-        if let Some(said) = on_restart.as_ref().filter(|said| said.0 == OnRestart::Reapply) {
-            let message = "a pause does not go on in another container: nobody halts the processes there";
-            let help = "leave `on_restart` out, or say \"drop\"; to hold a node down, `kill` it";
-            return self.odd(code::ON_RESTART, &said.at, message, "not of a pause", help);
+        let lasts = self.fault_duration(lasts.as_ref());
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
+        if let Some(setting) = on_restart.as_ref().filter(|setting| setting.0 == OnRestart::Reapply) {
+            let message = "`pause` cannot be reapplied to a replacement container";
+            let help = "remove `on_restart`, or set it to \"drop\"; to keep a node down, use `kill`";
+            return self.reject(
+                code::ON_RESTART,
+                &setting.at,
+                message,
+                "not supported for `pause`",
+                help,
+            );
         }
-        let on_restart = self.at_restart(on_restart.as_ref());
+        let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..plain(here, FaultKind::Pause, targets?, lasts?)
+            ..basic_fault(here, FaultKind::Pause, targets?, lasts?)
         };
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    /// A fault of machines; one of its words is there.
-    pub(super) fn of_machines(&mut self, here: &Here, step: &raw::Step) -> Option<Action> {
+    /// Validates a `drain`, `cordon` or `machine` step.
+    pub(super) fn kube_node_fault(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
         if let Some(drain) = &step.drain {
             return self.drain(here, drain);
         }
@@ -379,7 +397,7 @@ impl Check<'_> {
         self.machine(here, step.machine.as_ref()?)
     }
 
-    fn drain(&mut self, here: &Here, drain: &At<raw::Drain>) -> Option<Action> {
+    fn drain(&mut self, here: &StepContext, drain: &At<raw::Drain>) -> Option<Action> {
         let raw::Drain {
             nodes,
             pick,
@@ -389,103 +407,108 @@ impl Check<'_> {
             unsafe_double_sign,
             table: _,
         } = &drain.value;
-        let (targets, mut good) = self.machines(here, nodes.as_ref(), pick.as_ref())?;
-        let ends = self.until(lasts.as_ref());
+        let (targets, mut valid) = self.kube_node_targets(here, nodes.as_ref(), pick.as_ref())?;
+        let ends = self.fault_duration(lasts.as_ref());
         if refused.as_ref().is_some_and(|refused| refused.value) {
             for at in [lasts.as_ref().map(|at| &at.key), wipe.as_ref().map(|at| &at.key)]
                 .into_iter()
                 .flatten()
             {
-                good = self.odd_machines(at, "a refused drain strikes nobody", "leave it out, or `refused`");
+                valid = self.reject_kube_node_fault(
+                    at,
+                    "this key has no effect on a refused drain",
+                    "remove either this key or `refused`",
+                );
             }
             let nodes = targets.nodes().to_vec();
-            return good.then_some(Action::Evict { nodes, drain: true });
+            return valid.then_some(Action::Evict { nodes, drain: true });
         }
-        let losing = Losing {
+        let wipe_options = WipeOptions {
             wipe: wipe.as_ref(),
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let fault = self.losing(here, FaultKind::Drain, targets, ends?, &losing)?;
-        good.then(|| self.fault(fault))
+        let fault = self.fault_with_wipe(here, FaultKind::Drain, targets, ends?, &wipe_options)?;
+        valid.then(|| self.track_fault(fault))
     }
 
-    fn cordon(&mut self, here: &Here, cordon: &At<raw::Cordon>) -> Option<Action> {
+    fn cordon(&mut self, here: &StepContext, cordon: &At<raw::Cordon>) -> Option<Action> {
         let raw::Cordon {
             nodes,
             pick,
             r#for: lasts,
             table: _,
         } = &cordon.value;
-        let (targets, good) = self.machines(here, nodes.as_ref(), pick.as_ref())?;
-        let fault = plain(here, FaultKind::Cordon, targets, self.until(lasts.as_ref())?);
-        good.then(|| self.fault(fault))
+        let (targets, valid) = self.kube_node_targets(here, nodes.as_ref(), pick.as_ref())?;
+        let fault = basic_fault(here, FaultKind::Cordon, targets, self.fault_duration(lasts.as_ref())?);
+        valid.then(|| self.track_fault(fault))
     }
 
-    fn machine(&mut self, here: &Here, machine: &At<raw::Machine>) -> Option<Action> {
-        let raw::Machine {
+    fn machine(&mut self, here: &StepContext, machine: &At<raw::NodeFailure>) -> Option<Action> {
+        let raw::NodeFailure {
             how,
             nodes,
             pick,
             r#for: lasts,
             table: _,
         } = &machine.value;
-        let (targets, good) = self.machines(here, nodes.as_ref(), pick.as_ref())?;
-        let ends = self.until(lasts.as_ref());
+        let (targets, valid) = self.kube_node_targets(here, nodes.as_ref(), pick.as_ref())?;
+        let ends = self.fault_duration(lasts.as_ref());
         let outage = how.as_ref()?.0;
         if outage == Outage::Stop && self.plan.network.persistence == Persistence::Memory {
-            let message = "volumes of memory go with a machine that is off, and a validator with what it signed";
-            self.odd_machines(
+            let message = "stopping a cluster node erases memory-backed volumes, including a validator's signing state";
+            self.reject_kube_node_fault(
                 &here.key,
                 message,
                 "use `persistence = \"volume\"`, or `how = \"pause\"`",
             );
             return None;
         }
-        let fault = plain(here, FaultKind::Machine(outage), targets, ends?);
-        good.then(|| self.fault(fault))
+        let fault = basic_fault(here, FaultKind::Machine(outage), targets, ends?);
+        valid.then(|| self.track_fault(fault))
     }
 
-    /// The nodes whose machines are struck, and whether all is well besides: they are placed before the run.
-    fn machines(
+    /// Resolves the nodes whose cluster nodes are targeted, which must be known for placement before the run. Also
+    /// returns whether the other checks passed.
+    fn kube_node_targets(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         nodes: Option<&At<Selectors>>,
         pick: Option<&At<String>>,
     ) -> Option<(Targets, bool)> {
-        if self.options.capabilities.lacks.contains_key("machines") {
-            self.not_offered_as("machines", here.word, &here.key);
+        if self.options.capabilities.unsupported.contains_key("machines") {
+            self.report_unsupported_as("machines", here.action, &here.key);
             return None;
         }
-        let mut good = true;
+        let mut valid = true;
         if self.plan.network.keys == Keys::InPlace {
-            let help = "use `keys = \"seed\"`, or strike the pods (`kill` with `how`)";
+            let help = "use `keys = \"seed\"`, or target the pods instead (`kill` with `how`)";
             let message =
-                "where keys are made in place, volumes are bound before the pods can have machines of their own";
-            good = self.odd_machines(&here.key, message, help);
+                "with `keys = \"in-place\"`, volumes are bound before the pods can get dedicated cluster nodes";
+            valid = self.reject_kube_node_fault(&here.key, message, help);
         }
-        let targets = self.targets(here, nodes, pick)?;
+        let targets = self.resolve_targets(here, nodes, pick)?;
         if matches!(targets, Targets::Leader { .. }) {
             let at = pick.map_or(&here.key, |pick| &pick.at);
-            let message = "nodes get machines of their own before the run, when nobody knows who will lead";
-            self.odd_machines(at, message, "pick by number, or name the nodes");
+            let message = "cannot target the leader: dedicated cluster nodes are assigned before the run";
+            self.reject_kube_node_fault(at, message, "pick a number of nodes, or list them in `nodes`");
             return None;
         }
-        // Each takes back what all have done to it.
-        if let Some(id) = self.strikes_machine_of(targets.nodes(), FaultKind::strikes_machines) {
-            let message = format!("its machine is struck by `{id}` already");
-            good = self.odd_machines(&here.key, &message, "heal that before, or strike other nodes");
+        // Reverting one fault on a cluster node would also revert the others.
+        if let Some(id) = self.active_fault_on(targets.nodes(), FaultKind::is_kube_node_fault) {
+            let message = format!("fault `{id}` is already active on the target's cluster node");
+            valid = self.reject_kube_node_fault(&here.key, &message, "heal that fault first, or target other nodes");
         }
-        Some((targets, good))
+        Some((targets, valid))
     }
 
-    /// Complains about a fault of machines; `false`, for the sake of the callers.
-    fn odd_machines(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
-        let _: Option<()> = self.odd(code::MACHINES, at, message, "not with machines", help);
+    /// Reports a problem with a cluster node fault. Always returns `false`.
+    fn reject_kube_node_fault(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
+        let _: Option<()> = self.reject(code::MACHINES, at, message, "cluster node conflict", help);
         false
     }
 
-    pub(super) fn stop(&mut self, here: &Here, fault: &At<raw::Stop>) -> Option<Action> {
+    pub(super) fn stop(&mut self, here: &StepContext, fault: &At<raw::Stop>) -> Option<Action> {
         let raw::Stop {
             nodes,
             pick,
@@ -496,18 +519,18 @@ impl Check<'_> {
             times,
             table: _,
         } = &fault.value;
-        let lasts = self.until(lasts.as_ref());
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref());
-        let losing = Losing {
+        let lasts = self.fault_duration(lasts.as_ref());
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
+        let wipe_options = WipeOptions {
             wipe: wipe.as_ref(),
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let fault = self.losing(here, FaultKind::Stop, targets?, lasts?, &losing)?;
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        let fault = self.fault_with_wipe(here, FaultKind::Stop, targets?, lasts?, &wipe_options)?;
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    pub(super) fn restart(&mut self, here: &Here, restart: &At<raw::Restart>) -> Option<Action> {
+    pub(super) fn restart(&mut self, here: &StepContext, restart: &At<raw::Restart>) -> Option<Action> {
         let raw::Restart {
             nodes,
             pick,
@@ -515,33 +538,33 @@ impl Check<'_> {
             unsafe_double_sign,
             table: _,
         } = &restart.value;
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref())?;
-        let losing = Losing {
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref())?;
+        let wipe_options = WipeOptions {
             wipe: wipe.as_ref(),
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let fault = self.losing(here, FaultKind::Restart, targets, Lasts::Itself, &losing)?;
-        Some(self.fault(fault))
+        let fault = self.fault_with_wipe(here, FaultKind::Restart, targets, FaultDuration::Itself, &wipe_options)?;
+        Some(self.track_fault(fault))
     }
 
-    /// A fault on whole nodes that may take their data.
-    fn losing(
+    /// Builds a fault that targets whole nodes and may wipe their data.
+    fn fault_with_wipe(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         kind: FaultKind,
         targets: Targets,
-        lasts: Lasts,
-        losing: &Losing<'_>,
+        lasts: FaultDuration,
+        wipe_options: &WipeOptions<'_>,
     ) -> Option<Fault> {
-        let wipe = self.loss(here, &kind, lasts, &targets, losing)?;
+        let wipe = self.check_data_loss(here, &kind, lasts, &targets, wipe_options)?;
         Some(Fault {
             wipe,
-            ..plain(here, kind, targets, lasts)
+            ..basic_fault(here, kind, targets, lasts)
         })
     }
 
-    pub(super) fn isolate(&mut self, here: &Here, isolate: &At<raw::Isolate>) -> Option<Action> {
+    pub(super) fn isolate(&mut self, here: &StepContext, isolate: &At<raw::Isolate>) -> Option<Action> {
         let raw::Isolate {
             nodes,
             pick,
@@ -551,26 +574,26 @@ impl Check<'_> {
             on_restart,
             table: _,
         } = &isolate.value;
-        let lasts = self.until(lasts.as_ref());
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref());
-        let on_restart = self.at_restart(on_restart.as_ref());
-        if self.sound && self.adapter.is_some() && self.plan.network.links.is_empty() {
-            return self.odd(
+        let lasts = self.fault_duration(lasts.as_ref());
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
+        let on_restart = self.check_on_restart(on_restart.as_ref());
+        if self.nodes_known && self.adapter.is_some() && self.plan.network.links.is_empty() {
+            return self.reject(
                 code::EMPTY_SELECTION,
                 &here.key,
-                "there is no link to cut",
-                "no link",
-                "these nodes are nobody's peers: `pause` or `kill` them instead",
+                "there are no links to cut",
+                "no matching links",
+                "these nodes have no peers; use `pause` or `kill` instead",
             );
         }
         let fault = Fault {
             on_restart: on_restart?,
-            ..plain(here, FaultKind::Isolate, targets?, lasts?)
+            ..basic_fault(here, FaultKind::Isolate, targets?, lasts?)
         };
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    pub(super) fn misbehave(&mut self, here: &Here, misbehave: &At<raw::Misbehave>) -> Option<Action> {
+    pub(super) fn misbehave(&mut self, here: &StepContext, misbehave: &At<raw::Misbehave>) -> Option<Action> {
         let raw::Misbehave {
             how,
             nodes,
@@ -578,26 +601,34 @@ impl Check<'_> {
             r#for: lasts,
             table: _,
         } = &misbehave.value;
-        let lasts = self.until(lasts.as_ref());
+        let lasts = self.fault_duration(lasts.as_ref());
         if self.adapter.is_some() && self.plan.network.chain != ChainKind::Devnode {
-            let problem = Problem::new(code::NOT_OFFERED, &here.key, "only a devnode can be told to misbehave")
-                .label("not on this chain")
-                .help("use `chain = \"devnode\"`, or a fault from outside, such as `isolate`");
+            let problem = Problem::new(
+                code::NOT_OFFERED,
+                &here.key,
+                "`misbehave` is only supported on devnodes",
+            )
+            .label("not supported on this chain")
+            .help("use `chain = \"devnode\"`, or an external fault such as `isolate`");
             self.problems.push(problem);
             return None;
         }
-        if let Some(late) = how.as_ref().filter(|how| misbehave::at_start(how)) {
-            let problem = Problem::new(code::MISBEHAVE, &late.at, "a devnode that runs has started already")
-                .label("only at a start")
-                .help(format!(
-                    "say it in the configuration: `config = {{ misbehave = \"{}\" }}`",
-                    late.value
-                ));
+        if let Some(late) = how.as_ref().filter(|how| misbehave::applies_at_start(how)) {
+            let problem = Problem::new(
+                code::MISBEHAVE,
+                &late.at,
+                "this behavior cannot be enabled on a running devnode",
+            )
+            .label("only applies at startup")
+            .help(format!(
+                "set it in the configuration: `config = {{ misbehave = \"{}\" }}`",
+                late.value
+            ));
             self.problems.push(problem);
             return None;
         }
         let names = self.plan.network.nodes.iter().map(|node| node.name.as_str());
-        let how = how.as_ref().and_then(|how| match misbehave::byzantine(how, names) {
+        let how = how.as_ref().and_then(|how| match misbehave::is_byzantine(how, names) {
             Ok(byzantine) => Some(FaultKind::Misbehave {
                 how: how.value.clone(),
                 byzantine,
@@ -605,18 +636,18 @@ impl Check<'_> {
             Err((message, help)) => {
                 self.problems.push(
                     Problem::new(code::MISBEHAVE, &how.at, message)
-                        .label("unknown misbehaviour")
+                        .label("unknown behavior")
                         .help(help),
                 );
                 None
             }
         });
-        let targets = self.targets(here, nodes.as_ref(), pick.as_ref());
-        let fault = plain(here, how?, targets?, lasts?);
-        Some(self.fault(fault))
+        let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
+        let fault = basic_fault(here, how?, targets?, lasts?);
+        Some(self.track_fault(fault))
     }
 
-    pub(super) fn partition(&mut self, here: &Here, partition: &At<raw::Partition>) -> Option<Action> {
+    pub(super) fn partition(&mut self, here: &StepContext, partition: &At<raw::Partition>) -> Option<Action> {
         let raw::Partition {
             sides,
             others,
@@ -627,28 +658,25 @@ impl Check<'_> {
             on_restart,
             table: _,
         } = &partition.value;
-        let lasts = self.until(lasts.as_ref());
+        let lasts = self.fault_duration(lasts.as_ref());
         let one_way = direction.as_ref().filter(|direction| direction.0);
-        let lacks = self.options.capabilities.lacks.contains_key("one-way");
+        let lacks = self.options.capabilities.unsupported.contains_key("one-way");
         let offered = match one_way {
-            Some(direction) if lacks => self.not_offered("one-way", &direction.at),
+            Some(direction) if lacks => self.report_unsupported("one-way", &direction.at),
             _ => true,
         };
         let place = sides.as_ref()?;
         let sides = self.sides(place, others.as_ref().map(|others| others.0))?;
         if one_way.is_some() && offered && sides.len() != 2 {
-            let message = format!(
-                "one way is from the first side to the second, and this partition has {} sides",
-                sides.len()
-            );
+            let message = format!("a one-way partition requires exactly two sides, found {}", sides.len());
             let problem = Problem::new(code::PARTITION, &place.at, message)
-                .label("not two sides")
-                .help("name two sides, and put all others on them, for example by `others = \"with-first\"`");
+                .label("expected two sides")
+                .help("list two sides that cover all nodes, for example with `others = \"with-first\"`");
             self.problems.push(problem);
             return None;
         }
         let side_of = |node: usize| sides.iter().position(|side| side.contains(&node));
-        let struck: Nodes = self
+        let target_nodes: Nodes = self
             .plan
             .network
             .links
@@ -656,9 +684,9 @@ impl Check<'_> {
             .filter(|(a, b)| side_of(*a) != side_of(*b))
             .flat_map(|&(a, b)| [a, b])
             .collect();
-        if struck.is_empty() && self.adapter.is_some() {
-            let problem = Problem::new(code::PARTITION, &partition.key, "this partition cuts no link")
-                .label("nothing is cut")
+        if target_nodes.is_empty() && self.adapter.is_some() {
+            let problem = Problem::new(code::PARTITION, &partition.key, "this partition does not cut any links")
+                .label("no effect")
                 .help("put nodes that are peers on different sides");
             self.problems.push(problem);
             return None;
@@ -667,41 +695,45 @@ impl Check<'_> {
             sides: sides.iter().map(|side| self.names(side)).collect(),
             one_way: one_way.is_some(),
         };
-        let targets = Targets::Nodes(self.names(&struck));
-        let on_restart = self.at_restart(on_restart.as_ref());
+        let targets = Targets::Nodes(self.names(&target_nodes));
+        let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..plain(here, kind, targets, lasts.filter(|_| offered)?)
+            ..basic_fault(here, kind, targets, lasts.filter(|_| offered)?)
         };
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    /// Disjoint sides that hold every node.
+    /// Resolves a partition's sides, which must be disjoint and cover every node.
     fn sides(&mut self, sides: &At<Vec<At<Selectors>>>, others: Option<bool>) -> Option<Vec<Nodes>> {
         let found: Vec<Option<Nodes>> = sides.iter().map(|side| self.select(side)).collect();
         let mut found: Vec<Nodes> = found.into_iter().collect::<Option<_>>()?;
         if found.is_empty() {
-            if self.sound {
-                let problem = Problem::new(code::PARTITION, &sides.at, "a partition needs a side")
+            if self.nodes_known {
+                let problem = Problem::new(code::PARTITION, &sides.at, "a partition requires at least one side")
                     .label("no sides")
                     .help("write `sides = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]]`");
                 self.problems.push(problem);
             }
             return None;
         }
-        let mut good = true;
+        let mut valid = true;
         for (later, place) in sides.iter().enumerate() {
             for earlier in 0..later {
                 let twice: Nodes = found[earlier].intersection(&found[later]).copied().collect();
                 if twice.is_empty() {
                     continue;
                 }
-                good = false;
+                valid = false;
                 let names = list(&self.names(&twice), 6);
-                let problem = Problem::new(code::PARTITION, &place.at, format!("on two sides: {names}"))
-                    .label("this side")
-                    .related(&sides[earlier].at, "and this one")
-                    .help("every node stands on exactly one side");
+                let problem = Problem::new(
+                    code::PARTITION,
+                    &place.at,
+                    format!("nodes on more than one side: {names}"),
+                )
+                .label("listed again here")
+                .related(&sides[earlier].at, "first listed here")
+                .help("put each node on exactly one side");
                 self.problems.push(problem);
             }
         }
@@ -713,20 +745,23 @@ impl Check<'_> {
             _ if rest.is_empty() => {}
             Some(false) => found.extend(rest.into_iter().map(|node| Nodes::from([node]))),
             Some(true) => found[0].extend(rest),
-            None if self.broken => return None,
+            None if self.step_has_parse_error => return None,
             None => {
                 let names = list(&self.names(&rest), 6);
-                let problem = Problem::new(code::PARTITION, &sides.at, format!("on no side: {names}"))
-                    .label("does not name every node")
-                    .help("add `others = \"alone\"` (each on a side of its own) or `others = \"with-first\"`, or put them on a side");
+                let problem = Problem::new(code::PARTITION, &sides.at, format!("nodes not on any side: {names}"))
+                    .label("does not cover every node")
+                    .help(
+                        "add them to a side, or set `others = \"alone\"` (each on its own side) or `others = \
+                         \"with-first\"`",
+                    );
                 self.problems.push(problem);
                 return None;
             }
         }
-        good.then_some(found)
+        valid.then_some(found)
     }
 
-    pub(super) fn delay(&mut self, here: &Here, delay: &At<raw::Delay>) -> Option<Action> {
+    pub(super) fn delay(&mut self, here: &StepContext, delay: &At<raw::Delay>) -> Option<Action> {
         let raw::Delay {
             latency,
             nodes,
@@ -740,11 +775,11 @@ impl Check<'_> {
             on_restart,
             table: _,
         } = &delay.value;
-        let lasts = self.until(lasts.as_ref());
+        let lasts = self.fault_duration(lasts.as_ref());
         let (kind, targets) = match (latency.as_ref()?, regions) {
             (
                 At {
-                    value: Latency::Between(table),
+                    value: Latency::ByRegion(table),
                     key,
                     ..
                 },
@@ -756,17 +791,17 @@ impl Check<'_> {
                     between.as_ref().map(|at| &at.key),
                 ];
                 if let Some(at) = others.into_iter().flatten().next() {
-                    return self.odd_regions(
+                    return self.reject_regions(
                         at,
-                        "`regions` names the nodes",
-                        "leave `nodes`, `pick` and `between` out",
+                        "`regions` cannot be combined with `nodes`, `pick` or `between`",
+                        "remove this key; `regions` already selects the nodes",
                     );
                 }
-                self.between_regions(regions, (key, table), jitter.as_ref())?
+                self.region_delay(regions, (key, table), jitter.as_ref())?
             }
             (
                 At {
-                    value: Latency::One(one),
+                    value: Latency::Uniform(one),
                     key,
                     at,
                 },
@@ -777,13 +812,13 @@ impl Check<'_> {
                     at: at.clone(),
                     value: *one,
                 };
-                let slow = self.time(Some(&one), Ms(1), Ms::secs(60));
+                let slow = self.duration_in_range(Some(&one), Ms(1), Ms::secs(60));
                 let jitter = match (jitter, slow) {
-                    (Some(_), Some(slow)) => self.time(jitter.as_ref(), Ms(0), slow),
+                    (Some(_), Some(slow)) => self.duration_in_range(jitter.as_ref(), Ms(0), slow),
                     (Some(_), None) => None,
                     (None, _) => Some(Ms(0)),
                 };
-                let (links, targets) = self.pairs(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
+                let (links, targets) = self.affected_links(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
                 let kind = FaultKind::Delay {
                     links,
                     latency: slow?,
@@ -792,31 +827,31 @@ impl Check<'_> {
                 };
                 (kind, targets)
             }
-            _ if self.broken => return None,
+            _ if self.step_has_parse_error => return None,
             (At { at, .. }, Some(_)) => {
-                return self.odd_regions(
+                return self.reject_regions(
                     at,
-                    "between regions the latency is a table",
+                    "`latency` must be a table when `regions` is set",
                     "for example `latency = { eu-us = \"40ms\" }`",
                 );
             }
             (At { at, .. }, None) => {
-                return self.odd_regions(
+                return self.reject_regions(
                     at,
-                    "a table of latencies is for regions",
-                    "name them: `regions = { eu = [\"validator-0\"], us = [\"validator-1\"] }`",
+                    "a `latency` table requires `regions`",
+                    "define the regions: `regions = { eu = [\"validator-0\"], us = [\"validator-1\"] }`",
                 );
             }
         };
-        let on_restart = self.at_restart(on_restart.as_ref());
+        let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..plain(here, kind, targets, lasts?)
+            ..basic_fault(here, kind, targets, lasts?)
         };
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    pub(super) fn lose(&mut self, here: &Here, loss: &At<raw::Loss>) -> Option<Action> {
+    pub(super) fn packet_loss(&mut self, here: &StepContext, loss: &At<raw::Loss>) -> Option<Action> {
         let raw::Loss {
             percent,
             nodes,
@@ -828,33 +863,33 @@ impl Check<'_> {
             on_restart,
             table: _,
         } = &loss.value;
-        self.offered("loss", &here.key)?;
-        let lasts = self.until(lasts.as_ref());
+        self.require_capability("loss", &here.key)?;
+        let lasts = self.fault_duration(lasts.as_ref());
         let percent = percent.as_ref().and_then(|percent| {
             if (1.0..=90.0).contains(&percent.value) {
                 return Some(percent.value);
             }
-            let message = format!("`percent` is from 1 to 90, not {}", percent.value);
+            let message = format!("`percent` must be between 1 and 90, found {}", percent.value);
             let problem = Problem::new(code::OUT_OF_RANGE, &percent.at, message)
                 .label("out of range")
-                .help("to lose all packets, use `partition` or `isolate`");
+                .help("to drop all packets, use `partition` or `isolate`");
             self.problems.push(problem);
             None
         });
-        let (links, targets) = self.pairs(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
+        let (links, targets) = self.affected_links(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
         let kind = FaultKind::Loss {
             links,
             percent: percent?,
         };
-        let on_restart = self.at_restart(on_restart.as_ref());
+        let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..plain(here, kind, targets, lasts?)
+            ..basic_fault(here, kind, targets, lasts?)
         };
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    pub(super) fn bound(&mut self, here: &Here, bandwidth: &At<raw::Bandwidth>) -> Option<Action> {
+    pub(super) fn bandwidth(&mut self, here: &StepContext, bandwidth: &At<raw::Bandwidth>) -> Option<Action> {
         let raw::Bandwidth {
             rate,
             nodes,
@@ -866,36 +901,36 @@ impl Check<'_> {
             on_restart,
             table: _,
         } = &bandwidth.value;
-        self.offered("bandwidth", &here.key)?;
-        let lasts = self.until(lasts.as_ref());
-        let (links, targets) = self.pairs(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
+        self.require_capability("bandwidth", &here.key)?;
+        let lasts = self.fault_duration(lasts.as_ref());
+        let (links, targets) = self.affected_links(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
         let raw::Rate(rate) = rate.as_ref()?.value;
-        let on_restart = self.at_restart(on_restart.as_ref());
+        let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..plain(here, FaultKind::Bandwidth { links, rate }, targets, lasts?)
+            ..basic_fault(here, FaultKind::Bandwidth { links, rate }, targets, lasts?)
         };
-        self.planned(here, (every.as_ref(), times.as_ref()), fault)
+        self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    /// The links that a fault of links concerns, and its targets: all links of some nodes, or those between two sets of nodes.
-    fn pairs(
+    /// Resolves the links and targets of a link fault: all links of some nodes, or the links between two sets of nodes.
+    fn affected_links(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         nodes: Option<&At<Selectors>>,
         pick: Option<&At<String>>,
         between: Option<&At<Vec<At<Selectors>>>>,
     ) -> Option<(Vec<(NodeName, NodeName)>, Targets)> {
-        let (links, struck) = match between {
+        let (links, target_nodes) = match between {
             Some(between) => {
                 if nodes.is_some() || pick.is_some() {
                     let problem = Problem::new(
                         code::WINDOW,
                         &between.key,
-                        "`between` names the nodes; `nodes` and `pick` go without it",
+                        "`between` cannot be combined with `nodes` or `pick`",
                     )
-                    .label("two ways at once")
-                    .help("leave one of them out");
+                    .label("conflicting key")
+                    .help("remove either `between`, or `nodes` and `pick`");
                     self.problems.push(problem);
                     return None;
                 }
@@ -905,36 +940,40 @@ impl Check<'_> {
         };
         if links.is_empty() && self.adapter.is_some() {
             let at = between.map_or(&here.key, |between| &between.at);
-            let message = match here.word {
-                "loss" => "there is no link to lose packets on",
-                "bandwidth" => "there is no link to bound",
-                _ => "there is no link to make slow",
+            let message = match here.action {
+                "loss" => "there are no links to drop packets on",
+                "bandwidth" => "there are no links to throttle",
+                _ => "there are no links to delay",
             };
             let problem = Problem::new(code::EMPTY_SELECTION, at, message)
-                .label("no link")
-                .help("choose nodes that are peers; `trialnet plan` lists the links");
+                .label("no matching links")
+                .help("select nodes that are peers; `trialnet plan` lists the links");
             self.problems.push(problem);
             return None;
         }
         let name = |node: usize| self.plan.network.nodes[node].name.clone();
         let links = links.iter().map(|&(a, b)| (name(a), name(b))).collect();
-        Some((links, Targets::Nodes(self.names(&struck))))
+        Some((links, Targets::Nodes(self.names(&target_nodes))))
     }
 
-    /// All links of some nodes.
+    /// Returns all links of the selected nodes, and those nodes.
     fn links_of(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         nodes: Option<&At<Selectors>>,
         pick: Option<&At<String>>,
     ) -> Option<(BTreeSet<(usize, usize)>, Nodes)> {
-        let names = match self.targets(here, nodes, pick)? {
+        let names = match self.resolve_targets(here, nodes, pick)? {
             Targets::Nodes(names) => names,
             Targets::Leader { .. } => {
                 let at = pick.map_or(&here.key, |pick| &pick.at);
-                let problem = Problem::new(code::PICK, at, "the links of the leader are not known beforehand")
-                    .label(format!("not for `{}`", here.word))
-                    .help("pick by number, or name the nodes");
+                let problem = Problem::new(
+                    code::PICK,
+                    at,
+                    "cannot target the leader: the affected links must be known before the run",
+                )
+                .label(format!("not supported for `{}`", here.action))
+                .help("pick a number of nodes, or list them in `nodes`");
                 self.problems.push(problem);
                 return None;
             }
@@ -947,15 +986,15 @@ impl Check<'_> {
         Some((links, chosen))
     }
 
-    /// The links from one set of nodes to another.
+    /// Returns the links between two sets of nodes, and their endpoints.
     fn links_between(&mut self, between: &At<Vec<At<Selectors>>>) -> Option<(BTreeSet<(usize, usize)>, Nodes)> {
         let [first, second] = between.as_slice() else {
             let problem = Problem::new(
                 code::WRONG_TYPE,
                 &between.at,
-                format!("`between` wants two lists of nodes, not {}", between.len()),
+                format!("expected two lists of nodes in `between`, found {}", between.len()),
             )
-            .label("two lists")
+            .label("expected two lists")
             .help("write `between = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]]`");
             self.problems.push(problem);
             return None;
@@ -966,63 +1005,63 @@ impl Check<'_> {
             .links()
             .filter(|(a, b)| (from.contains(a) && to.contains(b)) || (from.contains(b) && to.contains(a)))
             .collect();
-        let struck = links.iter().flat_map(|&(a, b)| [a, b]).collect();
-        Some((links, struck))
+        let target_nodes = links.iter().flat_map(|&(a, b)| [a, b]).collect();
+        Some((links, target_nodes))
     }
 
-    /// Each pair of peers once, the lower index first.
+    /// Returns each pair of peers once, lower index first.
     pub(super) fn links(&self) -> impl Iterator<Item = (usize, usize)> {
         let links = self.plan.fault_links().into_iter();
         links.map(|(a, b)| (a.min(b), a.max(b)))
     }
 
-    /// What becomes of a fault when others take its targets' places. `None`: a problem was reported.
-    pub(super) fn at_restart(&mut self, said: Option<&At<raw::OnRestart>>) -> Option<OnRestart> {
-        let Some(said) = said else {
+    /// Validates `on_restart`. Returns `None` if a problem was reported.
+    pub(super) fn check_on_restart(&mut self, setting: Option<&At<raw::OnRestart>>) -> Option<OnRestart> {
+        let Some(setting) = setting else {
             return Some(OnRestart::Reapply);
         };
-        if said.0 == OnRestart::Drop {
+        if setting.0 == OnRestart::Drop {
             let shown = "on_restart = \"drop\"";
-            if self.options.capabilities.lacks.contains_key("on-restart") {
-                self.not_offered_as("on-restart", shown, &said.at);
+            if self.options.capabilities.unsupported.contains_key("on-restart") {
+                self.report_unsupported_as("on-restart", shown, &setting.at);
                 return None;
             }
         }
-        Some(said.0)
+        Some(setting.0)
     }
 
-    /// When a fault with an optional `for` ends. `None`: a problem was reported.
-    pub(super) fn until(&mut self, time: Option<&At<Time>>) -> Option<Lasts> {
+    /// Converts an optional `for` to a fault duration. Returns `None` if a problem was reported.
+    pub(super) fn fault_duration(&mut self, time: Option<&At<Time>>) -> Option<FaultDuration> {
         match time {
-            Some(_) => self.lasting(time).map(Lasts::For),
-            None => Some(Lasts::UntilHealed),
+            Some(_) => self.positive_duration(time).map(FaultDuration::For),
+            None => Some(FaultDuration::UntilHealed),
         }
     }
 
-    /// A fault that is planned and stands on the timeline from now on.
-    pub(super) fn fault(&mut self, fault: Fault) -> Action {
+    /// Adds a fault to the timeline and returns its action.
+    pub(super) fn track_fault(&mut self, fault: Fault) -> Action {
         let names = match &fault.targets {
             Targets::Nodes(names) => names,
             Targets::Leader { among } => among,
         };
-        let struck: Nodes = names.iter().filter_map(|name| self.plan.node_index(name)).collect();
-        self.timeline.faults.push(Live {
-            touched: self.touched(&fault, &struck),
-            targets: struck,
+        let target_nodes: Nodes = names.iter().filter_map(|name| self.plan.node_index(name)).collect();
+        self.timeline.faults.push(TrackedFault {
+            impaired: self.impaired_nodes(&fault, &target_nodes),
+            targets: target_nodes,
             since: self.timeline.elapsed,
             ended: false,
-            repeated: Ms(0),
-            comes_back: self.plan.comes_back(&fault).then_some(self.plan.limits.start),
+            repeat_span: Ms(0),
+            restart_timeout: self.plan.auto_restarts(&fault).then_some(self.plan.limits.start),
             fault: fault.clone(),
         });
         Action::Fault(fault)
     }
 
-    /// The nodes that a later step without `nodes` leaves out: a slow link or a busy processor leaves nobody out, and of a partition the side with the
-    /// most power is the network that goes on.
-    pub(super) fn touched(&self, fault: &Fault, struck: &Nodes) -> Nodes {
+    /// Returns the nodes that a fault excludes from later steps that omit `nodes`. Degraded links and stressors exclude
+    /// none. A partition excludes all but the side with the most voting power.
+    pub(super) fn impaired_nodes(&self, fault: &Fault, target_nodes: &Nodes) -> Nodes {
         match &fault.kind {
-            FaultKind::Fill(fill) if !fill.is_whole() => Nodes::new(),
+            FaultKind::Fill(fill) if !fill.is_full() => Nodes::new(),
             FaultKind::Delay { .. }
             | FaultKind::Loss { .. }
             | FaultKind::Bandwidth { .. }
@@ -1042,7 +1081,7 @@ impl Check<'_> {
                     .flatten()
                     .filter_map(|name| self.plan.node_index(name))
                     .collect();
-                struck.difference(&spared).copied().collect()
+                target_nodes.difference(&spared).copied().collect()
             }
             FaultKind::Kill
             | FaultKind::Remove(_)
@@ -1054,7 +1093,7 @@ impl Check<'_> {
             | FaultKind::ReadOnly
             | FaultKind::Halt(_)
             | FaultKind::Isolate
-            | FaultKind::Misbehave { .. } => struck.clone(),
+            | FaultKind::Misbehave { .. } => target_nodes.clone(),
         }
     }
 }

@@ -1,18 +1,18 @@
-//! What only a cluster needs to know: where it is, what the pods may use, and pods that somebody else made.
+//! Validates Kubernetes settings: the cluster, pod resources, and attached pods.
 
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, Attach, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, Part, PullSecret, Resources, labels,
+    Action, Attach, AttachGroup, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, labels,
 };
 
-use super::{Check, Here};
+use super::{Checker, StepContext};
 use crate::diag::Problem;
 use crate::raw;
 use crate::raw::{At, Named, Time};
 
-impl Check<'_> {
+impl Checker<'_> {
     pub(super) fn kubernetes(&mut self, raw: &raw::Scenario) {
         let Some(table) = raw.backend.as_ref().and_then(|backend| backend.kubernetes.as_ref()) else {
             return;
@@ -32,14 +32,14 @@ impl Check<'_> {
             table: _,
         } = &table.value;
         for text in [context, cluster, node_image, own_image].into_iter().flatten() {
-            self.some_setting(text);
+            self.require_non_empty(text);
         }
         if let Some(name) = storage_class {
-            self.object_name(name, 253);
+            self.check_object_name(name, 253);
         }
         let pull_secrets = self.pull_secrets(pull_secrets.as_ref().map_or(&[], |list| list.as_slice()));
         let storage = storage.as_ref().and_then(|size| {
-            self.amount(size, "`storage`", MEBI, "1Mi")?;
+            self.check_quantity(size, "`storage`", MEBI, "1Mi")?;
             Some(size.value.clone())
         });
         let quota = quota.as_ref().map(|quota| self.quota(quota)).unwrap_or_default();
@@ -63,10 +63,10 @@ impl Check<'_> {
 
     fn link_faults(&mut self, method: &At<raw::LinkFaults>, attached: bool) {
         match method.0 {
-            LinkFaults::Packets if self.options.capabilities.lacks.contains_key("packet-links") => {
-                self.not_offered_as("packet-links", "link_faults = \"packets\"", &method.at);
+            LinkFaults::Packets if self.options.capabilities.unsupported.contains_key("packet-links") => {
+                self.report_unsupported_as("packet-links", "link_faults = \"packets\"", &method.at);
             }
-            LinkFaults::Proxies if attached => self.refused_setting(
+            LinkFaults::Proxies if attached => self.reject_setting(
                 &method.at,
                 "attached pods have no link proxies".to_owned(),
                 "not with `attach`",
@@ -76,7 +76,7 @@ impl Check<'_> {
         }
     }
 
-    /// From where the nodes are observed; the network is known.
+    /// Validates `[observe]`. Call it after the network is validated.
     pub(super) fn observe(&mut self, raw: &raw::Scenario) {
         let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
             return;
@@ -85,65 +85,80 @@ impl Check<'_> {
         if from.0 != ObserveFrom::Cluster {
             return;
         }
-        if self.options.capabilities.lacks.contains_key("observe-cluster") {
-            self.not_offered_as("observe-cluster", "observe.from = \"cluster\"", &from.at);
+        if self.options.capabilities.unsupported.contains_key("observe-cluster") {
+            self.report_unsupported_as("observe-cluster", "observe.from = \"cluster\"", &from.at);
         } else {
-            let message = "an observer in the cluster is a pod in a namespace that somebody else made";
-            self.not_for_found(
+            let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
+            self.reject_if_attached(
                 &from.at,
                 message,
-                "use from = \"here\": what is found is left as it was",
+                "use `from = \"here\"`, which leaves the namespace unchanged",
             );
         }
     }
 
-    pub(super) fn api_outage(&mut self, here: &Here, time: &At<Time>) -> Option<Action> {
-        if self.options.capabilities.lacks.contains_key("machines") {
-            self.not_offered_as("machines", "api_outage", &here.key);
+    pub(super) fn api_outage(&mut self, here: &StepContext, time: &At<Time>) -> Option<Action> {
+        if self.options.capabilities.unsupported.contains_key("machines") {
+            self.report_unsupported_as("machines", "api_outage", &here.key);
             return None;
         }
-        let message = "nobody in a namespace of somebody else could see the nodes meanwhile";
-        if self.not_for_found(&here.key, message, "let trialnet make the nodes") {
+        let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
+        if self.reject_if_attached(
+            &here.key,
+            message,
+            "remove `attach`, so that trialnet creates the nodes",
+        ) {
             return None;
         }
-        let lasts = self.time(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
-        let odd = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
+        let lasts = self.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
+        let conflict = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
             let help = "add `from = \"cluster\"` under [observe]";
-            Some(("without the API server nobody here sees the nodes".to_owned(), help))
-        } else if let Some(on) = self.timeline.on().next() {
-            let message = format!("nobody could hold `{}` meanwhile, which may be on", on.fault.id);
-            Some((message, "heal it before"))
+            Some((
+                "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server"
+                    .to_owned(),
+                help,
+            ))
+        } else if let Some(on) = self.timeline.active_faults().next() {
+            let message = format!(
+                "fault `{}` may be active, and cannot be maintained during an API outage",
+                on.fault.id
+            );
+            Some((message, "heal it first"))
         } else {
-            self.beside().next().map(|step| {
-                let message = format!("step {} may still run beside it", step.index + 1);
+            self.unjoined_steps().next().map(|step| {
+                let message = format!(
+                    "background step {} may still be running during the API outage",
+                    step.index + 1
+                );
                 (message, "wait for it with `join`")
             })
         };
-        if let Some((message, help)) = odd {
-            return self.odd(code::API_OUTAGE, &here.key, message, "needs the API server", help);
+        if let Some((message, help)) = conflict {
+            return self.reject(code::API_OUTAGE, &here.key, message, "needs the API server", help);
         }
-        self.passes(here, lasts);
+        self.advance_time(here, lasts);
         Some(Action::ApiOutage(lasts))
     }
 
-    /// Secrets that are copied under their names, so that each name stands once.
+    /// Validates pull secrets. They are copied into one namespace, so their names must be unique.
     fn pull_secrets(&mut self, list: &[At<String>]) -> Vec<PullSecret> {
         let mut secrets: Vec<PullSecret> = Vec::new();
         for text in list {
             let secret = PullSecret::of(text);
-            // The copy's name is longer by a prefix.
-            if !is_name(&secret.namespace, 63) || !is_name(&secret.name, 240) {
-                self.refused_setting(
+            // Leave room for the prefix that is added to the copy's name.
+            if !is_object_name(&secret.namespace, 63) || !is_object_name(&secret.name, 240) {
+                self.reject_setting(
                     &text.at,
-                    format!("no Secret is called \"{}\"", text.value),
-                    "not a name",
-                    "\"namespace/name\", or \"name\" in the namespace `default`: lower-case letters, digits and dashes",
+                    format!("invalid Secret name \"{}\"", text.value),
+                    "invalid name",
+                    "write \"namespace/name\", or \"name\" for the `default` namespace, using lower-case letters, \
+                     digits and dashes",
                 );
             } else if let Some(other) = secrets.iter().find(|other| other.name == secret.name) {
-                self.refused_setting(
+                self.reject_setting(
                     &text.at,
-                    format!("{secret} and {other} would be one Secret in the namespace of the run"),
-                    "the same name again",
+                    format!("{secret} and {other} would have the same name in the run's namespace"),
+                    "duplicate name",
                     "copy one of them under another name",
                 );
             } else {
@@ -157,14 +172,14 @@ impl Check<'_> {
         for (name, amount) in &quota.0 {
             let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
             if name.is_empty() || !name.chars().all(plain) {
-                self.refused_setting(
+                self.reject_setting(
                     &name.at,
-                    format!("a quota cannot be called \"{}\"", name.value),
-                    "not a resource",
-                    "as Kubernetes names them, for example `requests.cpu`, `limits.memory` or `pods`",
+                    format!("invalid quota resource name \"{}\"", name.value),
+                    "invalid name",
+                    "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`",
                 );
             }
-            self.amount(amount, &format!("`{}`", name.value), 0.0, "0");
+            self.check_quantity(amount, &format!("`{}`", name.value), 0.0, "0");
         }
         let entries = quota.0.iter();
         entries
@@ -172,7 +187,7 @@ impl Check<'_> {
             .collect()
     }
 
-    /// What the components of a group's nodes ask of a cluster.
+    /// Validates a group's resource requests and limits.
     pub(super) fn resources(&mut self, resources: Option<&At<raw::Resources>>) -> Resources {
         let Some(resources) = resources else {
             return Resources::default();
@@ -184,25 +199,25 @@ impl Check<'_> {
             memory_limit,
             table: _,
         } = &resources.value;
-        // The least that Kubernetes counts, and the least in which a container starts at all.
+        // The minimums are Kubernetes' CPU precision and the least memory in which a container can start.
         for (request, limit, name, least, shown) in [
             (cpu, cpu_limit, "cpu", 0.001, "1m"),
             (memory, memory_limit, "memory", 4.0 * MEBI, "4Mi"),
         ] {
-            let ask = request
+            let requested = request
                 .as_ref()
-                .and_then(|text| self.amount(text, &format!("`{name}`"), least, shown));
+                .and_then(|text| self.check_quantity(text, &format!("`{name}`"), least, shown));
             let most = limit
                 .as_ref()
-                .and_then(|text| self.amount(text, &format!("`{name}_limit`"), least, shown));
-            if let (Some(ask), Some(most), Some(at)) = (ask, most, request)
-                && ask > most
+                .and_then(|text| self.check_quantity(text, &format!("`{name}_limit`"), least, shown));
+            if let (Some(requested), Some(most), Some(at)) = (requested, most, request)
+                && requested > most
             {
-                self.refused_setting(
+                self.reject_setting(
                     &at.at,
-                    format!("`{name}` is more than `{name}_limit`"),
-                    "more than the limit",
-                    "a request is at most its limit",
+                    format!("`{name}` is greater than `{name}_limit`"),
+                    "exceeds the limit",
+                    "lower the request, or raise the limit",
                 );
             }
         }
@@ -215,7 +230,7 @@ impl Check<'_> {
         }
     }
 
-    /// Pods that somebody else made.
+    /// Validates `attach`, which selects existing pods.
     pub(super) fn attach(&mut self, attach: &At<raw::Attach>) -> Option<Attach> {
         let raw::Attach {
             namespace,
@@ -223,15 +238,15 @@ impl Check<'_> {
             rpc_port,
             table: _,
         } = &attach.value;
-        self.offered("attach", &attach.key)?;
+        self.require_capability("attach", &attach.key)?;
         if let Some(namespace) = namespace {
-            self.object_name(namespace, 63);
+            self.check_object_name(namespace, 63);
         }
         if let Some(selector) = selector {
             self.label_selector(selector);
         }
         let rpc_port = match rpc_port {
-            Some(_) => Some(u16::try_from(self.number(rpc_port.as_ref(), "rpc_port", 1, 65_535)?).ok()?),
+            Some(_) => Some(u16::try_from(self.number_in_range(rpc_port.as_ref(), "rpc_port", 1, 65_535)?).ok()?),
             None => None,
         };
         Some(Attach {
@@ -245,22 +260,21 @@ impl Check<'_> {
     fn label_selector(&mut self, text: &At<String>) {
         let wrong = match labels::parse(text) {
             Ok(_) if !text.trim().is_empty() => return,
-            Ok(_) => "an empty text selects no pods by their labels".to_owned(),
+            Ok(_) => "the label selector must not be empty".to_owned(),
             Err(wrong) => wrong,
         };
-        let help = "as Kubernetes writes them, for example \"app=node,tier!=seed\"";
-        self.refused_setting(&text.at, wrong, "not a label selector", help);
+        let help = "use Kubernetes label selector syntax, for example \"app=node,tier!=seed\"";
+        self.reject_setting(&text.at, wrong, "invalid label selector", help);
     }
 
-    /// Which pods are the nodes of which group: either each group says it, or none, and then the selector of all of them has to be there.
-    pub(super) fn parts(&mut self, attach: Option<&At<raw::Attach>>, groups: &Named<raw::Group>) {
+    /// Validates the groups' pod selectors. Either every group has one, or none does and `attach.selector` is set.
+    pub(super) fn group_selectors(&mut self, attach: Option<&At<raw::Attach>>, groups: &Named<raw::Group>) {
         let selector = |group: &At<raw::Group>| group.selector.clone();
         let Some(attach) = attach else {
             for text in groups.0.iter().filter_map(|(_, group)| selector(group)) {
-                let message =
-                    "a selector tells pods apart that somebody else made, and trialnet makes these".to_owned();
-                let help = "leave it out, or say where the pods are: `attach = { namespace = \"chain\" }`";
-                self.refused_setting(&text.key, message, "without `attach`", help);
+                let message = "`selector` requires `attach`, because it selects existing pods".to_owned();
+                let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
+                self.reject_setting(&text.key, message, "no effect without `attach`", help);
             }
             return;
         };
@@ -271,7 +285,7 @@ impl Check<'_> {
                 Some(text) => {
                     self.label_selector(&text);
                     let of_it = self.plan.network.nodes.iter().filter(|node| node.group == name.value);
-                    parts.push(Part {
+                    parts.push(AttachGroup {
                         selector: text.value,
                         nodes: of_it.map(|node| node.name.clone()).collect(),
                     });
@@ -281,14 +295,14 @@ impl Check<'_> {
         }
         match without {
             Some(name) if !parts.is_empty() => {
-                let message = format!("the group `{}` has no selector, and others have", name.value);
-                let help = "give each group a `selector`, or none: then the pods are told apart by their names";
-                self.refused_setting(&name.at, message, "which pods are these?", help);
+                let message = format!("group `{}` has no `selector`, but other groups do", name.value);
+                let help = "set `selector` on every group, or on none to assign the pods by name";
+                self.reject_setting(&name.at, message, "missing `selector`", help);
             }
             Some(_) if attach.selector.is_none() && !attach.table.iter().any(|(key, _)| key == "selector") => {
-                let message = "nothing says which pods are the nodes".to_owned();
-                let help = "add `selector = \"app=node\"`, or give each group one";
-                self.refused_setting(&attach.key, message, "no selector", help);
+                let message = "`attach` requires a `selector`".to_owned();
+                let help = "add `selector = \"app=node\"`, or set one on every group";
+                self.reject_setting(&attach.key, message, "missing `selector`", help);
             }
             _ => {}
         }
@@ -297,57 +311,58 @@ impl Check<'_> {
         }
     }
 
-    /// Complains about something that needs more of found nodes than is known or given. Whether there are any.
-    pub(crate) fn not_for_found(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
+    /// Reports a feature as unsupported if the network uses attached pods. Returns whether it reported a problem.
+    pub(crate) fn reject_if_attached(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
         if self.plan.network.attach.is_none() {
             return false;
         }
         let problem = Problem::new(code::ATTACH, at, message)
-            .label("not with found nodes")
+            .label("not supported with `attach`")
             .help(help);
         self.problems.push(problem);
         true
     }
 
-    fn some_setting(&mut self, text: &At<String>) {
+    fn require_non_empty(&mut self, text: &At<String>) {
         if text.trim().is_empty() {
-            let help = "leave the key out where the default will do";
-            self.refused_setting(&text.at, "an empty text names nothing".to_owned(), "empty", help);
+            let help = "remove the key to use the default";
+            self.reject_setting(&text.at, "this value must not be empty".to_owned(), "empty", help);
         }
     }
 
-    pub(super) fn object_name(&mut self, name: &At<String>, longest: usize) {
-        if !is_name(name, longest) {
-            let message = format!("Kubernetes has no objects called \"{}\"", name.value);
-            let help = "lower-case letters, digits and dashes, a letter or digit at both ends";
-            self.refused_setting(&name.at, message, "not a name", help);
+    pub(super) fn check_object_name(&mut self, name: &At<String>, longest: usize) {
+        if !is_object_name(name, longest) {
+            let message = format!("invalid Kubernetes object name \"{}\"", name.value);
+            let help = "use lower-case letters, digits and dashes, starting and ending with a letter or digit";
+            self.reject_setting(&name.at, message, "invalid name", help);
         }
     }
 
-    /// A quantity as Kubernetes writes it, at least `least`; its value. `None`: a problem was reported.
-    pub(super) fn amount(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
-        let problem = match quantity(text) {
+    /// Parses a Kubernetes quantity that must be at least `least`. Returns `None` if a problem was reported.
+    pub(super) fn check_quantity(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
+        let problem = match parse_quantity(text) {
             Some(value) if value >= least => return Some(value),
             Some(_) => (
-                format!("{name} is at least {shown}, not {}", text.value),
-                "too little; of memory, `Mi` are mebibytes and `m` would be thousandths of a byte",
+                format!("{name} must be at least {shown}, found {}", text.value),
+                "use a larger value; for memory, `Mi` means mebibytes and `m` means thousandths of a byte",
             ),
             None => (
-                format!("\"{}\" is no quantity", text.value),
-                "a number with a suffix of Kubernetes: \"50m\" or \"2\" processors, \"128Mi\" or \"1Gi\" of memory",
+                format!("invalid quantity \"{}\"", text.value),
+                "use a Kubernetes quantity, such as \"50m\" or \"2\" for CPU and \"128Mi\" or \"1Gi\" for memory",
             ),
         };
-        self.refused_setting(&text.at, problem.0, "not a quantity that fits", problem.1);
+        self.reject_setting(&text.at, problem.0, "invalid quantity", problem.1);
         None
     }
 
-    fn refused_setting(&mut self, at: &std::ops::Range<usize>, message: String, label: &str, help: &str) {
-        let _: Option<()> = self.odd(code::KUBERNETES, at, message, label, help);
+    fn reject_setting(&mut self, at: &std::ops::Range<usize>, message: String, label: &str, help: &str) {
+        let _: Option<()> = self.reject(code::KUBERNETES, at, message, label, help);
     }
 }
 
-/// Whether an object can have this name: of a namespace a DNS label, of others a DNS subdomain (RFC 1123).
-fn is_name(name: &str, longest: usize) -> bool {
+/// Returns whether `name` is a valid object name (RFC 1123): a DNS label if `longest` is at most 63, otherwise a DNS
+/// subdomain.
+fn is_object_name(name: &str, longest: usize) -> bool {
     let dots = longest > 63;
     let part = |part: &str| {
         let letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
@@ -359,9 +374,9 @@ fn is_name(name: &str, longest: usize) -> bool {
 
 pub(super) const MEBI: f64 = 1_048_576.0;
 
-/// The value of a quantity as `k8s.io/apimachinery/pkg/api/resource` reads it, none below zero: a decimal number, and a binary or
-/// decimal suffix, or an exponent.
-pub(super) fn quantity(text: &str) -> Option<f64> {
+/// Parses a non-negative quantity like `k8s.io/apimachinery/pkg/api/resource` does: a decimal number with a binary
+/// suffix, a decimal suffix or an exponent.
+pub(super) fn parse_quantity(text: &str) -> Option<f64> {
     let split = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
@@ -400,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_as_kubernetes_reads_them() {
+    fn parses_kubernetes_quantities() {
         for (text, value) in [
             ("50m", 0.05),
             ("2", 2.0),
@@ -410,11 +425,11 @@ mod tests {
             ("1e3", 1000.0),
             ("1E", 1e18),
         ] {
-            let read = quantity(text).unwrap_or(f64::NAN);
+            let read = parse_quantity(text).unwrap_or(f64::NAN);
             assert!((read - value).abs() <= value * 1e-12, "{text}: {read}");
         }
         for bad in ["", "Mi", "-1", "1 Gi", "1MB", "1gi", ".", "1.2.3", "0x10"] {
-            assert_eq!(quantity(bad), None, "{bad}");
+            assert_eq!(parse_quantity(bad), None, "{bad}");
         }
     }
 }

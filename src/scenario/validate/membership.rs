@@ -1,28 +1,28 @@
-//! Who becomes a validator, who is none any more, and who gets another power.
+//! Validates changes to the validator set: additions, removals and voting power.
 
 use std::ops::Range;
 
 use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 
-use super::network::{MOST_POWER, USUAL_POWER};
-use super::{Check, Here};
+use super::network::{DEFAULT_POWER, MAX_POWER};
+use super::{Checker, StepContext};
 use crate::raw;
 use crate::raw::At;
 
-/// What a step wants of a node.
-struct Wanted {
+/// A requested change to one node's voting power.
+struct RequestedChange {
     node: usize,
     power: u64,
-    /// Where the file says so.
+    /// Span of the request.
     at: Range<usize>,
-    /// The key that says it: `add`, `powers` or `remove`.
-    word: &'static str,
+    /// The key that requests it: `add`, `powers` or `remove`.
+    key: &'static str,
 }
 
-impl Check<'_> {
-    pub(super) fn membership(&mut self, here: &Here, membership: &At<raw::Membership>) -> Option<Action> {
+impl Checker<'_> {
+    pub(super) fn membership(&mut self, here: &StepContext, membership: &At<raw::Membership>) -> Option<Action> {
         let raw::Membership {
             add,
             power,
@@ -34,9 +34,9 @@ impl Check<'_> {
             within,
             table: keys,
         } = &membership.value;
-        let help = "leave it out: the network's validators stay as they are";
-        let message = "nobody knows the keys of found nodes, so they cannot become validators or stop being some";
-        if self.not_for_found(&here.key, message, help) {
+        let help = "remove this step";
+        let message = "cannot change the validator set: the keys of attached pods are unknown";
+        if self.reject_if_attached(&here.key, message, help) {
             return None;
         }
         if let Some(key) = key {
@@ -46,74 +46,85 @@ impl Check<'_> {
             return self.jail(here, &membership.value, nodes, unjail.is_some());
         }
         let adapter = self.adapter?;
-        if adapter.changes_validators().is_none() {
-            let message = format!("trialnet knows no way to change the validators of {}", adapter.name());
-            return self.odd(code::NOT_OFFERED, &here.key, message, "not on this chain", help);
+        if adapter.membership_method().is_none() {
+            let message = format!("validator set changes are not supported on {}", adapter.name());
+            return self.reject(
+                code::NOT_OFFERED,
+                &here.key,
+                message,
+                "not supported on this chain",
+                help,
+            );
         }
         if !keys
             .iter()
             .any(|(key, _)| ["add", "powers", "remove", "move", "jailed", "unjail"].contains(&key.as_str()))
         {
-            if self.broken {
+            if self.step_has_parse_error {
                 return None;
             }
-            let help = "say whom: `add`, `remove`, or `powers = { validator-0 = 20 }`";
-            return self.odd(
+            let help = "set `add`, `remove`, or `powers = { validator-0 = 20 }`";
+            return self.reject(
                 code::VALIDATORS,
                 &here.key,
-                "this step changes no validator",
-                "nobody is named",
+                "this step does not change any validator",
+                "no validators listed",
                 help,
             );
         }
         let within = match within {
-            Some(_) => self.limited(within.as_ref()),
+            Some(_) => self.check_timeout(within.as_ref()),
             None => Some(self.plan.limits.start),
         };
-        let heads = adapter.engine().counts_heads();
-        let usual = match power {
+        let equal_weights = adapter.engine().has_equal_votes();
+        let added_power = match power {
             Some(at) if add.is_none() => {
-                let message = "`power` is that of the nodes in `add`";
-                return self.odd(
+                let message = "`power` requires `add`";
+                return self.reject(
                     code::VALIDATORS,
                     &at.key,
                     message,
-                    "of nobody",
+                    "no effect",
                     "use `powers = { validator-0 = 20 }`",
                 );
             }
-            Some(_) => self.number(power.as_ref(), "power", 1, MOST_POWER)?,
-            None if heads => 1,
-            None => USUAL_POWER,
+            Some(_) => self.number_in_range(power.as_ref(), "power", 1, MAX_POWER)?,
+            None if equal_weights => 1,
+            None => DEFAULT_POWER,
         };
-        let wanted = self.wanted(&membership.value, usual, heads)?;
-        let through = self.asked(None, &here.key)?;
+        let wanted = self.requested_changes(&membership.value, added_power, equal_weights)?;
+        let through = self.recipients(None, &here.key)?;
         let mut changes: Vec<PowerChange> = Vec::new();
-        for one in &wanted {
-            let validator = self.plan.network.nodes[one.node].name.clone();
+        for request in &wanted {
+            let validator = self.plan.network.nodes[request.node].name.clone();
             if changes.iter().any(|change| change.validator == validator) {
-                let message = format!("`{validator}` is named twice in this step");
-                let help = "say once what it is to be; write two steps if both are meant";
-                return self.odd(code::VALIDATORS, &one.at, message, "again", help);
+                let message = format!("`{validator}` appears twice in this step");
+                let help = "list each node once, or use two steps";
+                return self.reject(code::VALIDATORS, &request.at, message, "duplicate node", help);
             }
-            self.changes_something(one, &validator)?;
-            self.powers[one.node] = one.power;
+            self.check_power_change(request, &validator)?;
+            self.powers[request.node] = request.power;
             changes.push(PowerChange {
                 validator,
-                power: one.power,
+                power: request.power,
             });
         }
         Some(Action::Membership(Membership {
             id: here.id.clone(),
-            by: By::Request,
+            by: ChangeMethod::Request,
             changes,
             through: self.names(&through),
             within: within?,
         }))
     }
 
-    /// What the step wants of whom. Who comes comes first, so that there is a quorum without those who go.
-    fn wanted(&mut self, membership: &raw::Membership, usual: u64, heads: bool) -> Option<Vec<Wanted>> {
+    /// Collects the requested changes. Additions come first, so that a quorum remains after the removals.
+    fn requested_changes(
+        &mut self,
+        membership: &raw::Membership,
+        added_power: u64,
+        equal_weights: bool,
+    ) -> Option<Vec<RequestedChange>> {
         let raw::Membership {
             add,
             power,
@@ -124,80 +135,80 @@ impl Check<'_> {
         let mut wanted = Vec::new();
         if let Some(add) = add {
             let at = power.as_ref().map_or(&add.at, |power| &power.at);
-            self.counts_one(usual, heads, at)?;
-            wanted.extend(self.select(add)?.into_iter().map(|node| Wanted {
+            self.require_unit_power(added_power, equal_weights, at)?;
+            wanted.extend(self.select(add)?.into_iter().map(|node| RequestedChange {
                 node,
-                power: usual,
+                power: added_power,
                 at: add.at.clone(),
-                word: "add",
+                key: "add",
             }));
         }
         for (name, power) in powers.iter().flat_map(|powers| &powers.value.0) {
-            let node = self.node(name)?;
-            let power_of = self.number(Some(power), &name.value, 0, MOST_POWER)?;
+            let node = self.resolve_node(name)?;
+            let power_of = self.number_in_range(Some(power), &name.value, 0, MAX_POWER)?;
             if power_of > 0 {
-                self.counts_one(power_of, heads, &power.at)?;
+                self.require_unit_power(power_of, equal_weights, &power.at)?;
             }
-            wanted.push(Wanted {
+            wanted.push(RequestedChange {
                 node,
                 power: power_of,
                 at: power.at.clone(),
-                word: "powers",
+                key: "powers",
             });
         }
         if let Some(remove) = remove {
-            wanted.extend(self.select(remove)?.into_iter().map(|node| Wanted {
+            wanted.extend(self.select(remove)?.into_iter().map(|node| RequestedChange {
                 node,
                 power: 0,
                 at: remove.at.clone(),
-                word: "remove",
+                key: "remove",
             }));
         }
         Some(wanted)
     }
 
-    /// Where heads are counted, nobody has another power than one.
-    fn counts_one(&mut self, power: u64, heads: bool, at: &Range<usize>) -> Option<()> {
-        if !heads || power == 1 {
+    /// Rejects any power other than 1 on chains where all validators have equal weight.
+    fn require_unit_power(&mut self, power: u64, equal_weights: bool, at: &Range<usize>) -> Option<()> {
+        if !equal_weights || power == 1 {
             return Some(());
         }
         let name = self.adapter.map_or("", |adapter| adapter.name());
-        let message = format!("on {name} every validator counts one");
-        let help = "use `add` and `remove`, without a power";
-        self.odd(code::POWER, at, message, "powers differ on other chains", help)
+        let message = format!("every validator has voting power 1 on {name}");
+        let help = "use `add` and `remove` without a power";
+        self.reject(code::POWER, at, message, "weighted voting is not supported", help)
     }
 
-    /// Complains about a change that is none, or that the chain would not survive.
-    fn changes_something(&mut self, one: &Wanted, name: &str) -> Option<()> {
-        self.at_large(one.node, &one.at)?;
-        let before = self.powers[one.node];
+    /// Reports a change that has no effect or would halt the chain.
+    fn check_power_change(&mut self, request: &RequestedChange, name: &str) -> Option<()> {
+        self.require_not_jailed(request.node, &request.at)?;
+        let before = self.powers[request.node];
         let others = self.powers.iter().sum::<u64>() - before;
-        let (message, label, help) = match (before, one.power) {
+        let (message, label, help) = match (before, request.power) {
             (0, 0) => (
-                format!("`{name}` is no validator here, and removing a key that is none halts every node"),
+                format!("`{name}` is not a validator at this step, and removing an unknown validator halts every node"),
                 "would break the chain",
-                "add it first, or leave it out",
+                "add it first, or do not remove it",
             ),
             (_, 0) if others == 0 => (
-                format!("`{name}` is the last validator; without it there is no quorum"),
+                format!("cannot remove `{name}`: it is the last validator"),
                 "would break the chain",
-                "add another one first",
+                "add another validator first",
             ),
-            (1.., 1..) if one.word == "add" => (
-                format!("`{name}` is a validator already here, with power {before}"),
+            (1.., 1..) if request.key == "add" => (
+                format!("`{name}` is already a validator, with voting power {before}"),
                 "nothing to add",
-                "leave it out; another power is given by `powers`",
+                "remove it from `add`; to change its voting power, use `powers`",
             ),
             (before, power) if before == power => (
-                format!("`{name}` has power {power} already here"),
-                "nothing would change",
-                "leave it out, or give another power",
+                format!("`{name}` already has voting power {power}"),
+                "no effect",
+                "remove this entry, or set a different power",
             ),
             _ => return Some(()),
         };
-        if self.may_have_been(&["validators", "tx"]) {
+        if self.may_have_rejected(&["validators", "tx"]) {
             return None;
         }
-        self.odd(code::VALIDATORS, &one.at, message, label, help)
+        self.reject(code::VALIDATORS, &request.at, message, label, help)
     }
 }

@@ -1,28 +1,28 @@
-//! The network: groups, powers, versions, configuration.
+//! Validates the network: groups, voting power, versions and configuration.
 
 use std::collections::BTreeMap;
 
 use trialnet_chain::PathError;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{App, BackendKind, ChainKind, Keys, Ms, Node, Persistence, Role, Start, SyncBy, Version};
+use trialnet_model::{App, BackendKind, ChainKind, Keys, Ms, Node, Persistence, Role, Start, SyncMode, Version};
 
-use super::Check;
+use super::Checker;
 use crate::diag::{Problem, list, nearest};
 use crate::raw;
 use crate::raw::{At, Config, Named, Power, Time};
 
-/// The most nodes of a network: a local network gives each its own loopback address of one /24.
-const MOST_NODES: u64 = 254;
+/// Maximum number of nodes. The local backend gives each node its own loopback address in one /24.
+const MAX_NODES: u64 = 254;
 
-/// The greatest voting power of a node: sums of 254 such stay far below what chains count with.
-pub(super) const MOST_POWER: u64 = 1_000_000_000_000;
+/// Maximum voting power of a node. The sum over 254 nodes stays far below the chains' integer limits.
+pub(super) const MAX_POWER: u64 = 1_000_000_000_000;
 
-/// The power of a validator whose group says none, as in the genesis files that CometBFT makes.
-pub(super) const USUAL_POWER: u64 = 10;
+/// Default voting power of a validator, the same as in genesis files that CometBFT generates.
+pub(super) const DEFAULT_POWER: u64 = 10;
 
 type Settings = BTreeMap<String, serde_json::Value>;
 
-impl Check<'_> {
+impl Checker<'_> {
     pub(super) fn network(&mut self, network: &At<raw::Network>, versions: Option<&At<Named<raw::Version>>>) {
         let raw::Network {
             chain,
@@ -32,7 +32,7 @@ impl Check<'_> {
             persistence,
             config,
             app,
-            keys: made,
+            keys: key_source,
             attach,
             custom,
             table: _,
@@ -43,17 +43,17 @@ impl Check<'_> {
             self.adapter = Some(adapter);
             self.plan.network.chain = chain.0;
             self.plan.network.engine = adapter.engine();
-            self.plan.network.jails = adapter.jails();
+            self.plan.network.jails = adapter.has_jailing();
             self.plan.network.block_time = adapter.default_block_time();
             adapter.default_version().clone_into(&mut self.plan.network.version);
         }
-        if let Some(time) = self.time(block_time.as_ref(), Ms(50), Ms::secs(60)) {
+        if let Some(time) = self.duration_in_range(block_time.as_ref(), Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
         }
-        self.whole_blocks(block_time.as_ref());
+        self.check_block_time(block_time.as_ref());
         self.plan.network.persistence = persistence.as_ref().map_or(Persistence::Volume, |kept| kept.0);
         if let Some(versions) = versions {
-            self.declared(versions);
+            self.declare_versions(versions);
         }
         if let Some(chain) = chain {
             self.custom(chain, custom.as_ref(), version.as_ref());
@@ -61,53 +61,58 @@ impl Check<'_> {
         match version {
             Some(version) => {
                 self.plan.network.version.clone_from(version);
-                self.version(version);
+                self.check_version(version);
             }
             None => self.default_version(),
         }
         let config = config.as_ref();
         let version = self.plan.network.version.clone();
-        self.plan.network.config = self.config(config, &version);
+        self.plan.network.config = self.check_config(config, &version);
         let created = self.adapter.filter(|_| attach.is_none());
         self.plan.network.initial_height = created.and_then(|adapter| adapter.initial_height(&self.plan.network));
         self.configs.extend(config.map(|config| (None, config.clone())));
-        self.together(config, &[Settings::new()]);
+        self.check_combined_config(config, &[Settings::new()]);
         if let Some(custom) = custom {
-            self.known_words(custom, config);
+            self.check_placeholders(custom, config);
         }
         self.plan.network.app = app.as_ref().and_then(|app| self.app(app));
-        if let Some(made) = made {
-            self.made(made);
+        if let Some(key_source) = key_source {
+            self.key_source(key_source);
         }
         if let Some(config) = config {
-            let help = "leave `config` out: they run as somebody else has set them up";
-            self.not_for_found(&config.key, "found nodes are not configured", help);
+            let help = "remove `config`; attached pods keep their existing configuration";
+            self.reject_if_attached(&config.key, "trialnet cannot configure attached pods", help);
         }
         if let Some(groups) = groups {
-            self.sound = true;
+            self.nodes_known = true;
             self.groups(groups, config);
-            self.parts(attach.as_ref(), groups);
+            self.group_selectors(attach.as_ref(), groups);
         }
         if let Some(adapter) = self.adapter
-            && self.sound
+            && self.nodes_known
         {
             let nodes = &self.plan.network.nodes;
-            let strangers = self.plan.network.custom.as_ref().is_some_and(|custom| !custom.dials());
+            let unconnected = self
+                .plan
+                .network
+                .custom
+                .as_ref()
+                .is_some_and(|custom| !custom.has_p2p());
             self.plan.network.links = if self.plan.network.attach.is_some() {
-                // Who dials whom is not known of them.
+                // The topology of attached pods is unknown, so assume a full mesh.
                 let all = 0..nodes.len();
                 all.flat_map(|a| (a + 1..nodes.len()).map(move |b| (a, b))).collect()
-            } else if strangers {
+            } else if unconnected {
                 Vec::new()
             } else {
                 adapter.topology(nodes)
             };
             if let Some(custom) = custom {
-                self.strangers(&custom.key);
+                self.require_connected(&custom.key);
             }
         }
         self.powers = self.plan.network.nodes.iter().map(|node| node.power).collect();
-        self.runs = (self.plan.network.nodes.iter())
+        self.node_versions = (self.plan.network.nodes.iter())
             .map(|node| node.version.clone())
             .collect();
         self.timeline.started = self
@@ -121,27 +126,27 @@ impl Check<'_> {
             .collect();
     }
 
-    /// Some chains count the interval between blocks in steps.
-    fn whole_blocks(&mut self, block_time: Option<&At<Time>>) {
+    /// Checks that the block time is a multiple of the chain's granularity.
+    fn check_block_time(&mut self, block_time: Option<&At<Time>>) {
         let (Some(adapter), Some(time)) = (self.adapter, block_time) else {
             return;
         };
-        let step = adapter.block_step();
+        let step = adapter.block_time_step();
         if self.plan.network.block_time.0.is_multiple_of(step.0) {
             return;
         }
         let message = format!(
-            "{} makes blocks every {step} or a multiple of it, not every {}",
+            "{} requires a block time that is a multiple of {step}, found {}",
             adapter.name(),
             time.value.0
         );
         let problem = Problem::new(code::OUT_OF_RANGE, &time.at, message)
-            .label("no multiple")
+            .label("unsupported block time")
             .help(format!("for example `block_time = \"{step}\"`"));
         self.problems.push(problem);
     }
 
-    /// An application of one's own.
+    /// Validates a custom application.
     fn app(&mut self, app: &At<raw::App>) -> Option<App> {
         let raw::App {
             binary,
@@ -157,13 +162,13 @@ impl Check<'_> {
             ("program", program.is_some()),
             ("args", args.is_some()),
         ];
-        // What could not be read is not missing.
-        let unread = |(key, read): &(&str, bool)| !read && keys.iter().any(|(seen, _)| seen == key);
+        // A key with a parse error must not also be reported as missing.
+        let unread = |(key, read): &(&str, bool)| !read && keys.iter().any(|(present, _)| present == key);
         if read.iter().any(unread) {
             return None;
         }
-        let help = "leave `app` out: it runs already, in their pods";
-        if self.not_for_found(&app.key, "found nodes are given no application", help) {
+        let help = "remove `app`; attached pods already run their application";
+        if self.reject_if_attached(&app.key, "trialnet cannot add an application to attached pods", help) {
             return None;
         }
         let text = |text: &Option<At<String>>| text.as_ref().map(|text| text.value.clone());
@@ -177,31 +182,34 @@ impl Check<'_> {
             .any(|text| text.trim().is_empty());
         let missing_image = self.options.backend == BackendKind::Kubernetes && binary.is_none() && image.is_none();
         let missing_binary = self.options.backend == BackendKind::Local && binary.is_none();
-        let (message, help) = if self.adapter.is_some_and(|adapter| !adapter.takes_app()) {
+        let (message, help) = if self.adapter.is_some_and(|adapter| !adapter.supports_external_app()) {
             (
-                "only CometBFT takes an application of your own",
-                "use `chain = \"cometbft\"`, or leave `app` out",
+                "`app` is only supported on CometBFT",
+                "use `chain = \"cometbft\"`, or remove `app`",
             )
         } else if blank {
-            ("an empty text names no program", "leave the key out, or name it")
+            (
+                "`binary`, `image` and `program` must not be empty",
+                "set a value, or remove the key",
+            )
         } else if missing_binary {
             (
-                "nothing says which program the application is",
-                "add `binary = \"…\"`: the local backend runs programs",
+                "missing binary for the application",
+                "add `binary = \"…\"`; the local backend cannot run images",
             )
         } else if missing_image {
             (
-                "nothing says which program the application is",
+                "missing binary or image for the application",
                 "add `binary = \"…\"`, or `image = \"…\"` and `program = \"…\"`",
             )
         } else if image.is_some() && program.is_none() {
             (
-                "nothing says which program of the image the application is",
-                "add `program = \"…\"`, its name or path in the image: trialnet starts it itself",
+                "`image` requires `program`",
+                "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
             )
         } else if !args.iter().any(|arg| arg.contains("{socket}")) {
             (
-                "the application is not told where to listen",
+                "the application's `args` do not include its socket path",
                 "write `{socket}` in one of `args`, for example `args = [\"--address\", \"unix://{socket}\"]`",
             )
         } else {
@@ -219,34 +227,38 @@ impl Check<'_> {
             });
         };
         let problem = Problem::new(code::APP, &app.key, message)
-            .label("this application")
+            .label("in this application")
             .help(help);
         self.problems.push(problem);
         None
     }
 
-    /// Where the validators' keys are made.
-    fn made(&mut self, made: &At<raw::Keys>) {
-        let help = "leave `keys` out: they have theirs";
-        if self.not_for_found(&made.key, "found nodes are given no keys", help) {
+    /// Validates `keys`, which sets how validator keys are generated.
+    fn key_source(&mut self, key_source: &At<raw::Keys>) {
+        let help = "remove `keys`; attached pods already have their keys";
+        if self.reject_if_attached(&key_source.key, "trialnet cannot generate keys for attached pods", help) {
             return;
         }
-        if made.0 == Keys::InPlace && self.adapter.is_some_and(|adapter| !adapter.makes_keys()) {
-            let problem = Problem::new(code::NOT_OFFERED, &made.at, "only CometBFT makes its keys in place")
-                .label("not on this chain")
-                .help("use `chain = \"cometbft\"`, or leave `keys` out");
+        if key_source.0 == Keys::InPlace && self.adapter.is_some_and(|adapter| !adapter.can_generate_keys()) {
+            let problem = Problem::new(
+                code::NOT_OFFERED,
+                &key_source.at,
+                "`keys = \"in-place\"` is only supported on CometBFT",
+            )
+            .label("not supported on this chain")
+            .help("use `chain = \"cometbft\"`, or remove `keys`");
             self.problems.push(problem);
             return;
         }
-        if made.0 == Keys::InPlace && self.plan.network.persistence.is_lost(true) {
-            let kept = self.plan.network.persistence.word();
-            let message = format!("keys that are made in place need volumes that last, and persistence is \"{kept}\"");
-            let problem = Problem::new(code::KEYS_LOST, &made.at, message)
-                .label("the only copy goes with the job that makes it")
-                .help("use `persistence = \"volume\"`, or leave `keys` out: then they follow from the seed");
+        if key_source.0 == Keys::InPlace && self.plan.network.persistence.is_lost(true) {
+            let kept = self.plan.network.persistence.as_str();
+            let message = format!("`keys = \"in-place\"` requires persistent volumes, but `persistence` is \"{kept}\"");
+            let problem = Problem::new(code::KEYS_LOST, &key_source.at, message)
+                .label("the keys would be lost when the job that generates them exits")
+                .help("use `persistence = \"volume\"`, or remove `keys` to derive the keys from the seed");
             self.problems.push(problem);
         }
-        self.plan.network.keys = made.0;
+        self.plan.network.keys = key_source.0;
     }
 
     fn groups(&mut self, groups: &At<Named<raw::Group>>, shared: Option<&At<Config>>) {
@@ -256,21 +268,17 @@ impl Check<'_> {
         let nodes = &self.plan.network.nodes;
         let total = nodes.len() as u64;
         let problem = if groups.0.is_empty() {
-            Problem::new(
-                code::NO_NODES,
-                &groups.key,
-                "the network has no groups, and so no nodes",
-            )
-            .label("no groups")
-            .help("add `[network.groups.validator]` with `role = \"validator\"` and `count = 4`")
-        } else if total > MOST_NODES {
+            Problem::new(code::NO_NODES, &groups.key, "the network has no node groups")
+                .label("no groups")
+                .help("add `[network.groups.validator]` with `role = \"validator\"` and `count = 4`")
+        } else if total > MAX_NODES {
             Problem::new(
                 code::OUT_OF_RANGE,
                 &groups.key,
-                format!("a network has at most {MOST_NODES} nodes, not {total}"),
+                format!("a network can have at most {MAX_NODES} nodes, found {total}"),
             )
             .label("too many nodes")
-        } else if !self.sound {
+        } else if !self.nodes_known {
             return;
         } else if nodes.iter().all(|node| node.power == 0) {
             Problem::new(
@@ -278,12 +286,12 @@ impl Check<'_> {
                 &groups.key,
                 "no node has voting power, so there is no quorum",
             )
-            .label("no validator")
-            .help("give a group `role = \"validator\"`")
+            .label("no validators")
+            .help("set `role = \"validator\"` on at least one group")
         } else if nodes.iter().all(|node| node.start == Start::Manual) {
-            Problem::new(code::NO_NODES, &groups.key, "no node starts by itself")
+            Problem::new(code::NO_NODES, &groups.key, "no node starts with the network")
                 .label("every group has `start = \"manual\"`")
-                .help("leave `start` out in the groups that form the network at first")
+                .help("remove `start` from the groups that form the initial network")
         } else {
             return;
         };
@@ -304,58 +312,58 @@ impl Check<'_> {
             table: keys,
         } = &group.value;
         if let Some(start) = start.as_ref().filter(|start| start.0 == Start::Manual) {
-            let help = "leave `start` out: they run already";
-            self.not_for_found(&start.at, "found nodes are not started by trialnet", help);
+            let help = "remove `start`; attached pods are already running";
+            self.reject_if_attached(&start.at, "trialnet cannot start attached pods", help);
         }
         if let Some(config) = config {
-            let help = "leave `config` out: they run as somebody else has set them up";
-            self.not_for_found(&config.key, "found nodes are not configured", help);
+            let help = "remove `config`; attached pods keep their existing configuration";
+            self.reject_if_attached(&config.key, "trialnet cannot configure attached pods", help);
         }
-        let sync = sync.as_ref().map_or(SyncBy::Blocks, |sync| {
-            self.syncs(sync, start.as_ref().map_or(Start::Auto, |start| start.0));
+        let sync = sync.as_ref().map_or(SyncMode::Blocks, |sync| {
+            self.check_sync(sync, start.as_ref().map_or(Start::Auto, |start| start.0));
             sync.0
         });
         let resources = self.resources(resources.as_ref());
-        let broken = |key: &str| keys.iter().any(|(seen, _)| seen == key);
+        let has_key = |key: &str| keys.iter().any(|(present, _)| present == key);
         if name.value == "all" {
             let problem = Problem::new(
                 code::BAD_NAME,
                 &name.at,
-                "a group cannot be called `all`, which means every node",
+                "a group cannot be named `all`, because that selector matches every node",
             )
-            .label("taken")
-            .help("call it by what its nodes do, for example `validator` or `full`");
+            .label("reserved name")
+            .help("name the group after its role, for example `validator` or `full`");
             self.problems.push(problem);
         } else {
-            self.name("a group's name", name, 20);
+            self.check_name("group name", name, 20);
         }
         let count = match count {
-            Some(_) => self.number(count.as_ref(), "count", 1, MOST_NODES),
-            None if broken("count") => None,
+            Some(_) => self.number_in_range(count.as_ref(), "count", 1, MAX_NODES),
+            None if has_key("count") => None,
             None => Some(1),
         };
         let Some(count) = count else {
-            // How many nodes there are is not known, so no name can be said to be wrong.
-            self.sound = false;
+            // Without a node count, node names cannot be checked.
+            self.nodes_known = false;
             return;
         };
         let role = role.as_ref().map_or(Role::Validator, |role| role.0);
         let powers = self.group_powers(power.as_ref(), role, count);
         let version = match version {
             Some(version) => {
-                self.version(version);
+                self.check_version(version);
                 version.value.clone()
             }
             None => self.plan.network.version.clone(),
         };
         if version != self.plan.network.version {
-            // The network's keys go to nodes of this version too; what is wrong for both is the same problem once.
-            self.config(shared, &version);
+            // The network's config also applies to this version. Identical problems are deduplicated later.
+            self.check_config(shared, &version);
         }
         let own = config.as_ref().map(|config| (Some(name.value.clone()), config.clone()));
         self.configs.extend(own);
-        let (place, config) = (config.as_ref(), self.config_of_nodes(config.as_ref(), &version));
-        self.together(place, std::slice::from_ref(&config));
+        let (place, config) = (config.as_ref(), self.config_overrides(config.as_ref(), &version));
+        self.check_combined_config(place, std::slice::from_ref(&config));
         for (index, power) in (0..count).zip(powers) {
             self.plan.network.nodes.push(Node {
                 name: format!("{}-{index}", name.value),
@@ -375,99 +383,104 @@ impl Check<'_> {
         }
     }
 
-    /// A state can only be taken over where there is one, and where the chain hands it out.
-    fn syncs(&mut self, sync: &At<raw::Sync>, start: Start) {
-        if sync.0 != SyncBy::State {
+    /// Checks that the chain supports state sync, and that the nodes start late enough for a state to exist.
+    fn check_sync(&mut self, sync: &At<raw::Sync>, start: Start) {
+        if sync.0 != SyncMode::State {
             return;
         }
         let offered = self.adapter.is_none_or(|adapter| adapter.state_sync().is_some());
         let problem = if !offered {
-            Problem::new(code::NOT_OFFERED, &sync.at, "nodes of this chain fetch every block")
-                .label("no state to begin with")
-                .help("leave `sync` out; chains of the Cosmos SDK offer it")
+            Problem::new(code::NOT_OFFERED, &sync.at, "this chain does not support state sync")
+                .label("not supported on this chain")
+                .help("remove `sync`; state sync is available on Cosmos SDK chains")
         } else if start == Start::Auto {
             Problem::new(
                 code::POINTLESS,
                 &sync.at,
-                "nodes that start with the network have nobody's state to begin with",
+                "nodes that start with the network cannot use state sync",
             )
-            .label("no state yet")
-            .help("add `start = \"manual\"` and a `start` step, or leave `sync` out")
+            .label("no state to sync from yet")
+            .help("add `start = \"manual\"` and a `start` step, or remove `sync`")
         } else {
             return;
         };
         self.problems.push(problem);
     }
 
-    /// The power of each node of a group; something of the right length also where it is wrong.
+    /// Returns the voting power of each node in a group. The result has `count` entries even if `power` is invalid.
     fn group_powers(&mut self, power: Option<&At<Power>>, role: Role, count: u64) -> Vec<u64> {
         let nodes = usize::try_from(count).expect("a count within its range fits");
         if role != Role::Validator {
             if let Some(power) = power {
                 let problem = Problem::new(code::POWER, &power.key, "only validators have voting power")
-                    .label("these nodes are no validators")
-                    .help("leave `power` out, or make it `role = \"validator\"`");
+                    .label("these nodes are not validators")
+                    .help("remove `power`, or set `role = \"validator\"`");
                 self.problems.push(problem);
             }
             return vec![0; nodes];
         }
-        let heads = self.plan.network.engine.counts_heads();
+        let equal_weights = self.plan.network.engine.has_equal_votes();
         let Some(power) = power else {
-            return vec![if heads { 1 } else { USUAL_POWER }; nodes];
+            return vec![if equal_weights { 1 } else { DEFAULT_POWER }; nodes];
         };
-        if heads {
+        if equal_weights {
             let one = match &power.value {
-                Power::One(value) => *value == 1,
-                Power::Each(list) => list.iter().all(|value| value.value == 1),
+                Power::Uniform(value) => *value == 1,
+                Power::PerNode(list) => list.iter().all(|value| value.value == 1),
             };
             if !one {
                 let name = self.adapter.map_or("", |adapter| adapter.name());
-                let problem = Problem::new(code::POWER, &power.at, format!("on {name} every validator counts one"))
-                    .label("powers differ on other chains")
-                    .help("leave `power` out");
+                let problem = Problem::new(
+                    code::POWER,
+                    &power.at,
+                    format!("every validator has voting power 1 on {name}"),
+                )
+                .label("weighted voting is not supported")
+                .help("remove `power`");
                 self.problems.push(problem);
                 return vec![1; nodes];
             }
         }
         match &power.value {
-            Power::One(value) => {
-                self.power(*value, &power.at);
+            Power::Uniform(value) => {
+                self.check_power(*value, &power.at);
                 vec![*value; nodes]
             }
-            Power::Each(list) => {
+            Power::PerNode(list) => {
                 for value in list {
-                    self.power(value.value, &value.at);
+                    self.check_power(value.value, &value.at);
                 }
                 if list.len() != nodes {
                     let problem = Problem::new(
                         code::POWER,
                         &power.at,
-                        format!("{} powers for {nodes} nodes", list.len()),
+                        format!("expected {nodes} values in `power`, found {}", list.len()),
                     )
-                    .label("one number for each node")
-                    .help(format!("make the list {nodes} long, or give one number for all"));
+                    .label("expected one value per node")
+                    .help(format!("list {nodes} values, or use a single number for all nodes"));
                     self.problems.push(problem);
                 }
                 let mut powers: Vec<u64> = list.iter().map(|value| value.value).collect();
-                powers.resize(nodes, USUAL_POWER);
+                powers.resize(nodes, DEFAULT_POWER);
                 powers
             }
         }
     }
 
-    fn power(&mut self, value: u64, at: &std::ops::Range<usize>) {
-        if (1..=MOST_POWER).contains(&value) {
+    fn check_power(&mut self, value: u64, at: &std::ops::Range<usize>) {
+        if (1..=MAX_POWER).contains(&value) {
             return;
         }
-        let message = format!("a validator's power is from 1 to {MOST_POWER}, not {value}");
+        let message = format!("voting power must be between 1 and {MAX_POWER}, found {value}");
         let problem = Problem::new(code::POWER, at, message).label("out of range").help(
-            "a node that does not vote has `role = \"full\"`; a validator that comes later has `start = \"manual\"`",
+            "use `role = \"full\"` for a node that does not vote, or `start = \"manual\"` for a validator that starts \
+             later",
         );
         self.problems.push(problem);
     }
 
-    /// Versions that the file describes.
-    fn declared(&mut self, versions: &At<Named<raw::Version>>) {
+    /// Validates `[versions]` and adds the definitions to the plan.
+    fn declare_versions(&mut self, versions: &At<Named<raw::Version>>) {
         for (name, version) in &versions.0 {
             let raw::Version {
                 binary,
@@ -481,17 +494,17 @@ impl Check<'_> {
                 let problem = Problem::new(
                     code::BAD_NAME,
                     &name.at,
-                    format!("a version cannot be called \"{}\"", name.value),
+                    format!("invalid version name \"{}\"", name.value),
                 )
-                .label("not a name")
-                .help("1 to 60 characters without blanks, for example `[versions.\"0.38.26\"]`");
+                .label("invalid name")
+                .help("use 1 to 60 characters without whitespace, for example `[versions.\"0.38.26\"]`");
                 self.problems.push(problem);
             }
             for text in [binary, image, program, reports].into_iter().flatten() {
                 if text.trim().is_empty() {
-                    let problem = Problem::new(code::OUT_OF_RANGE, &text.at, "an empty text says nothing here")
+                    let problem = Problem::new(code::OUT_OF_RANGE, &text.at, "this value must not be empty")
                         .label("empty")
-                        .help("leave the key out where the chain's own default will do");
+                        .help("remove the key to use the chain's default");
                     self.problems.push(problem);
                 }
             }
@@ -499,21 +512,22 @@ impl Check<'_> {
                 .adapter
                 .and_then(|adapter| adapter.version(name))
                 .unwrap_or_default();
-            // In a cluster a version is one of both, so that what the file names is never another program than the usual one beside it.
+            // On Kubernetes a version is either a binary or an image. Drop the adapter's default for the other, so that
+            // it cannot replace the one in the file.
             if self.options.backend == BackendKind::Kubernetes {
                 known.binary = known.binary.filter(|_| image.is_none());
                 known.image = known.image.filter(|_| binary.is_none());
             }
-            // What could not be read is not missing.
-            let unread = |key: &str| keys.iter().any(|(seen, _)| seen == key).then(String::new);
+            // A key with a parse error must not also be reported as missing.
+            let unread = |key: &str| keys.iter().any(|(present, _)| present == key).then(String::new);
             let text = |key: &str, own: &Option<At<String>>, known: Option<String>| {
                 let own = own.as_ref().map(|own| own.value.clone());
                 own.or(known).or_else(|| unread(key))
             };
-            // What the file names goes before what the chain would have; where images run, an image before a program.
+            // The file overrides the adapter's defaults. On Kubernetes, an image takes precedence over a binary.
             let images = self.options.backend == BackendKind::Kubernetes;
             let user = match user {
-                Some(_) => self.number(user.as_ref(), "user", 1, 2_147_483_647),
+                Some(_) => self.number_in_range(user.as_ref(), "user", 1, 2_147_483_647),
                 None => None,
             };
             let version = Version {
@@ -537,8 +551,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks a version that nodes are to run, and takes it into the plan.
-    pub(super) fn version(&mut self, name: &At<String>) {
+    /// Validates a version that nodes will run, and adds it to the plan.
+    pub(super) fn check_version(&mut self, name: &At<String>) {
         let Some(adapter) = self.adapter else { return };
         if !self.plan.versions.contains_key(&name.value) {
             let Some(version) = adapter.version(name) else {
@@ -546,7 +560,7 @@ impl Check<'_> {
                 let near = nearest(name, &known).map(|near| format!("did you mean `{near}`? "));
                 known.extend(adapter.versions());
                 let help = format!(
-                    "{}known: {}; or say what it is: [versions.\"{}\"] with `binary = \"…\"`",
+                    "{}known versions: {}; or define it in [versions.\"{}\"] with `binary = \"…\"`",
                     near.unwrap_or_default(),
                     list(&known, 24),
                     name.value
@@ -554,11 +568,7 @@ impl Check<'_> {
                 let problem = Problem::new(
                     code::UNKNOWN_VERSION,
                     &name.at,
-                    format!(
-                        "{} has no version \"{}\" that is known here",
-                        adapter.name(),
-                        name.value
-                    ),
+                    format!("unknown {} version \"{}\"", adapter.name(), name.value),
                 )
                 .label("unknown version")
                 .help(help);
@@ -573,11 +583,11 @@ impl Check<'_> {
                 let problem = Problem::new(
                     code::UNKNOWN_VERSION,
                     &name.at,
-                    format!("neither an image nor a program is known for version \"{}\"", name.value),
+                    format!("version \"{}\" has no image or binary", name.value),
                 )
-                .label("pods run images")
+                .label("the Kubernetes backend requires an image")
                 .help(format!(
-                    "add `image = \"…\"` to [versions.\"{}\"], or `binary = \"…\"`, from which an image is made",
+                    "add `image = \"…\"` to [versions.\"{}\"], or `binary = \"…\"` to build an image from it",
                     name.value
                 ));
                 self.problems.push(problem);
@@ -588,45 +598,45 @@ impl Check<'_> {
             let problem = Problem::new(
                 code::UNKNOWN_VERSION,
                 &name.at,
-                format!("no program is known for version \"{}\"", name.value),
+                format!("version \"{}\" has no binary", name.value),
             )
-            .label("the local backend runs programs")
+            .label("the local backend requires a binary")
             .help(format!(
-                "add `binary = \"…\"` to [versions.\"{}\"]: a name on PATH or a path",
+                "add `binary = \"…\"` to [versions.\"{}\"], with a name on PATH or a path",
                 name.value
             ));
             self.problems.push(problem);
         }
     }
 
-    /// The keys of some nodes alone, which cannot be those that all share.
-    pub(super) fn config_of_nodes(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
+    /// Validates configuration for a subset of the nodes, which cannot include network-wide keys.
+    pub(super) fn config_overrides(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
         let keys = config.into_iter().flat_map(|config| &config.value.0);
         let shared = |key: &&At<String>| self.adapter.is_some_and(|adapter| adapter.is_shared(&key.value));
         let problems: Vec<Problem> = (keys.map(|(key, _)| key).filter(shared))
             .map(|key| {
-                let message = format!(
-                    "`{}` is part of what all nodes begin with, so that no node has its own",
-                    key.value
-                );
+                let message = format!("`{}` is part of the genesis, so it cannot be set per node", key.value);
                 Problem::new(code::CONFIG, &key.at, message)
-                    .label("would do nothing here")
-                    .help("set it in `[network.config]`; a node reads it once, before its first block, so that no upgrade changes it")
+                    .label("no effect here")
+                    .help(
+                        "set it in `[network.config]`; nodes read it only before their first block, so an upgrade \
+                         cannot change it",
+                    )
             })
             .collect();
         self.problems.extend(problems);
-        self.own_words(config);
-        self.config(config, version)
+        self.require_config_defaults(config);
+        self.check_config(config, version)
     }
 
-    /// Complains of a `config` after which the keys of a node do not go together; `nodes` has the own keys of each.
-    pub(super) fn together(&mut self, config: Option<&At<Config>>, nodes: &[Settings]) {
+    /// Reports a `config` that makes a node's settings inconsistent. `nodes` holds each node's overrides.
+    pub(super) fn check_combined_config(&mut self, config: Option<&At<Config>>, nodes: &[Settings]) {
         let (Some(adapter), Some(config)) = (self.adapter, config) else {
             return;
         };
-        let wrong = |own| adapter.check_together(&self.plan.network, own).err();
+        let wrong = |own| adapter.check_combined_config(&self.plan.network, own).err();
         if let Some(wrong) = nodes.iter().find_map(wrong) {
-            let mut problem = Problem::new(code::CONFIG, &config.key, wrong.message).label("with these keys");
+            let mut problem = Problem::new(code::CONFIG, &config.key, wrong.message).label("conflicting settings");
             problem.help = wrong.help;
             self.problems.push(problem);
         }
@@ -640,13 +650,13 @@ impl Check<'_> {
         }
     }
 
-    /// The chain's own keys, checked for a version.
-    pub(super) fn config(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
+    /// Validates chain-specific configuration against a version.
+    pub(super) fn check_config(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
         let mut keys = Settings::new();
         for (key, value) in config.into_iter().flat_map(|config| &config.value.0) {
             if keys.insert(key.value.clone(), value.value.clone()).is_some() {
                 let problem = Problem::new(code::CONFIG, &key.at, format!("`{}` is set twice", key.value))
-                    .label("again")
+                    .label("duplicate key")
                     .help("a quoted \"a.b\" and a nested a.b are the same key");
                 self.problems.push(problem);
             }

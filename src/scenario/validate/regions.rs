@@ -1,4 +1,4 @@
-//! Regions: which links are how slow.
+//! Validates `delay` faults with per-region latencies.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,17 +6,17 @@ use std::ops::Range;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{FaultKind, Ms, Targets};
 
-use super::Check;
+use super::Checker;
 use crate::diag::{Problem, did_you_mean, list};
 use crate::raw::{At, Named, Selectors, Time};
 use crate::select::Nodes;
 
-/// Two regions by their numbers, the lower first; twice the same for the links inside of one.
-type Two = (usize, usize);
+/// A pair of region indices, lower first. Equal indices denote the links within one region.
+type RegionPair = (usize, usize);
 
-impl Check<'_> {
-    /// The delay of all links between regions, and the nodes at their ends.
-    pub(super) fn between_regions(
+impl Checker<'_> {
+    /// Builds the delay for all links between regions. The targets are the endpoints of those links.
+    pub(super) fn region_delay(
         &mut self,
         regions: &At<Named<Selectors>>,
         (key, table): (&Range<usize>, &Named<Time>),
@@ -26,7 +26,7 @@ impl Check<'_> {
         let latencies = self.latencies(regions, key, table);
         let (nodes, latencies) = (nodes?, latencies?);
         let region = |node: usize| nodes.iter().position(|region| region.contains(&node));
-        let slow: BTreeMap<Two, Ms> = self
+        let slow: BTreeMap<RegionPair, Ms> = self
             .links()
             .filter_map(|(a, b)| {
                 let (one, other) = (region(a)?, region(b)?);
@@ -35,14 +35,14 @@ impl Check<'_> {
             })
             .collect();
         let (Some(least), Some(most)) = (slow.values().min().copied(), slow.values().max().copied()) else {
-            let problem = Problem::new(code::EMPTY_SELECTION, &regions.at, "there is no link to make slow")
-                .label("no link")
-                .help("choose nodes that are peers, and latencies above 0; `trialnet plan` lists the links");
+            let problem = Problem::new(code::EMPTY_SELECTION, &regions.at, "there are no links to delay")
+                .label("no matching links")
+                .help("select nodes that are peers and set a latency above 0; `trialnet plan` lists the links");
             self.problems.push(problem);
             return None;
         };
         let jitter = match jitter {
-            Some(_) => self.time(jitter, Ms(0), least)?,
+            Some(_) => self.duration_in_range(jitter, Ms(0), least)?,
             None => Ms(0),
         };
         let name = |node: usize| self.plan.network.nodes[node].name.clone();
@@ -56,14 +56,14 @@ impl Check<'_> {
         Some((kind, Targets::Nodes(self.names(&ends))))
     }
 
-    /// The nodes of each region; no node is in two.
+    /// Resolves the nodes of each region and checks that the regions are disjoint.
     fn regions(&mut self, regions: &At<Named<Selectors>>) -> Option<Vec<Nodes>> {
         let mut found: Vec<Nodes> = Vec::new();
-        let mut good = true;
+        let mut valid = true;
         for (name, selectors) in &regions.0 {
-            good &= self.name("a region", name, 40);
+            valid &= self.check_name("region name", name, 40);
             let Some(nodes) = self.select(selectors) else {
-                good = false;
+                valid = false;
                 continue;
             };
             let twice: Nodes = nodes
@@ -72,80 +72,85 @@ impl Check<'_> {
                 .filter(|node| found.iter().any(|other| other.contains(node)))
                 .collect();
             if !twice.is_empty() {
-                good = false;
-                let message = format!("in two regions: {}", list(&self.names(&twice), 6));
-                self.odd_regions::<()>(
+                valid = false;
+                let message = format!("nodes in more than one region: {}", list(&self.names(&twice), 6));
+                self.reject_regions::<()>(
                     &selectors.at,
                     &message,
-                    "every node is in one region at most; one in none keeps its links as they are",
+                    "put each node in at most one region; the links of unlisted nodes are not delayed",
                 );
             }
             found.push(nodes);
         }
-        good.then_some(found)
+        valid.then_some(found)
     }
 
-    /// The latency between each two regions.
+    /// Returns the latency for each pair of regions.
     fn latencies(
         &mut self,
         regions: &At<Named<Selectors>>,
         key: &Range<usize>,
         table: &Named<Time>,
-    ) -> Option<BTreeMap<Two, Ms>> {
+    ) -> Option<BTreeMap<RegionPair, Ms>> {
         let names: Vec<&str> = regions.0.iter().map(|(name, _)| name.as_str()).collect();
-        let mut latencies: BTreeMap<Two, Ms> = BTreeMap::new();
-        let mut good = true;
+        let mut latencies: BTreeMap<RegionPair, Ms> = BTreeMap::new();
+        let mut valid = true;
         for (pair, latency) in &table.0 {
-            let two: Vec<Two> = twos(&names, pair);
+            let two: Vec<RegionPair> = matching_pairs(&names, pair);
             let [two] = two.as_slice() else {
                 let message = match two.len() {
-                    0 => format!("`{}` are no two regions", pair.value),
-                    _ => format!("`{}` may mean several pairs of regions", pair.value),
+                    0 => format!("`{}` is not a pair of regions", pair.value),
+                    _ => format!("`{}` is ambiguous: it matches several pairs of regions", pair.value),
                 };
                 let help = match two.len() {
                     0 => {
                         let known: Vec<String> = all_pairs(&names).map(|(_, pair)| pair).collect();
                         did_you_mean(pair, known.iter().map(String::as_str))
                     }
-                    _ => "give the regions names without dashes".to_owned(),
+                    _ => "use region names without dashes".to_owned(),
                 };
-                good = false;
-                self.odd_regions::<()>(&pair.at, &message, &help);
+                valid = false;
+                self.reject_regions::<()>(&pair.at, &message, &help);
                 continue;
             };
-            let Some(time) = self.time(Some(latency), Ms(0), Ms::secs(60)) else {
-                good = false;
+            let Some(time) = self.duration_in_range(Some(latency), Ms(0), Ms::secs(60)) else {
+                valid = false;
                 continue;
             };
             if latencies.insert(*two, time).is_some() {
-                good = false;
-                let message = format!("`{}`: the latency between these two stands twice", pair.value);
-                self.odd_regions::<()>(&pair.at, &message, "it is the same both ways, so one is enough");
+                valid = false;
+                let message = format!("duplicate latency for `{}`", pair.value);
+                self.reject_regions::<()>(
+                    &pair.at,
+                    &message,
+                    "latency applies in both directions, so list each pair once",
+                );
             }
         }
         let missing: Vec<String> = all_pairs(&names)
             .filter(|(two, _)| !latencies.contains_key(two))
             .map(|(_, pair)| pair)
             .collect();
-        if good && let Some(first) = missing.first() {
-            let message = format!("no latency is given between {}", list(&missing, 6));
-            return self.odd_regions(
+        if valid && let Some(first) = missing.first() {
+            let message = format!("missing latency for {}", list(&missing, 6));
+            return self.reject_regions(
                 key,
                 &message,
-                &format!("for example `{first} = \"80ms\"`; \"0ms\" leaves these links as they are"),
+                &format!("add, for example, `{first} = \"80ms\"`; use \"0ms\" for no delay"),
             );
         }
-        good.then_some(latencies)
+        valid.then_some(latencies)
     }
 
-    /// Complains about regions.
-    pub(super) fn odd_regions<T>(&mut self, at: &Range<usize>, message: &str, help: &str) -> Option<T> {
-        self.odd(code::REGIONS, at, message, "does not fit", help)
+    /// Reports a problem with `regions`.
+    pub(super) fn reject_regions<T>(&mut self, at: &Range<usize>, message: &str, help: &str) -> Option<T> {
+        self.reject(code::REGIONS, at, message, "invalid region setup", help)
     }
 }
 
-/// The pairs of regions that a name such as `eu-us` may mean; a region's name may have dashes itself.
-fn twos(names: &[&str], pair: &str) -> Vec<Two> {
+/// Returns the region pairs that a key such as `eu-us` can denote. There may be several, because region names can
+/// contain dashes.
+fn matching_pairs(names: &[&str], pair: &str) -> Vec<RegionPair> {
     let region = |name: &str| names.iter().position(|known| *known == name);
     let split = |(at, _): (usize, &str)| {
         let (one, other) = (region(&pair[..at])?, region(&pair[at + 1..])?);
@@ -154,9 +159,9 @@ fn twos(names: &[&str], pair: &str) -> Vec<Two> {
     pair.match_indices('-').filter_map(split).collect()
 }
 
-/// Every two regions, with the name of the pair.
-fn all_pairs(names: &[&str]) -> impl Iterator<Item = (Two, String)> {
-    let pair = |(a, b): Two| ((a, b), format!("{}-{}", names[a], names[b]));
+/// Returns every pair of distinct regions, with its key.
+fn all_pairs(names: &[&str]) -> impl Iterator<Item = (RegionPair, String)> {
+    let pair = |(a, b): RegionPair| ((a, b), format!("{}-{}", names[a], names[b]));
     (0..names.len())
         .flat_map(|a| (a + 1..names.len()).map(move |b| (a, b)))
         .map(pair)
@@ -178,7 +183,7 @@ mod tests {
             backend: BackendKind::Local,
             capabilities: &trialnet_model::spec::Capabilities {
                 backend: "local",
-                lacks: [].into(),
+                unsupported: [].into(),
             },
             adapter: trialnet_chain::adapter,
         };
@@ -188,9 +193,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
-        /// Each link is as slow as the table says of the regions of its ends, and no other link is.
+        /// Each link gets the latency of its endpoints' regions, and all other links get none.
         #[test]
-        fn links_are_as_slow_as_their_regions(
+        fn links_get_region_latency(
             region_of in prop::collection::vec(prop::option::of(0_usize..3), 6),
             table in prop::array::uniform6(0_u64..100),
         ) {
@@ -205,15 +210,15 @@ mod tests {
             let (mut regions, mut latency) = (String::new(), String::new());
             for (at, one) in there.iter().enumerate() {
                 let nodes: Vec<String> = of(*one).iter().map(|node| format!("\"validator-{node}\"")).collect();
-                writeln!(regions, "{} = [{}]", names[*one], nodes.join(", ")).expect("a string takes all");
+                writeln!(regions, "{} = [{}]", names[*one], nodes.join(", ")).expect("writing to a string cannot fail");
                 for other in &there[at..] {
                     let time = table[slot(*one, *other)];
-                    writeln!(latency, "{}-{} = \"{time}ms\"", names[*one], names[*other]).expect("a string takes all");
+                    writeln!(latency, "{}-{} = \"{time}ms\"", names[*one], names[*other]).expect("writing to a string cannot fail");
                 }
             }
             let text = format!(
-                "format = 1\nname = \"r\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \"validator\"\ncount = 6\n\
-                 [[steps]]\n[steps.delay.regions]\n{regions}[steps.delay.latency]\n{latency}"
+                "format = 1\nname = \"r\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+                 \"validator\"\ncount = 6\n[[steps]]\n[steps.delay.regions]\n{regions}[steps.delay.latency]\n{latency}"
             );
             let asked = |a: usize, b: usize| match (region_of[a], region_of[b]) {
                 (Some(one), Some(other)) => Ms(table[slot(one, other)]),
@@ -238,13 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_is_told_by_its_regions() {
+    fn parses_region_pairs() {
         let names = ["eu", "us-east", "us", "east-eu"];
-        assert_eq!(twos(&names, "eu-us-east"), [(0, 1)]);
-        assert_eq!(twos(&names, "us-east-eu"), [(2, 3), (0, 1)], "two ways to read it");
-        assert_eq!(twos(&names, "us-eu"), [(0, 2)]);
-        assert_eq!(twos(&names, "eu-eu"), [(0, 0)], "inside of one");
-        assert_eq!(twos(&names, "eu"), []);
-        assert_eq!(twos(&names, "-eu"), []);
+        assert_eq!(matching_pairs(&names, "eu-us-east"), [(0, 1)]);
+        assert_eq!(matching_pairs(&names, "us-east-eu"), [(2, 3), (0, 1)], "ambiguous");
+        assert_eq!(matching_pairs(&names, "us-eu"), [(0, 2)]);
+        assert_eq!(matching_pairs(&names, "eu-eu"), [(0, 0)], "within one region");
+        assert_eq!(matching_pairs(&names, "eu"), []);
+        assert_eq!(matching_pairs(&names, "-eu"), []);
     }
 }

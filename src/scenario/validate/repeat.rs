@@ -1,85 +1,86 @@
-//! `every` and `times`: a fault that strikes again and again.
+//! Validates `every` and `times`, which repeat a fault.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Fault, Lasts, Ms, REPEAT_ROOM, Repeat};
+use trialnet_model::{Action, Fault, FaultDuration, Ms, REPEAT_MARGIN, Repeat};
 
-use super::{A_DAY, Check, Here};
+use super::{Checker, MAX_DURATION, StepContext};
 use crate::diag::Problem;
-use crate::forecast;
+use crate::quorum_analysis;
 use crate::raw::{At, Time};
 
-/// The most times.
-const TIMES: u64 = 1000;
+/// Maximum value of `times`.
+const MAX_TIMES: u64 = 1000;
 
-/// How often a fault strikes again after the first time, and how long it is from one beginning to the next.
+/// The number of injections after the first, and the interval between their starts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Again {
-    more: u32,
+pub(super) struct Repetition {
+    repeats: u32,
     every: Ms,
 }
 
-impl Check<'_> {
-    /// A fault with what it says of its repetition, planned. `None`: a problem was reported.
-    pub(super) fn planned(
+impl Checker<'_> {
+    /// Validates a fault's `every` and `times`, then plans it. Returns `None` if a problem was reported.
+    pub(super) fn plan_repeatable(
         &mut self,
-        here: &Here,
-        said: (Option<&At<Time>>, Option<&At<u64>>),
+        here: &StepContext,
+        repeat_keys: (Option<&At<Time>>, Option<&At<u64>>),
         fault: Fault,
     ) -> Option<Action> {
-        let again = self.again(here, said, &fault)?;
-        Some(self.repeated(fault, again))
+        let again = self.check_repetition(here, repeat_keys, &fault)?;
+        Some(self.plan_with_repeats(fault, again))
     }
 
-    /// What a fault says of its repetition. `None`: a problem was reported.
+    /// Validates a fault's `every` and `times`. Returns `None` if a problem was reported.
     #[expect(
         clippy::option_option,
-        reason = "outside: whether a problem was reported; inside: whether it is repeated"
+        reason = "outer: whether a problem was reported; inner: whether the fault repeats"
     )]
-    pub(super) fn again(
+    pub(super) fn check_repetition(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         (every, times): (Option<&At<Time>>, Option<&At<u64>>),
         fault: &Fault,
-    ) -> Option<Option<Again>> {
+    ) -> Option<Option<Repetition>> {
         let (every, times) = match (every, times) {
             (None, None) => return Some(None),
             (Some(every), Some(times)) => (every, times),
-            _ if self.broken => return None,
+            _ if self.step_has_parse_error => return None,
             (Some(At { key, .. }), None) | (None, Some(At { key, .. })) => {
-                return self.odd_repeat(
+                return self.reject_repeat(
                     key,
-                    "`every` says when a fault strikes again, and `times` how often; neither means anything alone",
+                    "`every` and `times` must be used together",
                     "for example `every = \"6s\", times = 4`",
                 );
             }
         };
-        if let Some(why) = here.once {
-            return self.odd_repeat(
+        if let Some(why) = here.no_repeat_reason {
+            return self.reject_repeat(
                 &every.key,
-                &format!("no fault can be repeated here: {why}"),
-                "leave `every` and `times` out",
+                &format!("cannot repeat a fault here: {why}"),
+                "remove `every` and `times`",
             );
         }
-        let at_most = self.number(Some(times), "times", 2, TIMES);
-        let apart = self.time(Some(every), Ms(1), A_DAY)?;
+        let at_most = self.number_in_range(Some(times), "times", 2, MAX_TIMES);
+        let apart = self.duration_in_range(Some(every), Ms(1), MAX_DURATION)?;
         let own = match fault.lasts {
-            Lasts::For(lasts) => lasts,
-            _ if self.plan.comes_back(fault) => Ms(0),
+            FaultDuration::For(lasts) => lasts,
+            _ if self.plan.auto_restarts(fault) => Ms(0),
             _ => {
-                let how = if here.word == "kill" { "down" } else { "for" };
-                return self.odd_repeat(
+                let how = if here.action == "kill" { "down" } else { "for" };
+                return self.reject_repeat(
                     &every.key,
-                    "only a fault that ends by itself can strike again",
-                    &format!("say how long each lasts: `{how} = \"2s\"`"),
+                    "a repeated fault must have a limited duration",
+                    &format!("set the duration of each injection: `{how} = \"2s\"`"),
                 );
             }
         };
-        let least = own + REPEAT_ROOM;
+        let least = own + REPEAT_MARGIN;
         if apart < least {
             let message = format!(
-                "`every` leaves no room: each lasts {own}, and {REPEAT_ROOM} more is needed to see its end and the next effect, {least} in all, not {apart}"
+                "`every` must be at least {least}, found {apart}: each fault lasts {own}, plus {REPEAT_MARGIN} to \
+                 verify its revert and the next injection"
             );
-            return self.odd_repeat(&every.at, &message, "let `every` be longer, or each fault shorter");
+            return self.reject_repeat(&every.at, &message, "increase `every`, or shorten the fault");
         }
         let more = u32::try_from(at_most? - 1).ok()?;
         let (run, passed) = (self.plan.limits.run, self.timeline.elapsed);
@@ -89,26 +90,29 @@ impl Check<'_> {
                 code::RUN_LIMIT,
                 &every.key,
                 format!(
-                    "up to the end of its last time this fault alone takes {}, but the run may last {run}",
+                    "the last repetition ends {} after the network is ready, but `limits.run` is {run}",
                     passed + whole
                 ),
             )
-            .label("the limit is passed here")
-            .help("raise `run` under [limits], or repeat it less");
+            .label("exceeds the run timeout")
+            .help("increase `run` under [limits], or reduce `times`");
             if let Some(limit) = &self.run_limit {
-                problem = problem.related(limit, "the limit");
+                problem = problem.related(limit, "run timeout set here");
             }
             self.problems.push(problem);
             return None;
         }
-        Some(Some(Again { more, every: apart }))
+        Some(Some(Repetition {
+            repeats: more,
+            every: apart,
+        }))
     }
 
-    /// A fault that is planned, with its repetitions.
-    pub(super) fn repeated(&mut self, fault: Fault, again: Option<Again>) -> Action {
+    /// Adds a fault and its repetitions to the plan.
+    pub(super) fn plan_with_repeats(&mut self, fault: Fault, again: Option<Repetition>) -> Action {
         let step = self.current;
-        let Some(Again { more, every }) = again else {
-            return self.fault(fault);
+        let Some(Repetition { repeats: more, every }) = again else {
+            return self.track_fault(fault);
         };
         let after = |time: u32| Ms(every.0.saturating_mul(u64::from(time)));
         let repeats = (1..=more).map(|time| Repeat {
@@ -120,15 +124,16 @@ impl Check<'_> {
             },
         });
         self.plan.repeats.extend(repeats);
-        let latest = after(more) + self.plan.repeat_slip(&fault) + forecast::injection(&self.plan, &fault);
-        let action = self.fault(fault);
-        if let Some(live) = self.timeline.faults.last_mut() {
-            live.repeated = latest;
+        let latest =
+            after(more) + self.plan.max_repeat_delay(&fault) + quorum_analysis::max_injection_time(&self.plan, &fault);
+        let action = self.track_fault(fault);
+        if let Some(tracked) = self.timeline.faults.last_mut() {
+            tracked.repeat_span = latest;
         }
         action
     }
 
-    fn odd_repeat<T>(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> Option<T> {
-        self.odd(code::REPEAT, at, message, "cannot be repeated so", help)
+    fn reject_repeat<T>(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> Option<T> {
+        self.reject(code::REPEAT, at, message, "invalid repetition", help)
     }
 }

@@ -1,15 +1,15 @@
-//! `scale`: another word for `start` and `stop`, by how many nodes of a group are to run.
+//! Validates `scale`, which translates a desired node count for a group into `start` or `stop`.
 
 use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
 
-use super::{Check, Here};
+use super::{Checker, StepContext};
 use crate::raw;
 use crate::raw::{At, Selectors};
 use crate::select::Nodes;
 
-impl Check<'_> {
-    pub(super) fn scale(&mut self, here: &Here, scale: &At<raw::Scale>) -> Option<Action> {
+impl Checker<'_> {
+    pub(super) fn scale(&mut self, here: &StepContext, scale: &At<raw::Scale>) -> Option<Action> {
         let raw::Scale { group, to, table: _ } = &scale.value;
         let (group, to) = (group.as_ref()?, to.as_ref()?);
         let place = |names: Vec<String>| -> At<Selectors> {
@@ -25,19 +25,25 @@ impl Check<'_> {
             }
         };
         let members = self.select(&place(vec![format!("group:{}", group.value)]))?;
-        let wanted = self.number(Some(to), "to", 0, members.len() as u64)?;
+        let wanted = self.number_in_range(Some(to), "to", 0, members.len() as u64)?;
         let wanted = usize::try_from(wanted).ok()?;
-        let held = self.timeline.on().filter(|live| live.ends_by_start());
-        let held: Nodes = held.flat_map(|live| live.targets.iter().copied()).collect();
-        let runs = |node: &usize| self.timeline.started.contains(node) && !held.contains(node);
+        let kept_down = self
+            .timeline
+            .active_faults()
+            .filter(|tracked| tracked.is_ended_by_start());
+        let kept_down: Nodes = kept_down.flat_map(|tracked| tracked.targets.iter().copied()).collect();
+        let runs = |node: &usize| self.timeline.started.contains(node) && !kept_down.contains(node);
         let (up, down): (Vec<usize>, Vec<usize>) = members.into_iter().partition(runs);
         if wanted == up.len() {
-            if self.may_have_been(&["kill", "stop", "start", "scale"]) {
+            if self.may_have_rejected(&["kill", "stop", "start", "scale"]) {
                 return None;
             }
-            let message = format!("{wanted} nodes of `{}` run already here", group.value);
-            let help = "leave the step out, or give another number";
-            return self.odd(code::ALREADY_STARTED, &to.at, message, "nothing would change", help);
+            let message = format!(
+                "{wanted} nodes of group `{}` are already running at this step",
+                group.value
+            );
+            let help = "remove this step, or change `to`";
+            return self.reject(code::ALREADY_STARTED, &to.at, message, "no effect", help);
         }
         let within = |value| At {
             key: scale.key.clone(),

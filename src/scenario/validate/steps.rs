@@ -1,18 +1,18 @@
-//! Steps in their order: what goes with each, references between them, and the actions that are no faults.
+//! Validates the steps in order: their common keys, references between steps, and the actions that are not faults.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Load, Ms, Start, Step, Tx, TxBody, When};
+use trialnet_model::{Action, Load, Ms, Start, StartCondition, Step, Tx, TxBody};
 
-use super::{Check, Here, Id, Refer};
+use super::{Checker, NamedStep, RefKind, StepContext};
 use crate::diag::{Problem, did_you_mean, list};
 use crate::raw;
 use crate::raw::{At, Named, Selectors};
 use crate::select::Nodes;
 
-/// The actions of the language.
+/// All action keys.
 pub(super) const ACTIONS: [&str; 31] = [
     "kill",
     "pause",
@@ -67,17 +67,17 @@ const FAULTS: [&str; 16] = [
     "misbehave",
 ];
 
-/// Actions that may go on beside the next steps.
-const BACKGROUND: [&str; 5] = ["load", "wait", "restart", "upgrade", "expect"];
+/// Actions that can run in the background.
+const BACKGROUND_ACTIONS: [&str; 5] = ["load", "wait", "restart", "upgrade", "expect"];
 
-/// Keys that go with every step.
-const COMMON: [&str; 5] = ["id", "name", "when", "continue", "background"];
+/// Keys that are valid on every step.
+const COMMON_KEYS: [&str; 5] = ["id", "name", "when", "continue", "background"];
 
-impl Check<'_> {
+impl Checker<'_> {
     pub(super) fn steps(&mut self, steps: &At<Vec<At<raw::Step>>>) {
         if steps.is_empty() && !self.problems.iter().any(|problem| problem.span.start >= steps.at.start) {
             let problem = Problem::new(code::NO_STEPS, &steps.at, "the scenario has no steps")
-                .label("nothing happens")
+                .label("expected at least one step")
                 .help("add [[steps]] with `expect.progress = { blocks = 5, within = \"30s\" }`");
             self.problems.push(problem);
         }
@@ -86,26 +86,26 @@ impl Check<'_> {
         for (index, step) in steps.iter().enumerate() {
             self.current = index;
             let next = steps.get(index + 1).map_or(usize::MAX, |next| next.at.start);
-            self.broken = self.unread.iter().any(|at| (step.at.start..next).contains(at));
+            self.step_has_parse_error = self.parse_errors.iter().any(|at| (step.at.start..next).contains(at));
             self.step(index, step);
             if !too_long && self.timeline.elapsed > self.plan.limits.run {
                 too_long = true;
-                self.run_limit(step);
+                self.report_run_limit(step);
             }
         }
-        self.broken = false;
+        self.step_has_parse_error = false;
     }
 
-    /// Complains about nodes that wait for a `start` step when there is none for them.
-    pub(super) fn never_started(&mut self, groups: &At<Named<raw::Group>>, steps: &[At<raw::Step>]) {
+    /// Reports nodes with `start = "manual"` that no step starts.
+    pub(super) fn check_never_started(&mut self, groups: &At<Named<raw::Group>>, steps: &[At<raw::Step>]) {
         let planned = |index: usize| self.plan.steps.iter().any(|step| step.index == index);
-        // What is wrong with a step that may be the missing one has been said already.
+        // A rejected step may be the missing `start`, and it has already been reported.
         let unclear = steps.iter().enumerate().any(|(index, step)| {
             let word = step.table.iter().find(|(key, _)| ACTIONS.contains(&key.as_str()));
             word.is_none_or(|(word, _)| ["start", "scale"].contains(&word.as_str())) && !planned(index)
         });
         let nodes = &self.plan.network.nodes;
-        if unclear || !self.sound || nodes.iter().all(|node| node.start == Start::Manual) {
+        if unclear || !self.nodes_known || nodes.iter().all(|node| node.start == Start::Manual) {
             return;
         }
         for (name, group) in &groups.0 {
@@ -115,7 +115,7 @@ impl Check<'_> {
             let never: Nodes = all
                 .iter()
                 .copied()
-                .filter(|node| !self.timeline.started.contains(node) && !self.missed.contains(node))
+                .filter(|node| !self.timeline.started.contains(node) && !self.used_before_start.contains(node))
                 .collect();
             let names = self.names(&never);
             let Some(first) = names.first() else { continue };
@@ -129,7 +129,7 @@ impl Check<'_> {
                 &start.at,
                 format!("no step starts {}", list(&names, 6)),
             )
-            .label("waits for a `start` step")
+            .label("requires a `start` step")
             .help(format!(
                 "add a step `start = {{ nodes = [\"{example}\"] }}`, or remove `start = \"manual\"`"
             ));
@@ -137,7 +137,7 @@ impl Check<'_> {
         }
     }
 
-    /// Every id of the file, so that references to later steps can be told from references to none.
+    /// Collects all step IDs up front, to distinguish forward references from unknown IDs.
     fn collect_ids(&mut self, steps: &[At<raw::Step>]) {
         for (index, step) in steps.iter().enumerate() {
             let Some((word, key)) = step.table.iter().find(|(key, _)| ACTIONS.contains(&key.as_str())) else {
@@ -151,7 +151,7 @@ impl Check<'_> {
                 || ["load", "tx", "upgrade", "rollback", "validators", "snapshot", "scale"].contains(&word.as_str());
             let (id, at) = match &step.id {
                 Some(id) => {
-                    self.name("an id", id, 40);
+                    self.check_name("ID", id, 40);
                     (id.value.clone(), id.at.clone())
                 }
                 None if referable => (format!("step-{}", index + 1), key.clone()),
@@ -159,17 +159,17 @@ impl Check<'_> {
             };
             let background = step.background.as_ref().is_some_and(|background| background.value);
             if let Some(first) = self.ids.iter().find(|other| other.id == id) {
-                let problem = Problem::new(code::DUPLICATE_ID, &at, format!("two steps are called `{id}`"))
-                    .label("again")
-                    .related(&first.at, "first")
-                    .help("give one of them another `id`");
+                let problem = Problem::new(code::DUPLICATE_ID, &at, format!("duplicate step ID `{id}`"))
+                    .label("redefined here")
+                    .related(&first.at, "first defined here")
+                    .help("give one of them a different `id`");
                 self.problems.push(problem);
             }
-            self.ids.push(Id {
+            self.ids.push(NamedStep {
                 id,
                 at,
                 index,
-                word: word.clone(),
+                action: word.clone(),
                 background,
                 never,
             });
@@ -177,30 +177,33 @@ impl Check<'_> {
     }
 
     fn step(&mut self, index: usize, step: &At<raw::Step>) {
-        let Some((word, key)) = self.action_word(step) else {
-            self.unplanned.insert("");
+        let Some((word, key)) = self.action_key(step) else {
+            self.rejected_actions.insert("");
             return;
         };
         let background = step.background.as_ref().is_some_and(|background| background.value);
-        let go_on = step.r#continue.as_ref().is_some_and(|go_on| go_on.value);
-        let here = Here {
+        let continue_on_failure = step
+            .r#continue
+            .as_ref()
+            .is_some_and(|continue_on_failure| continue_on_failure.value);
+        let here = StepContext {
             id: step
                 .id
                 .as_ref()
                 .map_or_else(|| format!("step-{}", index + 1), |id| id.value.clone()),
-            word,
+            action: word,
             key,
             background,
-            go_on,
-            once: None,
+            continue_on_failure,
+            no_repeat_reason: None,
         };
-        self.modifiers(&here, step);
+        self.check_modifiers(&here, step);
         let when = step.when.as_ref().and_then(|when| self.when(when));
-        if !self.offered_on_found_nodes(&here) {
+        if !self.check_attach_support(&here) {
             return;
         }
         let Some(action) = self.action(&here, step) else {
-            self.unplanned.insert(word);
+            self.rejected_actions.insert(word);
             return;
         };
         let id = match &action {
@@ -217,15 +220,15 @@ impl Check<'_> {
             id,
             name: step.name.as_ref().map(|name| name.value.clone()),
             when,
-            go_on,
+            go_on: continue_on_failure,
             background,
             line: self.line(&step.at),
             action,
         });
     }
 
-    /// The one action of a step.
-    pub(super) fn action_word(&mut self, step: &At<raw::Step>) -> Option<(&'static str, Range<usize>)> {
+    /// Returns the key and span of a step's action, and checks that there is exactly one.
+    pub(super) fn action_key(&mut self, step: &At<raw::Step>) -> Option<(&'static str, Range<usize>)> {
         let found: Vec<(&'static str, Range<usize>)> = step
             .table
             .iter()
@@ -237,28 +240,28 @@ impl Check<'_> {
         let unknown = step
             .table
             .iter()
-            .any(|(key, _)| !ACTIONS.contains(&key.as_str()) && !COMMON.contains(&key.as_str()));
+            .any(|(key, _)| !ACTIONS.contains(&key.as_str()) && !COMMON_KEYS.contains(&key.as_str()));
         match found.as_slice() {
             [one] => return Some(one.clone()),
-            // The unknown key was complained about, and is what was meant.
+            // The unknown key is probably a misspelled action, and has already been reported.
             [] if unknown => {}
             [] => {
-                let problem = Problem::new(code::ONE_ACTION, &step.at, "this step does nothing")
-                    .label("no action")
-                    .help(format!("give it one of: {}", ACTIONS.join(", ")));
+                let problem = Problem::new(code::ONE_ACTION, &step.at, "this step has no action")
+                    .label("missing action")
+                    .help(format!("add one of: {}", ACTIONS.join(", ")));
                 self.problems.push(problem);
             }
             [(first, _), (second, at), rest @ ..] => {
                 let mut problem = Problem::new(
                     code::ONE_ACTION,
                     at,
-                    format!("a step has exactly one action, but this one has `{first}` and `{second}`"),
+                    format!("a step takes exactly one action, found `{first}` and `{second}`"),
                 )
                 .label("second action")
                 .related(&found[0].1, "first action")
-                .help("write a [[steps]] of its own for each; they run in the order of the file");
+                .help("use a separate [[steps]] entry for each; steps run in file order");
                 for (_, at) in rest {
-                    problem = problem.related(at, "one more");
+                    problem = problem.related(at, "another action");
                 }
                 self.problems.push(problem);
             }
@@ -266,40 +269,41 @@ impl Check<'_> {
         None
     }
 
-    /// `background` and `continue`, where they mean something.
-    fn modifiers(&mut self, here: &Here, step: &At<raw::Step>) {
+    /// Checks that `background` and `continue` apply to the step's action.
+    fn check_modifiers(&mut self, here: &StepContext, step: &At<raw::Step>) {
         let at = |field: &Option<At<bool>>| field.as_ref().map_or(0..0, |value| value.key.clone());
-        if here.background && !BACKGROUND.contains(&here.word) {
-            let help = if FAULTS.contains(&here.word) {
-                "a fault lasts while the next steps run, until its `for` or a `heal`; leave `background` out"
+        if here.background && !BACKGROUND_ACTIONS.contains(&here.action) {
+            let help = if FAULTS.contains(&here.action) {
+                "remove `background`; a fault already stays active during later steps, until its `for` expires or it \
+                 is healed"
             } else {
-                "leave `background` out; it is for load, wait, restart, upgrade and expect"
+                "remove `background`; it only applies to `load`, `wait`, `restart`, `upgrade` and `expect`"
             };
             let problem = Problem::new(
                 code::BACKGROUND,
                 &at(&step.background),
-                format!("`{}` cannot run in the background", here.word),
+                format!("`{}` cannot run in the background", here.action),
             )
-            .label("not here")
+            .label("not supported for this action")
             .help(help);
             self.problems.push(problem);
         }
-        if here.go_on && !["expect", "upgrade", "rollback"].contains(&here.word) {
+        if here.continue_on_failure && !["expect", "upgrade", "rollback"].contains(&here.action) {
             let problem = Problem::new(
                 code::POINTLESS,
                 &at(&step.r#continue),
                 format!(
-                    "`continue` is for `expect` and `upgrade`; `{}` expects nothing",
-                    here.word
+                    "`continue` only applies to `expect` and `upgrade`, not to `{}`",
+                    here.action
                 ),
             )
             .label("no effect")
-            .help("leave it out");
+            .help("remove `continue`");
             self.problems.push(problem);
         }
     }
 
-    fn when(&mut self, when: &At<raw::When>) -> Option<When> {
+    fn when(&mut self, when: &At<raw::When>) -> Option<StartCondition> {
         let raw::When {
             height,
             within,
@@ -308,64 +312,68 @@ impl Check<'_> {
             nodes_done,
             table: keys,
         } = &when.value;
-        let has = |key: &str| keys.iter().any(|(seen, _)| seen == key);
+        let has = |key: &str| keys.iter().any(|(present, _)| present == key);
         let wrong = |message: &str| {
             Problem::new(code::WINDOW, &when.key, message)
-                .label("this `when`")
-                .help("write `when = { height = 40, within = \"1m\" }`, `when = { after = \"10s\" }` or `when = { progress_of = \"roll\", nodes_done = 2, within = \"2m\" }`")
+                .label("in this `when`")
+                .help(
+                    "write `when = { height = 40, within = \"1m\" }`, `when = { after = \"10s\" }` or `when = { \
+                     progress_of = \"roll\", nodes_done = 2, within = \"2m\" }`",
+                )
         };
         if has("progress_of") || has("nodes_done") {
             let whole = ["progress_of", "nodes_done", "within"].iter().all(|key| has(key));
             if !whole || has("height") || has("after") {
-                let problem = wrong("`progress_of`, `nodes_done` and `within` go together, and with nothing else");
+                let problem =
+                    wrong("`progress_of`, `nodes_done` and `within` must be used together, without other keys");
                 self.problems.push(problem);
                 return None;
             }
-            return self.moved_so_far(progress_of.as_ref()?, nodes_done.as_ref(), within.as_ref());
+            return self.when_upgraded(progress_of.as_ref()?, nodes_done.as_ref(), within.as_ref());
         }
         let problem = match (has("height"), has("within"), has("after")) {
             (true, true, false) => {
-                let height = self.number(height.as_ref(), "height", 1, u64::MAX / 2);
-                let within = self.limited(within.as_ref());
-                return Some(When::Height {
+                let height = self.number_in_range(height.as_ref(), "height", 1, u64::MAX / 2);
+                let within = self.check_timeout(within.as_ref());
+                return Some(StartCondition::Height {
                     height: height?,
                     within: within?,
                 });
             }
             (false, false, true) => {
-                let after = self.lasting(after.as_ref())?;
+                let after = self.positive_duration(after.as_ref())?;
                 self.timeline.elapsed = self.timeline.elapsed + after;
-                return Some(When::After(after));
+                return Some(StartCondition::After(after));
             }
-            (true, false, false) => wrong("a `when` with a `height` needs a limit: `within`"),
-            (false, true, _) => wrong("`within` goes with `height` or `progress_of`"),
-            (false, false, false) if keys.is_empty() => wrong("this `when` waits for nothing"),
+            (true, false, false) => wrong("`when.height` requires a timeout in `within`"),
+            (false, true, _) => wrong("`within` requires `height` or `progress_of`"),
+            (false, false, false) if keys.is_empty() => wrong("this `when` has no condition"),
             (false, false, false) => return None,
-            (true, _, true) => wrong("a step waits for a `height` or for a time (`after`), not for both"),
+            (true, _, true) => wrong("`height` and `after` are mutually exclusive"),
         };
         self.problems.push(problem);
         None
     }
 
-    fn moved_so_far(
+    fn when_upgraded(
         &mut self,
         of: &At<String>,
         nodes: Option<&At<u64>>,
         within: Option<&At<raw::Time>>,
-    ) -> Option<When> {
-        let within = self.limited(within);
-        self.refer(of, Refer::Upgrade)?;
+    ) -> Option<StartCondition> {
+        let within = self.check_timeout(within);
+        self.resolve_ref(of, RefKind::BackgroundUpgrade)?;
         let (_, upgrade) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == of.value)?;
         let most = upgrade.nodes().count() as u64;
-        let nodes = self.number(nodes, "nodes_done", 1, most)?;
-        Some(When::Moved {
+        let nodes = self.number_in_range(nodes, "nodes_done", 1, most)?;
+        Some(StartCondition::Moved {
             of: of.value.clone(),
             nodes: usize::try_from(nodes).ok()?,
             within: within?,
         })
     }
 
-    pub(super) fn action(&mut self, here: &Here, step: &raw::Step) -> Option<Action> {
+    pub(super) fn action(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
         let raw::Step {
             id: _,
             name: _,
@@ -405,19 +413,19 @@ impl Check<'_> {
             expect,
             table: _,
         } = step;
-        // Exactly one of these is there, or none where it could not be read.
+        // Exactly one action is set, or none if it failed to parse.
         if let Some(kill) = kill {
             self.kill(here, kill)
         } else if let Some(pause) = pause {
             self.pause(here, pause)
         } else if drain.is_some() || cordon.is_some() || machine.is_some() {
-            self.of_machines(here, step)
+            self.kube_node_fault(here, step)
         } else if let Some(stop) = stop {
             self.stop(here, stop)
         } else if let Some(restart) = restart {
             self.restart(here, restart)
         } else if upgrade.is_some() || rollback.is_some() || validators.is_some() {
-            self.other_nodes(here, step)
+            self.reconfigure_nodes(here, step)
         } else if let Some(partition) = partition {
             self.partition(here, partition)
         } else if let Some(isolate) = isolate {
@@ -427,9 +435,9 @@ impl Check<'_> {
         } else if let Some(misbehave) = misbehave {
             self.misbehave(here, misbehave)
         } else if let Some(loss) = loss {
-            self.lose(here, loss)
+            self.packet_loss(here, loss)
         } else if let Some(bandwidth) = bandwidth {
-            self.bound(here, bandwidth)
+            self.bandwidth(here, bandwidth)
         } else if let Some(stress) = stress {
             self.stress(here, stress)
         } else if let Some(read_only) = read_only {
@@ -463,8 +471,8 @@ impl Check<'_> {
         }
     }
 
-    /// Nodes become others: in a cluster by new pods, which have to find a place.
-    fn other_nodes(&mut self, here: &Here, step: &raw::Step) -> Option<Action> {
+    /// Validates an `upgrade`, `rollback` or `validators` step, and checks that any replacement pods can be scheduled.
+    fn reconfigure_nodes(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
         let action = if let Some(upgrade) = &step.upgrade {
             self.upgrade(here, upgrade)
         } else if let Some(rollback) = &step.rollback {
@@ -476,17 +484,17 @@ impl Check<'_> {
             return Some(action);
         };
         let moved: Vec<_> = upgrade.nodes().cloned().collect();
-        self.has_place(here, &moved).then_some(action)
+        self.require_schedulable(here, &moved).then_some(action)
     }
 
-    fn wait(&mut self, here: &Here, wait: &At<raw::Time>) -> Option<Action> {
-        let time = self.lasting(Some(wait))?;
-        self.passes(here, time);
+    fn wait(&mut self, here: &StepContext, wait: &At<raw::Time>) -> Option<Action> {
+        let time = self.positive_duration(Some(wait))?;
+        self.advance_time(here, time);
         Some(Action::Wait(time))
     }
 
-    /// Earlier background steps that no `join` has waited for: they may still run.
-    pub(super) fn beside(&self) -> impl Iterator<Item = &Step> {
+    /// Returns earlier background steps that have not been joined, and so may still be running.
+    pub(super) fn unjoined_steps(&self) -> impl Iterator<Item = &Step> {
         let joined = |step: &Step| {
             let joins = |other: &Step| matches!(&other.action, Action::Join { id, .. } if Some(id) == step.id.as_ref());
             self.plan.steps.iter().any(joins)
@@ -495,26 +503,26 @@ impl Check<'_> {
         steps.filter(move |step| step.background && !joined(step))
     }
 
-    /// Time that passes for certain before the next step.
-    pub(super) fn passes(&mut self, here: &Here, time: Ms) {
+    /// Advances the timeline by `time`, unless the step runs in the background.
+    pub(super) fn advance_time(&mut self, here: &StepContext, time: Ms) {
         if !here.background {
             self.timeline.elapsed = self.timeline.elapsed + time;
         }
     }
 
-    fn run_limit(&mut self, step: &At<raw::Step>) {
+    fn report_run_limit(&mut self, step: &At<raw::Step>) {
         let mut problem = Problem::new(
             code::RUN_LIMIT,
             &step.at,
             format!(
-                "up to the end of this step the waits and windows alone take {}, but the run may last {}",
+                "the steps up to here take at least {}, but `limits.run` is {}",
                 self.timeline.elapsed, self.plan.limits.run
             ),
         )
-        .label("the limit is passed here")
-        .help("raise `run` under [limits], or shorten the steps");
+        .label("exceeds the run timeout")
+        .help("increase `run` under [limits], or shorten the steps");
         if let Some(limit) = &self.run_limit {
-            problem = problem.related(limit, "the limit");
+            problem = problem.related(limit, "run timeout set here");
         }
         self.problems.push(problem);
     }
@@ -522,18 +530,18 @@ impl Check<'_> {
     pub(super) fn start(&mut self, start: &At<raw::StartNodes>) -> Option<Action> {
         let selectors = start.nodes.as_ref()?;
         let nodes = self.select(selectors)?;
-        let downable: Nodes = self
+        let stopped: Nodes = self
             .timeline
-            .on()
-            .filter(|live| live.ends_by_start())
-            .flat_map(|live| live.targets.iter().copied())
+            .active_faults()
+            .filter(|tracked| tracked.is_ended_by_start())
+            .flat_map(|tracked| tracked.targets.iter().copied())
             .collect();
         let running: Nodes = nodes
             .iter()
             .copied()
-            .filter(|node| self.timeline.started.contains(node) && !downable.contains(node))
+            .filter(|node| self.timeline.started.contains(node) && !stopped.contains(node))
             .collect();
-        if !running.is_empty() && self.may_have_been(&["kill", "stop"]) {
+        if !running.is_empty() && self.may_have_rejected(&["kill", "stop"]) {
             return None;
         }
         if !running.is_empty() {
@@ -541,19 +549,21 @@ impl Check<'_> {
             let problem = Problem::new(
                 code::ALREADY_STARTED,
                 &selectors.at,
-                format!("already running here: {names}"),
+                format!("nodes already running at this step: {names}"),
             )
-            .label("no earlier step ended these")
-            .help("start only nodes with `start = \"manual\"`, or nodes that a `kill` or `stop` holds down");
+            .label("no earlier step stops these nodes")
+            .help(
+                "`start` only applies to nodes with `start = \"manual\"`, or nodes that a `kill` or `stop` keeps down",
+            );
             self.problems.push(problem);
             return None;
         }
         self.timeline.started.extend(&nodes);
-        for live in &mut self.timeline.faults {
-            if live.ends_by_start() {
-                live.targets.retain(|node| !nodes.contains(node));
-                live.touched.retain(|node| !nodes.contains(node));
-                live.ended |= live.targets.is_empty();
+        for tracked in &mut self.timeline.faults {
+            if tracked.is_ended_by_start() {
+                tracked.targets.retain(|node| !nodes.contains(node));
+                tracked.impaired.retain(|node| !nodes.contains(node));
+                tracked.ended |= tracked.targets.is_empty();
             }
         }
         Some(Action::Start {
@@ -563,26 +573,30 @@ impl Check<'_> {
 
     fn heal(&mut self, heal: &At<Vec<At<String>>>) -> Option<Action> {
         if heal.is_empty() {
-            let on: Vec<&str> = self.timeline.on().map(|live| live.fault.id.as_str()).collect();
-            let problem = Problem::new(code::EMPTY_SELECTION, &heal.at, "an empty list heals nothing")
-                .label("nothing is selected")
+            let on: Vec<&str> = self
+                .timeline
+                .active_faults()
+                .map(|tracked| tracked.fault.id.as_str())
+                .collect();
+            let problem = Problem::new(code::EMPTY_SELECTION, &heal.at, "`heal` requires at least one fault ID")
+                .label("empty list")
                 .help(format!(
-                    "faults that may be on here: {}",
+                    "faults that may be active here: {}",
                     if on.is_empty() { "none".into() } else { list(&on, 12) }
                 ));
             self.problems.push(problem);
             return None;
         }
-        let found: Vec<Option<usize>> = heal.iter().map(|id| self.refer(id, Refer::Lasting)).collect();
-        for live in &mut self.timeline.faults {
-            live.ended |= heal.iter().any(|id| id.value == live.fault.id);
+        let found: Vec<Option<usize>> = heal.iter().map(|id| self.resolve_ref(id, RefKind::Healable)).collect();
+        for tracked in &mut self.timeline.faults {
+            tracked.ended |= heal.iter().any(|id| id.value == tracked.fault.id);
         }
         found.iter().all(Option::is_some).then(|| Action::Heal {
             faults: heal.iter().map(|id| id.value.clone()).collect(),
         })
     }
 
-    fn load(&mut self, here: &Here, load: &At<raw::Load>) -> Option<Action> {
+    fn load(&mut self, here: &StepContext, load: &At<raw::Load>) -> Option<Action> {
         let raw::Load {
             rate,
             r#for: lasts,
@@ -592,24 +606,24 @@ impl Check<'_> {
             input,
             table: keys,
         } = &load.value;
-        self.transactions(&here.key)?;
-        let lasts = self.lasting(lasts.as_ref());
+        self.require_transactions(&here.key)?;
+        let lasts = self.positive_duration(lasts.as_ref());
         if let Some(lasts) = lasts {
-            self.passes(here, lasts);
+            self.advance_time(here, lasts);
         }
-        self.input_of_a_call(input.as_ref(), keys)?;
+        self.check_call_input(input.as_ref(), keys)?;
         if let (Some(call), Some(size)) = (call, size) {
-            let message = "a call is as long as its input";
-            let help = "leave `size` out";
+            let message = "`size` cannot be combined with `call`: the size of a call is that of its `input`";
+            let help = "remove `size`";
             let problem = Problem::new(code::TX, &size.key, message).label("no effect").help(help);
-            self.problems.push(problem.related(&call.key, "the call"));
+            self.problems.push(problem.related(&call.key, "call set here"));
             return None;
         }
         let call = match call {
-            Some(call) => Some(self.call(call, input.as_ref())?),
+            Some(call) => Some(self.contract_call(call, input.as_ref())?),
             None => None,
         };
-        let load = self.sent(&here.id, rate.as_ref(), size.as_ref(), nodes.as_ref(), &here.key)?;
+        let load = self.common_load(&here.id, rate.as_ref(), size.as_ref(), nodes.as_ref(), &here.key)?;
         Some(Action::Load(Load {
             lasts: Some(lasts?),
             size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
@@ -618,29 +632,36 @@ impl Check<'_> {
         }))
     }
 
-    /// The load of the whole run; nothing has happened yet.
-    pub(super) fn steady(&mut self, load: &At<raw::Steady>) -> Option<Load> {
-        let raw::Steady {
+    /// Validates the top-level `[load]`, against the network's initial state.
+    pub(super) fn steady_load(&mut self, load: &At<raw::SteadyLoad>) -> Option<Load> {
+        let raw::SteadyLoad {
             rate,
             size,
             nodes,
             table: _,
         } = &load.value;
-        self.transactions(&load.key)?;
-        self.sent(Load::WHOLE, rate.as_ref(), size.as_ref(), nodes.as_ref(), &load.key)
+        self.require_transactions(&load.key)?;
+        self.common_load(
+            Load::WHOLE_RUN_ID,
+            rate.as_ref(),
+            size.as_ref(),
+            nodes.as_ref(),
+            &load.key,
+        )
     }
 
-    /// Makes the load of the whole run a step in the background. It stands behind the others, so that these are numbered as in the file.
-    pub(super) fn beside_the_steps(&mut self, at: &At<raw::Steady>, load: Load) {
+    /// Adds the top-level load as a background step. It goes last, so that the other steps keep their numbers from the
+    /// file.
+    pub(super) fn add_steady_load(&mut self, at: &At<raw::SteadyLoad>, load: Load) {
         let out = |step: &&Step| matches!(step.action, Action::ApiOutage(_));
         if let Some(step) = self.plan.steps.iter().find(out) {
             let message = format!(
-                "step {} takes the API server away, without which no transaction gets to a node",
+                "`[load]` needs the API server to reach the nodes, but step {} causes an API outage",
                 step.index + 1
             );
             let problem = Problem::new(code::API_OUTAGE, &at.key, message)
                 .label("needs the API server")
-                .help("use `load` steps that have ended by then");
+                .help("use `load` steps that finish before the outage");
             self.problems.push(problem);
             return;
         }
@@ -657,8 +678,8 @@ impl Check<'_> {
         });
     }
 
-    /// What every load says.
-    fn sent(
+    /// Validates the keys that `[load]` and `load` steps share.
+    fn common_load(
         &mut self,
         id: &str,
         rate: Option<&At<f64>>,
@@ -671,7 +692,7 @@ impl Check<'_> {
                 return Some(rate.value);
             }
             let message = format!(
-                "`rate` is above 0 and up to 10000 transactions a second, not {}",
+                "`rate` must be greater than 0 and at most 10000 transactions per second, found {}",
                 rate.value
             );
             self.problems
@@ -679,10 +700,10 @@ impl Check<'_> {
             None
         });
         let size = match size {
-            Some(_) => self.number(size, "size", 32, 65_536),
+            Some(_) => self.number_in_range(size, "size", 32, 65_536),
             None => Some(64),
         };
-        let nodes = self.asked(nodes, key)?;
+        let nodes = self.recipients(nodes, key)?;
         Some(Load {
             id: id.to_owned(),
             rate: rate?,
@@ -693,35 +714,35 @@ impl Check<'_> {
         })
     }
 
-    /// The nodes that a load or transaction goes to: those named, or all that are free.
-    pub(super) fn asked(&mut self, nodes: Option<&At<Selectors>>, key: &Range<usize>) -> Option<Nodes> {
+    /// Resolves the nodes that receive transactions: those selected, or all started nodes without an active fault.
+    pub(super) fn recipients(&mut self, nodes: Option<&At<Selectors>>, key: &Range<usize>) -> Option<Nodes> {
         let Some(selectors) = nodes else {
-            if !self.sound {
+            if !self.nodes_known {
                 return None;
             }
-            let free = self.timeline.free();
+            let free = self.timeline.healthy_nodes();
             if free.is_empty() {
                 let problem = Problem::new(
                     code::EMPTY_SELECTION,
                     key,
-                    "no started node is without a declared fault that may still be on",
+                    "no node can receive the transaction: every started node may have an active fault",
                 )
-                .label("nobody could take it")
-                .help("name the nodes, or heal a fault first");
+                .label("no eligible nodes")
+                .help("list the nodes explicitly, or heal a fault first");
                 self.problems.push(problem);
                 return None;
             }
             return Some(free);
         };
         let nodes = self.select(selectors)?;
-        if !self.all_started(&nodes, selectors) {
+        if !self.require_started(&nodes, selectors) {
             return None;
         }
-        self.none_down(&nodes, selectors, true)?;
+        self.require_up(&nodes, selectors, true)?;
         Some(nodes)
     }
 
-    fn tx(&mut self, here: &Here, tx: &At<raw::Tx>) -> Option<Action> {
+    fn tx(&mut self, here: &StepContext, tx: &At<raw::Tx>) -> Option<Action> {
         let raw::Tx {
             value,
             power,
@@ -731,42 +752,43 @@ impl Check<'_> {
             node,
             table: keys,
         } = &tx.value;
-        self.transactions(&here.key)?;
-        let has = |key: &&str| keys.iter().any(|(seen, _)| seen == key);
+        self.require_transactions(&here.key)?;
+        let has = |key: &&str| keys.iter().any(|(present, _)| present == key);
         let given: Vec<&str> = ["value", "power", "code", "call"].into_iter().filter(has).collect();
-        self.input_of_a_call(input.as_ref(), keys)?;
+        self.check_call_input(input.as_ref(), keys)?;
         let body = match given.as_slice() {
             ["value"] => value.as_ref().and_then(|value| self.tx_value(value)),
             ["power"] => power.as_ref().and_then(|power| self.tx_power(power)),
             ["code"] => contract.as_ref().and_then(|contract| self.tx_code(contract)),
             ["call"] => call
                 .as_ref()
-                .and_then(|call| self.call(call, input.as_ref()))
+                .and_then(|call| self.contract_call(call, input.as_ref()))
                 .map(TxBody::Call),
             several => {
                 let message = if several.is_empty() {
-                    "this `tx` sends nothing"
+                    "`tx` requires one of `value`, `power`, `code` or `call`"
                 } else {
-                    "a `tx` sends one thing: a `value`, a `power`, a `code` or a `call`"
+                    "`value`, `power`, `code` and `call` are mutually exclusive"
                 };
-                let problem = Problem::new(code::TX, &here.key, message)
-                    .label("this `tx`")
-                    .help("write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", to = 20 } }`");
+                let problem = Problem::new(code::TX, &here.key, message).label("in this `tx`").help(
+                    "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", to \
+                         = 20 } }`",
+                );
                 self.problems.push(problem);
                 None
             }
         };
         let node = match node {
             Some(name) => {
-                let index = self.node(name)?;
+                let index = self.resolve_node(name)?;
                 let one = At {
                     key: name.key.clone(),
                     at: name.at.clone(),
                     value: vec![name.clone()],
                 };
-                *self.asked(Some(&one), &here.key)?.get(&index)?
+                *self.recipients(Some(&one), &here.key)?.get(&index)?
             }
-            None => *self.asked(None, &here.key)?.first()?,
+            None => *self.recipients(None, &here.key)?.first()?,
         };
         Some(Action::Tx(Tx {
             id: here.id.clone(),
@@ -783,58 +805,62 @@ impl Check<'_> {
         if fits {
             return Some(TxBody::Raw(value.value.clone()));
         }
-        let problem = Problem::new(code::TX, &value.at, format!("the chain would not take \"{}\"", value.value))
-            .label("not a `key=value`")
-            .help("a key and a value of visible ASCII characters with exactly one `=` between them, without `:` or quotes; for validators there is `power`");
+        let problem = Problem::new(code::TX, &value.at, format!("invalid transaction \"{}\"", value.value))
+            .label("expected `key=value`")
+            .help(
+                "use printable ASCII with exactly one `=` and no spaces, `:` or quotes; to change a validator, use \
+                 `power`",
+            );
         self.problems.push(problem);
         None
     }
 
     fn tx_power(&mut self, power: &At<raw::TxPower>) -> Option<TxBody> {
-        let help = "leave it out: the network's validators stay as they are";
-        if self.not_for_found(
+        let help = "remove this step";
+        if self.reject_if_attached(
             &power.key,
-            "nobody knows the keys of found nodes, so their power cannot be changed",
+            "cannot change voting power: the keys of attached pods are unknown",
             help,
         ) {
             return None;
         }
-        self.known_keys(&power.key)?;
+        self.require_known_keys(&power.key)?;
         let raw::TxPower {
             validator,
             to,
             table: _,
         } = &power.value;
-        if self.plan.network.engine.counts_heads() {
-            let message = "no transaction changes who seals: sealers vote one another in and out";
+        if self.plan.network.engine.has_equal_votes() {
+            let message = "a transaction cannot change this chain's validators: sealers are voted in and out";
             let problem = Problem::new(code::NOT_OFFERED, &power.key, message)
-                .label("not on this chain")
-                .help("have them vote: `validators = { add = [\"full-0\"] }`");
+                .label("not supported on this chain")
+                .help("use a `validators` step: `validators = { add = [\"full-0\"] }`");
             self.problems.push(problem);
             return None;
         }
-        let index = self.node(validator.as_ref()?)?;
+        let index = self.resolve_node(validator.as_ref()?)?;
         let at = &to.as_ref()?.at;
-        self.at_large(index, at)?;
-        let to = self.number(to.as_ref(), "to", 0, 1_000_000_000_000)?;
+        self.require_not_jailed(index, at)?;
+        let to = self.number_in_range(to.as_ref(), "to", 0, 1_000_000_000_000)?;
         let name = self.plan.network.nodes[index].name.clone();
         let others: u64 = self.powers.iter().sum::<u64>() - self.powers[index];
         let wrong = if to == 0 && self.powers[index] == 0 {
             Some((
-                format!("`{name}` is no validator here, and removing a key that is none halts every node"),
-                "give it a power first, or remove another one",
+                format!("`{name}` is not a validator at this step, and removing an unknown validator halts every node"),
+                "give it voting power first, or remove a different node",
             ))
         } else if to == 0 && others == 0 {
             Some((
-                format!("`{name}` is the last validator; without it there is no quorum"),
-                "give another node a power first",
+                format!("cannot remove `{name}`: it is the last validator"),
+                "give another node voting power first",
             ))
         } else if to == self.powers[index] {
             Some((
                 format!(
-                    "`{name}` has this power already: nobody could tell when the change is through, and two of one key in a block halt every node"
+                    "`{name}` already has this voting power: the change could not be confirmed, and two updates of \
+                     one key in a block halt every node"
                 ),
-                "give it another power, or leave this step out",
+                "set a different power, or remove this step",
             ))
         } else {
             None
@@ -856,20 +882,17 @@ impl Check<'_> {
 
     fn join(&mut self, join: &At<raw::Join>) -> Option<Action> {
         let raw::Join { id, within, table: _ } = &join.value;
-        let within = self.limited(within.as_ref());
+        let within = self.check_timeout(within.as_ref());
         let id = id.as_ref()?;
-        let index = self.refer(id, Refer::Background)?;
+        let index = self.resolve_ref(id, RefKind::Background)?;
         if self.ids.iter().any(|known| known.index == index && known.never) {
             let problem = Problem::new(
                 code::BACKGROUND,
                 &id.at,
-                format!(
-                    "`{}` goes on to the end of the run, so that no join can wait for it",
-                    id.value
-                ),
+                format!("cannot join `{}`: it runs until the end of the run", id.value),
             )
-            .label("never ends before")
-            .help("leave the join out: it is judged at the end by itself");
+            .label("refers to a `never` expectation")
+            .help("remove the `join`; the expectation is judged when the run ends");
             self.problems.push(problem);
             return None;
         }
@@ -879,33 +902,35 @@ impl Check<'_> {
         })
     }
 
-    /// The step that an id names: an earlier one of the right kind.
-    pub(crate) fn refer(&mut self, id: &At<String>, wanted: Refer) -> Option<usize> {
+    /// Resolves an ID to the index of an earlier step of the required kind.
+    pub(crate) fn resolve_ref(&mut self, id: &At<String>, wanted: RefKind) -> Option<usize> {
         let current = self.current;
         let what = match wanted {
-            Refer::Fault => "a fault",
-            Refer::Cause => "a fault, a change of powers or a plan without an upgrade",
-            Refer::Lasting => "a fault that lasts",
-            Refer::Tx => "a `tx` step",
-            Refer::Background => "a step with `background = true`",
-            Refer::Upgrade => "an `upgrade` with `background = true`",
-            Refer::Moved => "an `upgrade`",
-            Refer::Snapshot => "a `snapshot`",
+            RefKind::Fault => "a fault",
+            RefKind::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
+            RefKind::Healable => "a fault that can be healed",
+            RefKind::Tx => "a `tx` step",
+            RefKind::Background => "a step with `background = true`",
+            RefKind::BackgroundUpgrade => "an `upgrade` with `background = true`",
+            RefKind::AnyUpgrade => "an `upgrade`",
+            RefKind::Snapshot => "a `snapshot`",
         };
-        let strikes = |id: &str| self.plan.faults().any(|(_, fault)| fault.id == id);
-        let fits = |known: &Id| match wanted {
-            // It stops nodes, or starts some.
-            Refer::Fault | Refer::Lasting if known.word == "scale" => strikes(&known.id),
-            Refer::Fault => FAULTS.contains(&known.word.as_str()),
-            // A key that moves changes no power.
-            Refer::Cause if self.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
-            Refer::Cause => FAULTS.contains(&known.word.as_str()) || known.word == "validators" || strikes(&known.id),
-            Refer::Lasting => FAULTS.contains(&known.word.as_str()) && known.word != "restart",
-            Refer::Tx => known.word == "tx",
-            Refer::Background => known.background,
-            Refer::Upgrade => known.background && known.word == "upgrade",
-            Refer::Moved => known.word == "upgrade",
-            Refer::Snapshot => known.word == "snapshot",
+        let is_fault = |id: &str| self.plan.faults().any(|(_, fault)| fault.id == id);
+        let fits = |known: &NamedStep| match wanted {
+            // `scale` is a fault only if it stops nodes.
+            RefKind::Fault | RefKind::Healable if known.action == "scale" => is_fault(&known.id),
+            RefKind::Fault => FAULTS.contains(&known.action.as_str()),
+            // Moving a key does not change voting power.
+            RefKind::HaltCause if self.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
+            RefKind::HaltCause => {
+                FAULTS.contains(&known.action.as_str()) || known.action == "validators" || is_fault(&known.id)
+            }
+            RefKind::Healable => FAULTS.contains(&known.action.as_str()) && known.action != "restart",
+            RefKind::Tx => known.action == "tx",
+            RefKind::Background => known.background,
+            RefKind::BackgroundUpgrade => known.background && known.action == "upgrade",
+            RefKind::AnyUpgrade => known.action == "upgrade",
+            RefKind::Snapshot => known.action == "snapshot",
         };
         let earlier: BTreeMap<usize, &str> = self
             .ids
@@ -922,30 +947,30 @@ impl Check<'_> {
             None => Problem::new(
                 code::UNKNOWN_ID,
                 &id.at,
-                format!("no step has the id `{}`; {what} is wanted", id.value),
+                format!("unknown step ID `{}`: expected {what}", id.value),
             )
-            .label("no such id")
+            .label("not found")
             .help(help),
             Some(known) if known.index >= current => Problem::new(
                 code::LATE_REFERENCE,
                 &id.at,
-                format!("`{}` comes later, and steps run strictly in order", id.value),
+                format!("step `{}` does not run before this step", id.value),
             )
             .label("refers to a later step")
-            .related(&known.at, "comes only here")
-            .help("move one of the two"),
+            .related(&known.at, "defined here")
+            .help("reorder the steps; they run in file order"),
             Some(known) if !fits(known) => Problem::new(
                 code::WRONG_KIND,
                 &id.at,
                 format!(
-                    "step `{}` is {} `{}`, but {what} is wanted",
+                    "step `{}` is {} `{}`, but {what} is required",
                     id.value,
-                    article(&known.word),
-                    known.word
+                    article(&known.action),
+                    known.action
                 ),
             )
-            .label(if wanted == Refer::Lasting && known.word == "restart" {
-                "a restart ends by itself"
+            .label(if wanted == RefKind::Healable && known.action == "restart" {
+                "a restart ends on its own"
             } else {
                 "wrong kind of step"
             })
@@ -957,9 +982,11 @@ impl Check<'_> {
         None
     }
 
-    /// Complains about what needs a supervisor where the nodes are found and have none: all that the agents of their machines cannot do.
-    pub(super) fn offered_on_found_nodes(&mut self, here: &Here) -> bool {
-        let by_agents = ["pause", "partition", "isolate", "delay", "loss", "bandwidth", "stress"].contains(&here.word);
+    /// Returns whether the action is supported on this network. Attached pods have no supervisor, so this reports
+    /// actions that need one and that the node agent cannot perform.
+    pub(super) fn check_attach_support(&mut self, here: &StepContext) -> bool {
+        let by_agents =
+            ["pause", "partition", "isolate", "delay", "loss", "bandwidth", "stress"].contains(&here.action);
         let needs_none = [
             "kill",
             "api_outage",
@@ -971,68 +998,71 @@ impl Check<'_> {
             "heal",
             "expect",
         ]
-        .contains(&here.word);
+        .contains(&here.action);
         if by_agents || needs_none || self.plan.network.attach.is_none() {
             return true;
         }
-        if ["drain", "cordon", "machine"].contains(&here.word) {
-            self.not_for_found(
+        if ["drain", "cordon", "machine"].contains(&here.action) {
+            self.reject_if_attached(
                 &here.key,
-                "trialnet did not place found nodes, so nobody knows who else is on their machines",
-                "evict the pods (`kill` with `how = \"evict\"`), or let trialnet make the nodes",
+                "cannot target the cluster nodes of attached pods: they may host other workloads",
+                "evict the pods (`kill` with `how = \"evict\"`), or let trialnet create the nodes",
             );
             return false;
         }
-        self.needs_supervisor(&format!("`{}`", here.word), &here.key);
+        self.report_needs_supervisor(&format!("`{}`", here.action), &here.key);
         false
     }
 
-    /// Complains that found nodes cannot be acted on from within.
-    pub(super) fn needs_supervisor(&mut self, what: &str, at: &Range<usize>) {
+    /// Reports that `what` needs a supervisor, which attached pods do not have.
+    pub(super) fn report_needs_supervisor(&mut self, what: &str, at: &Range<usize>) {
         let problem = Problem::new(
             code::NOT_OFFERED,
             at,
-            format!("{what} needs a supervisor in the pod, which found nodes do not have"),
+            format!("{what} requires trialnet's supervisor in the pod, which attached pods do not have"),
         )
-        .label("not on found nodes")
-        .help("pods that somebody else made can be removed (`kill` with `how`), killed (`kill` with `down = \"platform\"`), paused, cut off, slowed down, have their processors kept busy, and lose packets; for the rest, let trialnet make the nodes");
+        .label("not supported with `attach`")
+        .help(
+            "attached pods support `kill` (with `how` or `down = \"platform\"`), `pause`, link faults and CPU \
+             `stress`; for anything else, let trialnet create the nodes",
+        );
         self.problems.push(problem);
     }
 
-    /// Whether the backend has something; `None`: it lacks it, and that was said.
-    pub(super) fn offered(&mut self, word: &str, at: &Range<usize>) -> Option<()> {
-        if self.options.capabilities.lacks.contains_key(word) {
-            self.not_offered(word, at);
+    /// Reports a problem and returns `None` if the backend lacks a capability.
+    pub(super) fn require_capability(&mut self, word: &str, at: &Range<usize>) -> Option<()> {
+        if self.options.capabilities.unsupported.contains_key(word) {
+            self.report_unsupported(word, at);
             return None;
         }
         Some(())
     }
 
-    /// Complains that the backend lacks something, with its reason.
-    pub(super) fn not_offered(&mut self, word: &str, at: &Range<usize>) -> bool {
+    /// Reports that the backend lacks a capability, with the backend's reason. Always returns `false`.
+    pub(super) fn report_unsupported(&mut self, word: &str, at: &Range<usize>) -> bool {
         let shown = match word {
             "one-way" => "direction = \"one-way\"",
             "read-only" => "read_only",
             word => word,
         };
-        self.not_offered_as(word, shown, at)
+        self.report_unsupported_as(word, shown, at)
     }
 
-    /// The same of something that the file words otherwise.
-    pub(super) fn not_offered_as(&mut self, word: &str, shown: &str, at: &Range<usize>) -> bool {
+    /// Reports a missing capability under the name `shown`, as it is written in the scenario. Always returns `false`.
+    pub(super) fn report_unsupported_as(&mut self, word: &str, shown: &str, at: &Range<usize>) -> bool {
         let capabilities = self.options.capabilities;
-        let (code, reason) = match capabilities.lacks.get(word) {
+        let (code, reason) = match capabilities.unsupported.get(word) {
             Some(reason) => (code::NOT_OFFERED, *reason),
-            None => (code::NOT_YET, "no backend of this version carries it out yet"),
+            None => (code::NOT_YET, "no backend implements this yet"),
         };
-        let message = format!("the {} backend does not offer `{shown}`", capabilities.backend);
+        let message = format!("the {} backend does not support `{shown}`", capabilities.backend);
         self.problems
-            .push(Problem::new(code, at, message).label("not offered").help(reason));
+            .push(Problem::new(code, at, message).label("not supported").help(reason));
         false
     }
 }
 
-/// `a` or `an`.
+/// Returns the indefinite article for a word.
 fn article(word: &str) -> &'static str {
     if word.starts_with(['a', 'e', 'i', 'o', 'u']) {
         "an"

@@ -1,25 +1,25 @@
-//! Upgrades: which nodes move to which version, in which batches.
+//! Validates upgrades and rollbacks: their nodes, target version and batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::upgrade::{Batch, Gate, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use trialnet_model::{Action, Fault, FaultKind, Lasts, Ms, NodeName, OnRestart, Targets, Told};
+use trialnet_model::{Action, Fault, FaultDuration, FaultKind, Ms, NodeName, OnRestart, RpcData, Targets};
 
-use super::faults::plain;
-use super::{Check, Here, Refer};
+use super::faults::basic_fault;
+use super::{Checker, RefKind, StepContext};
 use crate::diag::{Problem, list};
 use crate::raw;
 use crate::raw::{At, Selectors};
 use crate::select::Nodes;
 
-/// How many blocks the network has to grow by after a batch, where the file does not say.
-pub(super) const GROW: u64 = 2;
-/// The most nodes of a batch, and the most blocks of a gate.
-const MOST: u64 = 1_000_000;
+/// Default number of blocks that the chain must produce after each batch.
+pub(super) const DEFAULT_GATE_BLOCKS: u64 = 2;
+/// Upper bound for batch sizes and gate blocks.
+const MAX_COUNT: u64 = 1_000_000;
 
-impl Check<'_> {
-    pub(super) fn upgrade(&mut self, here: &Here, upgrade: &At<raw::Upgrade>) -> Option<Action> {
+impl Checker<'_> {
+    pub(super) fn upgrade(&mut self, here: &StepContext, upgrade: &At<raw::Upgrade>) -> Option<Action> {
         let raw::Upgrade {
             to,
             config: _,
@@ -37,56 +37,56 @@ impl Check<'_> {
             expect_version,
             table: keys,
         } = &upgrade.value;
-        let given = |key: &str| keys.iter().any(|(seen, _)| seen == key);
+        let given = |key: &str| keys.iter().any(|(present, _)| present == key);
         let set = ["config", "env", "args"].into_iter().any(given);
         if !set && !given("to") {
             if let Some(plan) = plan {
-                return self.nobody_moves(here, &upgrade.value, plan);
+                return self.plan_without_upgrade(here, &upgrade.value, plan);
             }
-            let help = "add `to = \"…\"`, a version, or settings: `config`, `env`, `args`";
-            return self.odd(
+            let help = "add a version (`to = \"…\"`) or new settings (`config`, `env`, `args`)";
+            return self.reject(
                 code::UPGRADE,
                 &here.key,
                 "this upgrade changes nothing",
-                "to what?",
+                "missing version or settings",
                 help,
             );
         }
-        let good = self.data_stay(here);
+        let valid = self.require_persistent_data(here);
         let pause = match pause {
-            Some(_) => self.lasting(pause.as_ref()),
+            Some(_) => self.positive_duration(pause.as_ref()),
             None => Some(Ms(0)),
         };
         let gate = self.gate(gate.as_ref());
         let strategy = strategy.as_ref().map_or(Strategy::Rolling, |strategy| strategy.0);
-        let size = self.batch(here, strategy, batch.as_ref());
+        let size = self.batch_size(here, strategy, batch.as_ref());
         let bound = match max_unavailable {
-            Some(_) => Some(self.number(max_unavailable.as_ref(), "max_unavailable", 1, MOST)?),
+            Some(_) => Some(self.number_in_range(max_unavailable.as_ref(), "max_unavailable", 1, MAX_COUNT)?),
             None => None,
         };
         let (to, expected, moved) = match to {
             Some(to) => {
-                self.version(to);
-                let expected = self.called(to, expect_version.as_ref())?;
-                let moved = self.moved(here, Some(to).filter(|_| !set), nodes.as_ref())?;
-                self.builds_on_known(here, &moved, false)?;
+                self.check_version(to);
+                let expected = self.expected_version(to, expect_version.as_ref())?;
+                let moved = self.nodes_to_upgrade(here, Some(to).filter(|_| !set), nodes.as_ref())?;
+                self.require_known_base(here, &moved, false)?;
                 (to.clone(), expected, moved)
             }
             None if given("to") => return None,
             None => {
-                let moved = self.moved(here, None, nodes.as_ref())?;
-                let to = self.one_version(here, &moved)?;
-                let expected = self.called(&to, expect_version.as_ref())?;
+                let moved = self.nodes_to_upgrade(here, None, nodes.as_ref())?;
+                let to = self.common_version(here, &moved)?;
+                let expected = self.expected_version(&to, expect_version.as_ref())?;
                 (to, expected, moved)
             }
         };
-        self.config_of(&to, &moved);
-        let settings = self.settings_of(&upgrade.value, &to, &moved);
+        self.recheck_config(&to, &moved);
+        let settings = self.upgrade_settings(&upgrade.value, &to, &moved);
         let stops = (strategy, height.as_ref(), plan.as_ref());
-        let (halt, proposal, on_failure) = self.ends(here, stops, on_failure.as_ref(), &moved)?;
+        let (halt, proposal, on_failure) = self.halt_and_failure_policy(here, stops, on_failure.as_ref(), &moved)?;
         let names = self.names(&moved);
         for node in moved {
-            self.runs[node].clone_from(&to.value);
+            self.node_versions[node].clone_from(&to.value);
         }
         let batches = batches(&here.id, strategy, &names, size?);
         let upgrade = Upgrade {
@@ -105,17 +105,17 @@ impl Check<'_> {
             max_unavailable: bound.and_then(|bound| usize::try_from(bound).ok()),
             batches,
         };
-        self.pauses(here, &upgrade);
-        self.within_bound(&upgrade, max_unavailable.as_ref());
-        good.then_some(Action::Upgrade(upgrade))
+        self.advance_by_pauses(here, &upgrade);
+        self.check_max_unavailable(&upgrade, max_unavailable.as_ref());
+        valid.then_some(Action::Upgrade(upgrade))
     }
 
-    /// What the nodes that move are given besides their version.
-    fn settings_of(&mut self, upgrade: &raw::Upgrade, to: &At<String>, moved: &Nodes) -> Settings {
+    /// Validates the `config`, `env` and `args` that the upgraded nodes receive.
+    fn upgrade_settings(&mut self, upgrade: &raw::Upgrade, to: &At<String>, moved: &Nodes) -> Settings {
         let raw::Upgrade { config, env, args, .. } = upgrade;
         let named = env.iter().flat_map(|env| &env.value.0);
         let settings = Settings {
-            config: self.config_of_nodes(config.as_ref(), &to.value),
+            config: self.config_overrides(config.as_ref(), &to.value),
             env: named
                 .map(|(name, value)| (name.value.clone(), value.value.clone()))
                 .collect(),
@@ -126,18 +126,18 @@ impl Check<'_> {
                 .collect(),
         };
         let after: Vec<_> = moved.iter().map(|node| self.config_after(*node, &settings)).collect();
-        self.together(config.as_ref(), &after);
+        self.check_combined_config(config.as_ref(), &after);
         settings
     }
 
-    /// Time that passes for certain between the batches.
-    fn pauses(&mut self, here: &Here, upgrade: &Upgrade) {
+    /// Advances the timeline by the pauses between batches.
+    fn advance_by_pauses(&mut self, here: &StepContext, upgrade: &Upgrade) {
         let pauses = upgrade.batches.len().saturating_sub(1) as u64;
-        self.passes(here, Ms(upgrade.pause.0.saturating_mul(pauses)));
+        self.advance_time(here, Ms(upgrade.pause.0.saturating_mul(pauses)));
     }
 
-    /// The upgrades of a node that were not taken back, in their order.
-    fn upgrades_on(&self, name: &str) -> Vec<String> {
+    /// Returns the IDs of a node's upgrades that have not been rolled back, in order.
+    fn applied_upgrades(&self, name: &str) -> Vec<String> {
         let mut on: Vec<String> = Vec::new();
         for (_, upgrade) in self.plan.upgrades() {
             match &upgrade.undoes {
@@ -149,10 +149,10 @@ impl Check<'_> {
         on
     }
 
-    /// A node's own configuration keys when it has these settings too.
+    /// Returns a node's config overrides after its earlier upgrades and `settings`.
     fn config_after(&self, node: usize, settings: &Settings) -> BTreeMap<String, serde_json::Value> {
         let node = &self.plan.network.nodes[node];
-        let on = self.upgrades_on(&node.name);
+        let on = self.applied_upgrades(&node.name);
         let earlier = self.plan.upgrades().filter(|(_, upgrade)| on.contains(&upgrade.id));
         let mut config = node.config.clone();
         config.extend(earlier.flat_map(|(_, upgrade)| upgrade.settings.config.clone()));
@@ -160,51 +160,51 @@ impl Check<'_> {
         config
     }
 
-    /// An upgrade the other way.
-    pub(super) fn rollback(&mut self, here: &Here, rollback: &At<raw::Rollback>) -> Option<Action> {
+    /// Validates a `rollback` and plans it as a reverse upgrade.
+    pub(super) fn rollback(&mut self, here: &StepContext, rollback: &At<raw::Rollback>) -> Option<Action> {
         let raw::Rollback { of, table: _ } = &rollback.value;
         let of = of.as_ref()?;
-        self.refer(of, Refer::Moved)?;
+        self.resolve_ref(of, RefKind::AnyUpgrade)?;
         let (step, undone) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == of.value)?;
         let (index, undone) = (step.index, undone.clone());
-        let under_way = self.beside().any(|step| step.index == index);
+        let under_way = self.unjoined_steps().any(|step| step.index == index);
         if under_way {
-            let message = format!("`{}` may still be under way", of.value);
+            let message = format!("upgrade `{}` may still be running", of.value);
             let help = format!(
-                "wait for it before: `join = {{ id = \"{}\", within = \"5m\" }}`",
+                "wait for it first: `join = {{ id = \"{}\", within = \"5m\" }}`",
                 of.value
             );
-            return self.odd(code::UPGRADE, &of.at, message, "in the background", &help);
+            return self.reject(code::UPGRADE, &of.at, message, "runs in the background", &help);
         }
         let nodes: Nodes = undone.nodes().filter_map(|name| self.plan.node_index(name)).collect();
         for name in undone.nodes() {
-            let on = self.upgrades_on(name);
+            let on = self.applied_upgrades(name);
             if !on.contains(&undone.id) {
-                let message = format!("`{}` is no upgrade that is still on", of.value);
-                return self.odd(
+                let message = format!("upgrade `{}` has already been rolled back", of.value);
+                return self.reject(
                     code::UPGRADE,
                     &of.at,
                     message,
-                    "nothing to take back",
-                    "leave this step out",
+                    "nothing to roll back",
+                    "remove this step",
                 );
             }
             if let Some(last) = on.into_iter().next_back().filter(|last| *last != undone.id) {
-                let message = format!("`{last}` has changed `{name}` since");
+                let message = format!("the later step `{last}` has also changed `{name}`");
                 let help = if self
                     .plan
                     .upgrades()
                     .any(|(_, other)| other.id == last && other.keys.is_some())
                 {
-                    "a key has moved since: go back by an `upgrade` to the version of before".to_owned()
+                    "a key has moved since then; use an `upgrade` to the previous version instead".to_owned()
                 } else {
-                    format!("take that back first: `rollback = {{ of = \"{last}\" }}`")
+                    format!("roll that back first: `rollback = {{ of = \"{last}\" }}`")
                 };
-                return self.odd(
+                return self.reject(
                     code::UPGRADE,
                     &of.at,
                     message,
-                    "not the last of its nodes' upgrades",
+                    "not the node's most recent upgrade",
                     &help,
                 );
             }
@@ -215,24 +215,24 @@ impl Check<'_> {
             .collect();
         let mut before = before.into_iter();
         let (Some(to), None) = (before.next(), before.next()) else {
-            let message = format!("the nodes of `{}` were of different versions before", of.value);
-            let help = "move them by an `upgrade` for each version, to that version";
-            return self.odd(code::UPGRADE, &of.at, message, "back to which?", help);
+            let message = format!("the nodes of `{}` ran different versions before the upgrade", of.value);
+            let help = "use a separate `upgrade` for each previous version";
+            return self.reject(code::UPGRADE, &of.at, message, "ambiguous target version", help);
         };
         let to = At {
             key: of.key.clone(),
             at: of.at.clone(),
             value: to,
         };
-        let expect_version = self.called(&to, None)?;
+        let expect_version = self.expected_version(&to, None)?;
         let place = At {
             key: of.key.clone(),
             at: of.at.clone(),
             value: Vec::new(),
         };
-        self.none_down(&nodes, &place, true)?;
+        self.require_up(&nodes, &place, true)?;
         for node in nodes {
-            self.runs[node].clone_from(&to.value);
+            self.node_versions[node].clone_from(&to.value);
         }
         let backwards = undone.batches.iter().rev().enumerate();
         let upgrade = Upgrade {
@@ -255,14 +255,15 @@ impl Check<'_> {
             expect_version,
             max_unavailable: undone.max_unavailable,
         };
-        self.pauses(here, &upgrade);
+        self.advance_by_pauses(here, &upgrade);
         Some(Action::Upgrade(upgrade))
     }
 
-    /// What a node becomes is made before the run, from all its upgrades so far: so it must not take its version or settings from one that may have gone back, or never have come to it.
-    fn builds_on_known(&mut self, here: &Here, moved: &Nodes, keeps_version: bool) -> Option<()> {
+    /// Checks that no node inherits its version or settings from an upgrade that may have been rolled back or may not
+    /// have reached it. Node specs are built before the run, from all earlier upgrades.
+    fn require_known_base(&mut self, here: &StepContext, moved: &Nodes, keeps_version: bool) -> Option<()> {
         let doubtful = self.names(moved).into_iter().find_map(|name| {
-            let on = self.upgrades_on(&name);
+            let on = self.applied_upgrades(&name);
             let (_, upgrade) = self.plan.upgrades().find(|(step, upgrade)| {
                 let version = keeps_version && on.last() == Some(&upgrade.id);
                 let settings = on.contains(&upgrade.id) && !upgrade.settings.is_empty();
@@ -272,28 +273,40 @@ impl Check<'_> {
             let id = &upgrade.id;
             Some(match upgrade.on_failure {
                 OnFailure::Stop => format!(
-                    "`{id}` may have failed before it came to `{name}`, and this would give it what that brought"
+                    "upgrade `{id}` may fail before it reaches `{name}`, but this step would still apply its changes"
                 ),
                 OnFailure::Rollback | OnFailure::Restore => {
-                    format!("`{id}` may have failed and gone back, and this would give `{name}` again what it brought")
+                    format!(
+                        "upgrade `{id}` may fail and roll back, but this step would reapply its changes to `{name}`"
+                    )
                 }
             })
         });
         let Some(message) = doubtful else { return Some(()) };
-        let help = "leave `continue` out there, or put this step before it; after one without settings an `upgrade` with `to` will do";
-        self.odd(code::UPGRADE, &here.key, message, "on top of what?", help)
+        let help = "remove `continue` from that upgrade, or move this step before it; if it changes no settings, \
+                    setting `to` here is enough";
+        self.reject(
+            code::UPGRADE,
+            &here.key,
+            message,
+            "depends on an upgrade that may fail",
+            help,
+        )
     }
 
-    /// The version of nodes that keep it.
-    pub(super) fn one_version(&mut self, here: &Here, moved: &Nodes) -> Option<At<String>> {
-        self.builds_on_known(here, moved, true)?;
-        let mut versions: Vec<String> = moved.iter().map(|node| self.runs[*node].clone()).collect();
+    /// Returns the version that all of the nodes currently run, for a step that does not change it.
+    pub(super) fn common_version(&mut self, here: &StepContext, moved: &Nodes) -> Option<At<String>> {
+        self.require_known_base(here, moved, true)?;
+        let mut versions: Vec<String> = moved.iter().map(|node| self.node_versions[*node].clone()).collect();
         versions.sort();
         versions.dedup();
         let [version] = versions.as_slice() else {
-            let message = format!("these nodes run different versions here: {}", versions.join(", "));
-            let help = "change the settings of each version's nodes by a step of its own, or say `to`";
-            return self.odd(code::UPGRADE, &here.key, message, "which one?", help);
+            let message = format!(
+                "these nodes run different versions at this step: {}",
+                versions.join(", ")
+            );
+            let help = "use a separate step for each version, or set `to`";
+            return self.reject(code::UPGRADE, &here.key, message, "ambiguous version", help);
         };
         Some(At {
             key: here.key.clone(),
@@ -302,10 +315,11 @@ impl Check<'_> {
         })
     }
 
-    /// Whether the nodes end by themselves at a height, or stand still there for a plan; and what follows on a failure.
-    fn ends(
+    /// Validates `height`, `plan` and `on_failure`. Returns the halt height, the governance proposal and the failure
+    /// policy.
+    fn halt_and_failure_policy(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         (strategy, height, plan): (Strategy, Option<&At<u64>>, Option<&At<String>>),
         on_failure: Option<&At<raw::OnFailure>>,
         moved: &Nodes,
@@ -314,11 +328,12 @@ impl Check<'_> {
             (_, _, Some(plan)) => (None, Some(self.proposal(here, strategy, height, plan)?)),
             (Strategy::AtHeight, _, None) => (Some(self.halt_height(here, height, moved)?), None),
             (_, Some(height), None) => {
-                let help = "use `strategy = \"at-height\"`; to begin at a height, say `when = { height = 40, within = \"1m\" }`";
-                return self.odd(
+                let help = "use `strategy = \"at-height\"`; to start the upgrade at a height, use `when = { height = \
+                            40, within = \"1m\" }`";
+                return self.reject(
                     code::UPGRADE,
                     &height.key,
-                    "`height` is for \"at-height\"",
+                    "`height` only applies to `strategy = \"at-height\"`",
                     "no effect",
                     help,
                 );
@@ -327,16 +342,23 @@ impl Check<'_> {
         };
         match on_failure {
             Some(what) if what.0 != OnFailure::Stop && strategy == Strategy::AtHeight => {
-                let message = "what stops at a height would do so at once again, if it went back";
-                let help = "leave `on_failure` out; a `rollback` step takes it back without the height";
-                self.odd(code::UPGRADE, &what.at, message, "no way back", help)
+                let message = "an \"at-height\" upgrade cannot roll back on failure: the nodes would halt at the same \
+                               height again";
+                let help = "remove `on_failure`; a `rollback` step reverts the upgrade without the halt height";
+                self.reject(
+                    code::UPGRADE,
+                    &what.at,
+                    message,
+                    "not supported with \"at-height\"",
+                    help,
+                )
             }
             Some(what) if what.0 == OnFailure::Restore => {
-                self.data_in_one_place(&what.at)?;
-                if self.adapter?.signed().is_none() && moved.iter().any(|node| self.powers[*node] > 0) {
-                    let message = "with the data of before, a validator of this chain has forgotten what it signed and may sign twice";
-                    let help = "use `on_failure = \"rollback\"`, which leaves it the data that it has";
-                    return self.odd(code::UPGRADE, &what.at, message, "older data", help);
+                self.require_single_component(&what.at)?;
+                if self.adapter?.signing_state_files().is_none() && moved.iter().any(|node| self.powers[*node] > 0) {
+                    let message = "restoring a validator on this chain resets its signing state, so it may double-sign";
+                    let help = "use `on_failure = \"rollback\"`, which keeps the current data";
+                    return self.reject(code::UPGRADE, &what.at, message, "risks double-signing", help);
                 }
                 Some((halt, proposal, what.0))
             }
@@ -344,10 +366,10 @@ impl Check<'_> {
         }
     }
 
-    /// The plan that stops the nodes.
+    /// Validates the governance upgrade plan that halts the nodes.
     fn proposal(
         &mut self,
-        here: &Here,
+        here: &StepContext,
         strategy: Strategy,
         height: Option<&At<u64>>,
         plan: &At<String>,
@@ -355,76 +377,100 @@ impl Check<'_> {
         let adapter = self.adapter?;
         let Some(voting) = adapter
             .governance()
-            .map(|governance| governance.voting(&self.plan.network))
+            .map(|governance| governance.voting_period(&self.plan.network))
         else {
-            let message = format!("no governance of {} decides on upgrades", adapter.name());
-            let help = "leave `plan` out; it is for chains of the Cosmos SDK";
-            return self.odd(code::NOT_OFFERED, &plan.key, message, "not on this chain", help);
+            let message = format!("{} does not support upgrades through governance", adapter.name());
+            let help = "remove `plan`; it only applies to Cosmos SDK chains";
+            return self.reject(
+                code::NOT_OFFERED,
+                &plan.key,
+                message,
+                "not supported on this chain",
+                help,
+            );
         };
         if strategy != Strategy::AtHeight {
             let help = "add `strategy = \"at-height\"`";
-            return self.odd(
+            return self.reject(
                 code::UPGRADE,
                 &plan.key,
-                "a plan stops all nodes at once",
-                "at a height",
+                "`plan` halts all nodes at the same height, so it requires the \"at-height\" strategy",
+                "wrong strategy",
                 help,
             );
         }
         if plan.value.trim().is_empty() {
-            let help = "give the name that the new program knows, for example \"v045-to-v046\"";
-            return self.odd(code::UPGRADE, &plan.at, "a plan has a name", "none", help);
+            let help = "use the plan name that the new binary knows, for example \"v045-to-v046\"";
+            return self.reject(code::UPGRADE, &plan.at, "`plan` must not be empty", "empty", help);
         }
         let Some(_) = height else {
-            let help = "add `height = 40`, which has to come after the vote";
-            return self.odd(code::UPGRADE, &here.key, "a plan needs a `height`", "at which?", help);
+            let help = "add a height after the end of the vote, for example `height = 40`";
+            return self.reject(
+                code::UPGRADE,
+                &here.key,
+                "`plan` requires `height`",
+                "missing `height`",
+                help,
+            );
         };
         Some(Proposal {
             plan: plan.value.clone(),
-            height: self.number(height, "height", 2, u64::MAX / 2)?,
+            height: self.number_in_range(height, "height", 2, u64::MAX / 2)?,
             voting,
         })
     }
 
-    /// A plan for which nobody has the program: the chain stands still, and nothing in the file ends that.
-    fn nobody_moves(&mut self, here: &Here, upgrade: &raw::Upgrade, plan: &At<String>) -> Option<Action> {
-        let odd = |(key, _): &&(String, _)| !["strategy", "height", "plan"].contains(&key.as_str());
-        if let Some((key, at)) = upgrade.table.iter().find(odd) {
-            let message = format!("`{key}` has no effect: without `to` or settings nobody moves");
-            let help = "add `to = \"…\"`, the version that knows the plan, or leave this out";
-            return self.odd(code::UPGRADE, at, message, "for whom?", help);
+    /// Validates a `plan` without a new version or settings. It halts the chain for the rest of the run.
+    fn plan_without_upgrade(
+        &mut self,
+        here: &StepContext,
+        upgrade: &raw::Upgrade,
+        plan: &At<String>,
+    ) -> Option<Action> {
+        let is_unused = |(key, _): &&(String, _)| !["strategy", "height", "plan"].contains(&key.as_str());
+        if let Some((key, at)) = upgrade.table.iter().find(is_unused) {
+            let message = format!("`{key}` has no effect: without `to` or new settings, no node is upgraded");
+            let help = "add `to = \"…\"` with a version that knows the plan, or remove this key";
+            return self.reject(code::UPGRADE, at, message, "no effect", help);
         }
         let strategy = upgrade
             .strategy
             .as_ref()
             .map_or(Strategy::Rolling, |strategy| strategy.0);
         let proposal = self.proposal(here, strategy, upgrade.height.as_ref(), plan)?;
-        let nodes = self.moved(here, None, None)?;
+        let nodes = self.nodes_to_upgrade(here, None, None)?;
         let targets = Targets::Nodes(self.names(&nodes));
-        let fault = plain(here, FaultKind::Halt(proposal), targets, Lasts::UntilHealed);
-        Some(self.fault(fault))
+        let fault = basic_fault(here, FaultKind::Halt(proposal), targets, FaultDuration::UntilHealed);
+        Some(self.track_fault(fault))
     }
 
-    /// The height at which nodes end by themselves: their configuration says so from the beginning, or from their last upgrade before it on.
-    fn halt_height(&mut self, here: &Here, height: Option<&At<u64>>, moved: &Nodes) -> Option<u64> {
+    /// Validates the height at which the nodes exit. It is set in their initial configuration, or by their previous
+    /// upgrade.
+    fn halt_height(&mut self, here: &StepContext, height: Option<&At<u64>>, moved: &Nodes) -> Option<u64> {
         let adapter = self.adapter?;
         let Some(key) = adapter.halt_key() else {
-            let message = format!("a node of {} cannot be told to end at a height", adapter.name());
+            let message = format!("{} does not support halting at a height", adapter.name());
             let help =
                 "use another strategy, for example \"all-at-once\" with `when = { height = 40, within = \"1m\" }`";
-            return self.odd(code::NOT_OFFERED, &here.key, message, "not on this chain", help);
-        };
-        let Some(place) = height else {
-            let help = "add `height = 40`: the last height of what they were before";
-            return self.odd(
-                code::UPGRADE,
+            return self.reject(
+                code::NOT_OFFERED,
                 &here.key,
-                "\"at-height\" needs a `height`",
-                "at which?",
+                message,
+                "not supported on this chain",
                 help,
             );
         };
-        let height = self.number(height, "height", 2, u64::MAX / 2)?;
+        let Some(place) = height else {
+            let help = "add the last height before the upgrade, for example `height = 40`";
+            return self.reject(
+                code::UPGRADE,
+                &here.key,
+                "`strategy = \"at-height\"` requires `height`",
+                "missing `height`",
+                help,
+            );
+        };
+        let height = self.number_in_range(height, "height", 2, u64::MAX / 2)?;
         for &node in moved {
             let name = self.plan.network.nodes[node].name.clone();
             let earlier = (self.plan.upgrades())
@@ -436,34 +482,40 @@ impl Check<'_> {
                 earlier.is_none() && own.insert(key.to_owned(), height.into()).is_some()
             };
             if at_first {
-                let help = "leave the key out: this step sets it";
-                let message = format!("the configuration of `{name}` has `{key}` already");
-                return self.odd(code::UPGRADE, &place.at, message, "another height", help);
+                let help = "remove that key; this step sets it";
+                let message = format!("the configuration of `{name}` already sets `{key}`");
+                return self.reject(code::UPGRADE, &place.at, message, "conflicting halt height", help);
             }
             if let Some(earlier) = earlier.filter(|earlier| *earlier >= height) {
-                let message = format!("`{name}` has ended at height {earlier} before");
-                return self.odd(code::UPGRADE, &place.at, message, "not later", "give a greater height");
+                let message = format!("`{name}` already halts at height {earlier} in an earlier upgrade");
+                return self.reject(
+                    code::UPGRADE,
+                    &place.at,
+                    message,
+                    "must be after the earlier halt",
+                    "use a greater height",
+                );
             }
         }
         Some(height)
     }
 
-    /// An upgrade is one only if the nodes keep their data.
-    pub(super) fn data_stay(&mut self, here: &Here) -> bool {
+    /// Checks that the nodes keep their data when their pods are replaced.
+    pub(super) fn require_persistent_data(&mut self, here: &StepContext) -> bool {
         let kept = self.plan.network.persistence;
         if !kept.is_lost(true) {
             return true;
         }
         let message = format!(
-            "an upgrade is of a node with its data, which go with its pod where persistence is \"{}\"",
-            kept.word()
+            "this step replaces the nodes, which would lose their data with `persistence = \"{}\"`",
+            kept.as_str()
         );
-        let _: Option<()> = self.odd(
+        let _: Option<()> = self.reject(
             code::UPGRADE,
             &here.key,
             message,
-            "nothing would be left to upgrade",
-            "use `persistence = \"volume\"`, or leave it out",
+            "requires a persistent volume",
+            "use `persistence = \"volume\"`, or remove `persistence`",
         );
         false
     }
@@ -472,16 +524,16 @@ impl Check<'_> {
         let start = self.plan.limits.start;
         let Some(raw::Gate { grow, within, table: _ }) = gate.map(|gate| &gate.value) else {
             return Some(Gate {
-                grow: GROW,
+                grow: DEFAULT_GATE_BLOCKS,
                 within: start,
             });
         };
         let grow = match grow {
-            Some(_) => self.number(grow.as_ref(), "grow", 1, MOST),
-            None => Some(GROW),
+            Some(_) => self.number_in_range(grow.as_ref(), "grow", 1, MAX_COUNT),
+            None => Some(DEFAULT_GATE_BLOCKS),
         };
         let within = match within {
-            Some(_) => self.limited(within.as_ref()),
+            Some(_) => self.check_timeout(within.as_ref()),
             None => Some(start),
         };
         Some(Gate {
@@ -490,36 +542,40 @@ impl Check<'_> {
         })
     }
 
-    /// How many nodes at once, after the first where there is a canary.
-    fn batch(&mut self, here: &Here, strategy: Strategy, batch: Option<&At<u64>>) -> Option<usize> {
+    /// Returns the batch size. For a canary, it applies after the first node.
+    fn batch_size(&mut self, here: &StepContext, strategy: Strategy, batch: Option<&At<u64>>) -> Option<usize> {
         match (strategy, batch) {
             (Strategy::Batch | Strategy::Canary, Some(_)) => {
-                let size = self.number(batch, "batch", 1, MOST)?;
+                let size = self.number_in_range(batch, "batch", 1, MAX_COUNT)?;
                 usize::try_from(size).ok()
             }
-            (Strategy::Batch, None) | (Strategy::Rolling | Strategy::AllAtOnce, Some(_)) if self.broken => None,
-            (Strategy::Batch, None) => self.odd(
+            (Strategy::Batch, None) | (Strategy::Rolling | Strategy::AllAtOnce, Some(_))
+                if self.step_has_parse_error =>
+            {
+                None
+            }
+            (Strategy::Batch, None) => self.reject(
                 code::UPGRADE,
                 &here.key,
-                "`strategy = \"batch\"` needs to know how many at once",
-                "no `batch`",
-                "add `batch = 2`, or use \"rolling\", which is one after the other",
+                "`strategy = \"batch\"` requires a batch size",
+                "missing `batch`",
+                "add `batch = 2`, or use \"rolling\" to upgrade one node at a time",
             ),
-            (Strategy::Rolling | Strategy::AllAtOnce | Strategy::AtHeight, Some(size)) => self.odd(
+            (Strategy::Rolling | Strategy::AllAtOnce | Strategy::AtHeight, Some(size)) => self.reject(
                 code::UPGRADE,
                 &size.key,
-                format!("`batch` does not go with `strategy = \"{}\"`", strategy.word()),
+                format!("`batch` does not apply to `strategy = \"{}\"`", strategy.as_str()),
                 "no effect",
-                "leave it out, or use `strategy = \"batch\"`",
+                "remove `batch`, or use `strategy = \"batch\"`",
             ),
             (Strategy::Rolling | Strategy::Canary, None) => Some(1),
             (Strategy::AllAtOnce | Strategy::AtHeight, None) => Some(usize::MAX),
         }
     }
 
-    /// What a node of the new version has to call itself: without that nobody could tell that it runs.
-    pub(super) fn called(&mut self, to: &At<String>, given: Option<&At<String>>) -> Option<String> {
-        self.told(Told::Version, &to.at)?;
+    /// Returns the version string that upgraded nodes must report, which is needed to verify the upgrade.
+    pub(super) fn expected_version(&mut self, to: &At<String>, given: Option<&At<String>>) -> Option<String> {
+        self.require_query(RpcData::Version, &to.at)?;
         if let Some(given) = given {
             return Some(given.value.clone());
         }
@@ -527,67 +583,75 @@ impl Check<'_> {
         if let Some(reports) = &version.reports {
             return Some(reports.clone());
         }
-        if self.broken {
+        if self.step_has_parse_error {
             return None;
         }
         let message = format!(
-            "nothing says what a node of version \"{}\" calls itself, so that nobody could tell that it runs",
+            "cannot verify the upgrade: the version string that \"{}\" reports is unknown",
             to.value
         );
         let help = format!(
             "add `reports = \"…\"` to [versions.\"{}\"], or `expect_version = \"…\"` here",
             to.value
         );
-        self.odd(code::UPGRADE, &to.at, message, "cannot be verified", &help)
+        self.reject(code::UPGRADE, &to.at, message, "reported version unknown", &help)
     }
 
-    /// Whom it moves; where only the version changes, nobody who has it.
-    fn moved(&mut self, here: &Here, to: Option<&At<String>>, nodes: Option<&At<Selectors>>) -> Option<Nodes> {
+    /// Resolves the nodes to upgrade. With `to`, none of them may already run that version.
+    fn nodes_to_upgrade(
+        &mut self,
+        here: &StepContext,
+        to: Option<&At<String>>,
+        nodes: Option<&At<Selectors>>,
+    ) -> Option<Nodes> {
         let version = to.map_or("", |to| to.value.as_str());
-        let old = |check: &Self, node: &usize| to.is_none() || check.runs[*node] != version;
+        let old = |check: &Self, node: &usize| to.is_none() || check.node_versions[*node] != version;
         let Some(selectors) = nodes else {
-            if !self.sound {
+            if !self.nodes_known {
                 return None;
             }
-            let free = self.timeline.free();
+            let free = self.timeline.healthy_nodes();
             let moved: Nodes = free.into_iter().filter(|node| old(self, node)).collect();
             if moved.is_empty() {
-                return self.odd(
+                return self.reject(
                     code::EMPTY_SELECTION,
                     &here.key,
-                    format!("no started node without a declared fault runs another version than \"{version}\" here"),
-                    "nobody is left to move",
-                    "name the nodes, heal a fault first, or move to another version",
+                    format!(
+                        "no nodes to upgrade: every started node already runs version \"{version}\" or has an active \
+                         fault"
+                    ),
+                    "no eligible nodes",
+                    "list the nodes explicitly, heal a fault first, or choose another version",
                 );
             }
             return Some(moved);
         };
         let nodes = self.select(selectors)?;
-        if !self.all_started(&nodes, selectors) {
+        if !self.require_started(&nodes, selectors) {
             return None;
         }
-        self.none_down(&nodes, selectors, true)?;
+        self.require_up(&nodes, selectors, true)?;
         let there: Nodes = nodes.iter().copied().filter(|node| !old(self, node)).collect();
         if !there.is_empty() {
             let names = list(&self.names(&there), 6);
-            return self.odd(
+            return self.reject(
                 code::UPGRADE,
                 &selectors.at,
-                format!("already of version \"{version}\" here: {names}"),
-                "nothing would change",
-                "leave them out, or move them to another version",
+                format!("nodes already running version \"{version}\": {names}"),
+                "no effect",
+                "exclude these nodes, or choose another version",
             );
         }
         Some(nodes)
     }
 
-    /// Configuration keys that the new version would not take.
-    fn config_of(&mut self, to: &At<String>, moved: &Nodes) {
+    /// Reports existing configuration keys that the target version does not accept.
+    fn recheck_config(&mut self, to: &At<String>, moved: &Nodes) {
         let nodes = &self.plan.network.nodes;
         let known = |version: &String| *version == to.value;
         let of_group = |group: &String| moved.iter().any(|node| nodes[*node].group == *group);
         let checked = |group: &Option<String>| match group {
-            // The network's own keys were checked for every version that nodes have at first.
+            // The network's config was already checked against every initial version.
             None => known(&self.plan.network.version) || nodes.iter().any(|node| known(&node.version)),
             Some(group) => !of_group(group) || nodes.iter().any(|node| node.group == *group && known(&node.version)),
         };
@@ -597,10 +661,10 @@ impl Check<'_> {
             .collect();
         let before = self.problems.len();
         for config in &configs {
-            self.config(Some(config), &to.value);
+            self.check_config(Some(config), &to.value);
         }
         let found: Vec<Problem> = self.problems.drain(before..).collect();
-        let here = |problem: Problem| problem.related(&to.at, "to which nodes move here");
+        let here = |problem: Problem| problem.related(&to.at, "nodes are upgraded to this version here");
         for problem in found.into_iter().map(here) {
             let same = |other: &Problem| (other.code, &other.span) == (problem.code, &problem.span);
             if !self.problems.iter().any(same) {
@@ -609,23 +673,24 @@ impl Check<'_> {
         }
     }
 
-    /// Complains about batches that are larger than the file's own bound; what the bound means for the quorum is for the forecast to say.
-    fn within_bound(&mut self, upgrade: &Upgrade, bound: Option<&At<u64>>) {
+    /// Reports batches that are larger than `max_unavailable`. Quorum analysis checks whether the chain tolerates that
+    /// value.
+    fn check_max_unavailable(&mut self, upgrade: &Upgrade, bound: Option<&At<u64>>) {
         let (Some(most), Some(at)) = (upgrade.max_unavailable, bound) else {
             return;
         };
-        if upgrade.widest() > most {
+        if upgrade.max_batch_size() > most {
             let message = format!(
-                "{} nodes are away at once, but `max_unavailable` is {most}",
-                upgrade.widest()
+                "a batch takes down {} nodes, but `max_unavailable` is {most}",
+                upgrade.max_batch_size()
             );
-            let help = "move fewer at once: `strategy = \"batch\"` with a smaller `batch`, or \"rolling\"";
-            let _: Option<()> = self.odd(code::UPGRADE, &at.at, message, "less than a batch has", help);
+            let help = "use `strategy = \"batch\"` with a smaller `batch`, or \"rolling\"";
+            let _: Option<()> = self.reject(code::UPGRADE, &at.at, message, "smaller than the batch size", help);
         }
     }
 }
 
-/// The batches, each with its two faults.
+/// Splits the nodes into batches, each with an upgrade fault and a rollback fault.
 fn batches(id: &str, strategy: Strategy, names: &[NodeName], size: usize) -> Vec<Batch> {
     let (first, rest) = match strategy {
         Strategy::Canary => names.split_at(1),
@@ -640,7 +705,7 @@ pub(super) fn batch(id: &str, at: usize, nodes: &[NodeName]) -> Batch {
         id,
         kind: FaultKind::Upgrade,
         targets: Targets::Nodes(nodes.to_vec()),
-        lasts: Lasts::Itself,
+        lasts: FaultDuration::Itself,
         component: None,
         wipe: false,
         on_restart: OnRestart::default(),
@@ -656,7 +721,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_canary_goes_first_and_alone() {
+    fn canary_is_a_separate_first_batch() {
         let names: Vec<NodeName> = (0..5).map(|index| format!("v-{index}")).collect();
         let sizes = |strategy, size| -> Vec<usize> {
             let batches = batches("roll", strategy, &names, size);
@@ -667,7 +732,7 @@ mod tests {
         assert_eq!(sizes(Strategy::Canary, 2), [1, 2, 2]);
         assert_eq!(sizes(Strategy::AllAtOnce, usize::MAX), [5]);
         let canary = batches("roll", Strategy::Canary, &names[..1], 1);
-        assert_eq!(canary.len(), 1, "there may be nobody after it");
+        assert_eq!(canary.len(), 1, "a canary may be the only node");
         assert_eq!(
             (canary[0].forth.id.as_str(), canary[0].back.id.as_str()),
             ("roll.1", "roll.back.1")

@@ -1,4 +1,4 @@
-//! geth with Clique.
+//! Runs geth with Clique consensus.
 
 use trialnet_model::{Action, Load, Step};
 
@@ -41,72 +41,74 @@ fn tx() -> Tx {
 fn sealers(version: &str, slot: u8) -> Net {
     let mut plan = plan(ChainKind::Ethereum, version, 3, 0, Ms::secs(1));
     plan.steps = vec![step(0, Action::Tx(tx())), step(1, Action::Load(load()))];
-    Net::of(plan, slot)
+    Net::new(plan, slot)
 }
 
-/// Waits until the node has this transaction under so many blocks.
-async fn committed(rpc: &Rpc, hash: &str, above: u64) -> (u64, u64) {
-    let limit = Instant::now() + LIMIT;
+/// Waits until the transaction has at least `above` confirmations, and returns its height and result code.
+async fn wait_for_commit(rpc: &Rpc, hash: &str, above: u64) -> (u64, u64) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let found = rpc.tx(hash).await.unwrap();
-        if let Some(found) = &found
-            && found.above >= above
+        let receipt = rpc.tx(hash).await.unwrap();
+        if let Some(receipt) = &receipt
+            && receipt.confirmations >= above
         {
-            return (found.height, found.code);
+            return (receipt.height, receipt.code);
         }
-        assert!(Instant::now() < limit, "{hash} is not committed: {found:?}");
+        assert!(Instant::now() < deadline, "{hash} is not committed: {receipt:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Waits until the node has these peers: two of three sealers make blocks before all links are there.
-async fn peers(rpc: &Rpc, wanted: &[&str]) {
-    let limit = Instant::now() + LIMIT;
+/// Waits until the node has exactly these peers. Two of three sealers produce blocks before all links are up.
+async fn wait_for_peers(rpc: &Rpc, expected: &[&str]) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let seen = rpc.peers().await.unwrap().names;
-        if seen == wanted {
+        let actual = rpc.peers().await.unwrap().names;
+        if actual == expected {
             return;
         }
-        assert!(Instant::now() < limit, "{seen:?}, and not {wanted:?}");
+        assert!(Instant::now() < deadline, "peers are {actual:?}, expected {expected:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs chain binaries"]
-async fn sealers_make_blocks_and_take_transfers() {
+async fn sealers_produce_blocks_and_commit_transfers() {
     for (slot, version) in (100..).step_by(4).zip(VERSIONS) {
         let mut net = sealers(version, slot);
         (0..3).for_each(|index| net.start(index));
         let mut chains = BTreeSet::new();
         for index in 0..3 {
-            let status = net.until(index, "three blocks", |status| status.height >= 3).await;
+            let status = net
+                .wait_for_status(index, "three blocks", |status| status.height >= 3)
+                .await;
             assert_eq!(status.version, version);
             assert_eq!(status.moniker, format!("validator-{index}"));
             assert!(!status.catching_up);
             chains.insert(status.chain);
         }
-        assert_eq!(chains.len(), 1, "one first block: {chains:?}");
+        assert_eq!(chains.len(), 1, "the genesis blocks differ: {chains:?}");
         let rpc = net.rpc(0);
         let key = |index| {
             validator_key(
                 &net.plan,
-                &trialnet_chain::ForeignKeys::new(),
+                &trialnet_chain::ExternalKeys::new(),
                 &format!("validator-{index}"),
             )
             .unwrap()
         };
         let known: BTreeSet<String> = (0..3).map(|index| key(index).address).collect();
         let set = rpc.validators(None).await.unwrap();
-        let seen: BTreeSet<String> = set.validators.iter().map(|one| one.address.clone()).collect();
-        assert_eq!(seen, known);
+        let actual: BTreeSet<String> = set.validators.iter().map(|one| one.address.clone()).collect();
+        assert_eq!(actual, known);
         assert!(known.contains(&rpc.leader().await.unwrap().address));
-        peers(&rpc, &["validator-1", "validator-2"]).await;
+        wait_for_peers(&rpc, &["validator-1", "validator-2"]).await;
 
         let bytes = trialnet_chain::tx_bytes(
             trialnet_chain::adapter(net.plan.network.chain),
             &net.plan,
-            &trialnet_chain::ForeignKeys::new(),
+            &trialnet_chain::ExternalKeys::new(),
             &tx(),
             "1.13.15",
         )
@@ -127,15 +129,15 @@ async fn sealers_make_blocks_and_take_transfers() {
             );
         }
         for hash in &hashes {
-            let found = committed(&rpc, hash, 2).await;
-            assert_eq!(found.1, 0, "it succeeded");
+            let receipt = wait_for_commit(&rpc, hash, 2).await;
+            assert_eq!(receipt.1, 0, "the transaction failed");
             assert_eq!(
-                committed(&net.rpc(2), hash, 2).await,
-                found,
-                "in the same block everywhere"
+                wait_for_commit(&net.rpc(2), hash, 2).await,
+                receipt,
+                "the nodes disagree on the transaction's block"
             );
         }
-        let last = committed(&rpc, hashes.last().unwrap(), 2).await.0;
+        let last = wait_for_commit(&rpc, hashes.last().unwrap(), 2).await.0;
         let (headers, others) = (
             rpc.headers(1, last).await.unwrap(),
             net.rpc(1).headers(1, last).await.unwrap(),
@@ -148,14 +150,14 @@ async fn sealers_make_blocks_and_take_transfers() {
 
 #[tokio::test]
 #[ignore = "needs chain binaries"]
-async fn a_killed_sealer_has_all_that_it_had() {
+async fn a_killed_sealer_keeps_its_blocks() {
     let mut net = sealers("1.13.15", 110);
     (0..3).for_each(|index| net.start(index));
-    let before = net.until(1, "five blocks", |status| status.height >= 5).await;
+    let before = net.wait_for_status(1, "five blocks", |status| status.height >= 5).await;
     net.kill(1);
     net.start(1);
-    let after = net.until(1, "any answer", |_| true).await;
+    let after = net.wait_for_status(1, "a response", |_| true).await;
     assert!(after.height + 1 >= before.height, "{after:?} after {before:?}");
-    net.until(1, "the others", |status| status.height >= before.height + 3)
+    net.wait_for_status(1, "three more blocks", |status| status.height >= before.height + 3)
         .await;
 }

@@ -1,14 +1,14 @@
-//! Changes of validators on the double, whose chain never makes one.
+//! Tests of validator set changes on the in-memory backend, whose chain never applies them.
 
-use trialnet_model::membership::{By, Membership, PowerChange};
+use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 
 use super::*;
 
-/// A run that wants another power for a validator.
-async fn asked(power: u64) -> Ended {
+/// Runs a plan that requests a new voting power for `validator-3`.
+async fn run_power_change(power: u64) -> EndedRun {
     let membership = Membership {
         id: "swap".to_owned(),
-        by: By::Request,
+        by: ChangeMethod::Request,
         changes: vec![PowerChange {
             validator: "validator-3".to_owned(),
             power,
@@ -21,17 +21,17 @@ async fn asked(power: u64) -> Ended {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_the_chain_does_not_make_is_found() {
-    let ended = asked(20).await;
-    ended.verdict(Verdict::ExpectationFailed);
+async fn a_change_that_never_takes_effect_is_detected() {
+    let ended = run_power_change(20).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("membership/not-in-force", None)]);
-    let seen = &ended.finished.report.findings[0].seen;
-    assert!(seen.contains("validator-3=10"), "{seen}");
+    let observed = &ended.finished.report.findings[0].seen;
+    assert!(observed.contains("validator-3=10"), "{observed}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_removed_of_whom_it_is_not_known_that_he_validates() {
-    let ended = asked(0).await;
-    ended.verdict(Verdict::ExpectationFailed);
+async fn removing_an_unconfirmed_validator_is_refused() {
+    let ended = run_power_change(0).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("membership/refused", None)]);
 }

@@ -1,9 +1,10 @@
-//! Faults that a step repeats.
+//! Tests of repeated faults.
 
 use super::*;
 
-/// A plan whose first step strikes validator-1 again and again, so many milliseconds after the first time.
-fn repeated(lasts: Lasts, after: &[u64], rest: Vec<(&'static str, Action)>) -> Plan {
+/// Builds a plan whose first step kills `validator-1` repeatedly. `after` holds the offsets from the first kill, in
+/// milliseconds.
+fn repeated(lasts: FaultDuration, after: &[u64], rest: Vec<(&'static str, Action)>) -> Plan {
     let first = fault("crash", FaultKind::Kill, &["validator-1"], lasts);
     let Action::Fault(again) = first.clone() else {
         unreachable!("it is a fault")
@@ -25,11 +26,11 @@ fn repeated(lasts: Lasts, after: &[u64], rest: Vec<(&'static str, Action)>) -> P
 
 fn recovery() -> Action {
     let of = "crash".to_owned();
-    expect(What::Recovery { of }, Window::Within(Ms::secs(10)))
+    expect(Condition::Recovery { of }, Window::Within(Ms::secs(10)))
 }
 
-/// When a fault came to a state.
-fn at(ended: &Ended, fault: &str, wanted: FaultState) -> Ms {
+/// Returns the time at which a fault reached a state.
+fn time_of(ended: &EndedRun, fault: &str, wanted: FaultState) -> Ms {
     let found = ended
         .records
         .iter()
@@ -37,18 +38,18 @@ fn at(ended: &Ended, fault: &str, wanted: FaultState) -> Ms {
     found.unwrap_or_else(|| panic!("{fault} was never {wanted:?}")).at
 }
 
-const ON: Lasts = Lasts::For(Ms(300));
+const DOWNTIME: FaultDuration = FaultDuration::For(Ms(300));
 
 #[tokio::test(start_paused = true)]
-async fn each_time_has_its_whole_life_and_recovery_comes_after_the_last() {
-    let plan = repeated(ON, &[1_500, 3_000], vec![("", recovery()), ("", progress(2))]);
+async fn each_occurrence_completes_and_recovery_follows_the_last() {
+    let plan = repeated(DOWNTIME, &[1_500, 3_000], vec![("", recovery()), ("", progress(2))]);
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    // The times run from the first effect, which comes after this.
-    let first = at(&ended, "crash", FaultState::Planned);
+    ended.assert_verdict(Verdict::Passed);
+    // The offsets count from the first verified effect, which is later than this.
+    let first = time_of(&ended, "crash", FaultState::Planned);
     for (id, after) in [("crash", 0), ("crash.2", 1_500), ("crash.3", 3_000)] {
-        assert_eq!(ended.states(id), WHOLE_LIFE, "{id}");
-        let begun = at(&ended, id, FaultState::Planned);
+        assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
+        let begun = time_of(&ended, id, FaultState::Planned);
         assert!(begun.since(first) >= Ms(after), "{id} at {begun}, the first at {first}");
     }
     let report = &ended.finished.report;
@@ -61,10 +62,10 @@ async fn each_time_has_its_whole_life_and_recovery_comes_after_the_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_file_says_is_done_although_no_step_waits_for_it() {
-    let ended = run(repeated(ON, &[2_000], vec![("", progress(1))]), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("crash.2"), WHOLE_LIFE);
+async fn repeats_run_even_if_no_step_waits_for_them() {
+    let ended = run(repeated(DOWNTIME, &[2_000], vec![("", progress(1))]), Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("crash.2"), FULL_LIFECYCLE);
 }
 
 #[tokio::test(start_paused = true)]
@@ -72,57 +73,65 @@ async fn a_heal_ends_the_series() {
     let heal = Action::Heal {
         faults: vec!["crash".to_owned()],
     };
-    // Healed while the second is on, which would last longer than the run may.
+    // The heal comes during the second occurrence, which would otherwise outlast the run timeout.
     let wait = Action::Wait(Ms(2_500));
-    let mut plan = repeated(ON, &[1_500, 9_000], vec![("", wait), ("", heal), ("", recovery())]);
-    plan.repeats[0].fault.lasts = Lasts::For(Ms::secs(60));
+    let mut plan = repeated(
+        DOWNTIME,
+        &[1_500, 9_000],
+        vec![("", wait), ("", heal), ("", recovery())],
+    );
+    plan.repeats[0].fault.lasts = FaultDuration::For(Ms::secs(60));
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("crash"), WHOLE_LIFE);
-    assert_eq!(ended.states("crash.2"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("crash"), FULL_LIFECYCLE);
+    assert_eq!(ended.states("crash.2"), FULL_LIFECYCLE);
     assert_eq!(ended.states("crash.3"), [FaultState::Skipped]);
     let why = ended.finished.report.faults[2].skipped.clone();
-    assert_eq!(why.as_deref(), Some("it was healed before its time"));
+    assert_eq!(why.as_deref(), Some("the series was healed before this occurrence"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_of_a_series_are_never_on_at_once() {
-    let plan = repeated(Lasts::For(Ms(1_500)), &[300], vec![("", recovery())]);
+async fn occurrences_never_overlap() {
+    let plan = repeated(FaultDuration::For(Ms(1_500)), &[300], vec![("", recovery())]);
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    let over = at(&ended, "crash", FaultState::RevertVerified);
-    assert!(at(&ended, "crash.2", FaultState::Planned) >= over);
+    ended.assert_verdict(Verdict::Passed);
+    let over = time_of(&ended, "crash", FaultState::RevertVerified);
+    assert!(time_of(&ended, "crash.2", FaultState::Planned) >= over);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_time_that_comes_far_too_late_is_infrastructure() {
-    let plan = repeated(Lasts::For(Ms::secs(20)), &[300], vec![("", Action::Wait(Ms::secs(8)))]);
+async fn an_overdue_occurrence_is_an_infra_error() {
+    let plan = repeated(
+        FaultDuration::For(Ms::secs(20)),
+        &[300],
+        vec![("", Action::Wait(Ms::secs(8)))],
+    );
     let ended = run(plan, Tamper::None).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/repeat-late", None)]);
     assert_eq!(ended.states("crash.2"), []);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_ends_the_steps_ends_the_series() {
+async fn a_failed_step_ends_the_series() {
     let height = Bounds {
         at_least: Some(100_000),
         at_most: None,
     };
-    let never = expect(What::Height(height), Window::Within(Ms(1_000)));
-    let ended = run(repeated(ON, &[3_000], vec![("", never)]), Tamper::None).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    let never = expect(Condition::Height(height), Window::Now);
+    let ended = run(repeated(DOWNTIME, &[3_000], vec![("", never)]), Tamper::None).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.states("crash.2"), []);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_time_without_effect_is_infrastructure() {
+async fn an_ineffective_occurrence_is_an_infra_error() {
     let ended = run_with(
-        repeated(ON, &[1_500, 3_000], vec![("", recovery())]),
+        repeated(DOWNTIME, &[1_500, 3_000], vec![("", recovery())]),
         Tamper::None,
         |memory, _, event| {
-            // From the first recovery of the process on the injector does nothing.
-            if let Event::Record(Stamped {
+            // After the first revert, the injector does nothing.
+            if let Event::Record(TimedRecord {
                 record: Record::Fault { id, state, .. },
                 ..
             }) = event
@@ -134,7 +143,7 @@ async fn a_time_without_effect_is_infrastructure() {
         },
     )
     .await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
     assert_eq!(ended.states("crash.3"), []);
 }

@@ -1,10 +1,11 @@
-//! Faults are reverted in reverse order however a run ends, a revert that fails is tried again, and the records claim nothing that was not done.
+//! Tests of reverts: faults are reverted in reverse order however a run ends, a failed revert is retried, and only
+//! completed reverts are recorded.
 
 use super::*;
 
-/// Two faults on one node, and then this.
-fn struck(last: Action) -> Plan {
-    let on = |id, kind| (id, fault(id, kind, &["validator-3"], Lasts::UntilHealed));
+/// Builds a plan that injects two faults on one node and then runs `last`.
+fn two_fault_plan(last: Action) -> Plan {
+    let on = |id, kind| (id, fault(id, kind, &["validator-3"], FaultDuration::UntilHealed));
     plan(vec![
         on("first", FaultKind::Isolate),
         on("second", FaultKind::Pause),
@@ -12,7 +13,7 @@ fn struck(last: Action) -> Plan {
     ])
 }
 
-fn reverted(ended: &Ended) -> Vec<&str> {
+fn reverted(ended: &EndedRun) -> Vec<&str> {
     (ended.records.iter())
         .filter_map(|stamped| match &stamped.record {
             Record::Fault { id, state, .. } if *state == FaultState::Reverted => Some(id.as_str()),
@@ -21,45 +22,49 @@ fn reverted(ended: &Ended) -> Vec<&str> {
         .collect()
 }
 
-/// A run that gets a signal when both faults are on.
-async fn interrupted(tamper: Tamper) -> Ended {
-    run_with(struck(Action::Wait(Ms::secs(20))), tamper, |_, cancel, event| {
-        if matches!(
-            event,
-            Event::Record(Stamped {
-                record: Record::Step { step: 2, .. },
-                ..
-            })
-        ) {
-            cancel.stop("SIGINT");
-        }
-    })
+/// Runs a plan that is interrupted by a signal while both faults are active.
+async fn interrupted(tamper: Tamper) -> EndedRun {
+    run_with(
+        two_fault_plan(Action::Wait(Ms::secs(20))),
+        tamper,
+        |_, cancel, event| {
+            if matches!(
+                event,
+                Event::Record(TimedRecord {
+                    record: Record::Step { step: 2, .. },
+                    ..
+                })
+            ) {
+                cancel.stop("SIGINT");
+            }
+        },
+    )
     .await
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_last_fault_is_reverted_first_however_the_run_ends() {
-    let too_many = expect(What::Progress { blocks: 1000 }, Window::Within(Ms(500)));
+    let too_many = expect(Condition::Progress { blocks: 1000 }, Window::Within(Ms(500)));
     let (passed, failed, signalled, panicked) = tokio::join!(
-        run(struck(progress(2)), Tamper::None),
-        run(struck(too_many), Tamper::None),
+        run(two_fault_plan(progress(2)), Tamper::None),
+        run(two_fault_plan(too_many), Tamper::None),
         interrupted(Tamper::None),
-        run(struck(progress(2)), Tamper::PanicAtPause),
+        run(two_fault_plan(progress(2)), Tamper::PanicAtPause),
     );
-    passed.verdict(Verdict::Passed);
+    passed.assert_verdict(Verdict::Passed);
     assert_ne!(failed.finished.report.verdict, Verdict::Passed);
-    signalled.verdict(Verdict::Interrupted);
-    panicked.verdict(Verdict::Infrastructure);
+    signalled.assert_verdict(Verdict::Interrupted);
+    panicked.assert_verdict(Verdict::Infrastructure);
     for ended in [passed, failed, signalled, panicked] {
         assert_eq!(reverted(&ended), ["second", "first"], "{:?}", ended.codes());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revert_that_fails_is_tried_again() {
-    let ended = run(struck(progress(2)), Tamper::ResumeFails(2)).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("second"), WHOLE_LIFE);
+async fn a_failed_revert_is_retried() {
+    let ended = run(two_fault_plan(progress(2)), Tamper::ResumeFails(2)).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("second"), FULL_LIFECYCLE);
     assert_eq!(
         reverted(&interrupted(Tamper::ResumeFails(2)).await),
         ["second", "first"]
@@ -67,23 +72,23 @@ async fn a_revert_that_fails_is_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_could_not_be_reverted_before_the_teardown_is_not_said_to_be() {
+async fn a_revert_that_keeps_failing_is_not_recorded_as_reverted() {
     let ended = interrupted(Tamper::ResumeFails(u32::MAX)).await;
-    ended.verdict(Verdict::Interrupted);
+    ended.assert_verdict(Verdict::Interrupted);
     assert_eq!(reverted(&ended), ["first"]);
     assert_eq!(ended.states("second").last(), Some(&FaultState::RevertFailed));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wipe_that_leaves_the_data_is_infrastructure() {
-    let Action::Fault(kill) = fault("lost", FaultKind::Kill, &["validator-3"], Lasts::UntilHealed) else {
+async fn an_ineffective_wipe_is_an_infra_error() {
+    let Action::Fault(kill) = fault("lost", FaultKind::Kill, &["validator-3"], FaultDuration::UntilHealed) else {
         unreachable!("it is a fault")
     };
     let wipe = Action::Fault(Fault { wipe: true, ..kill });
     let steps = || plan(vec![("", progress(2)), ("lost", wipe.clone()), ("", progress(2))]);
-    run(steps(), Tamper::None).await.verdict(Verdict::Passed);
+    run(steps(), Tamper::None).await.assert_verdict(Verdict::Passed);
     let ended = run(steps(), Tamper::WipeNothing).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     let codes = ended.codes();
     assert!(
         codes.contains(&("infra/fault-no-effect", Some("validator-3"))),
@@ -98,49 +103,54 @@ async fn a_fault_that_ends_with_the_network_is_not_recorded_as_reverted() {
         byzantine: false,
     };
     for kind in [FaultKind::Kill, FaultKind::ReadOnly, misbehave] {
-        let held = fault("held", kind, &["validator-3"], Lasts::UntilHealed);
-        let too_many = expect(What::Progress { blocks: 1000 }, Window::Within(Ms(500)));
+        let held = fault("held", kind, &["validator-3"], FaultDuration::UntilHealed);
+        let too_many = expect(Condition::Progress { blocks: 1000 }, Window::Within(Ms(500)));
         let ended = run(plan(vec![("held", held), ("", too_many)]), Tamper::None).await;
-        assert_eq!(ended.states("held"), WHOLE_LIFE[..3]);
+        assert_eq!(ended.states("held"), FULL_LIFECYCLE[..3]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_docker_failure_is_no_evidence_about_a_fault() {
+async fn a_docker_failure_is_not_recorded_as_an_ineffective_fault() {
     let off = fault(
         "off",
         FaultKind::Machine(Outage::Stop),
         &["validator-1"],
-        Lasts::UntilHealed,
+        FaultDuration::UntilHealed,
     );
-    let ended = run(pods(vec![("off", off)]), Tamper::DockerFails).await;
-    ended.verdict(Verdict::Infrastructure);
+    let ended = run(kubernetes_plan(vec![("off", off)]), Tamper::DockerFails).await;
+    ended.assert_verdict(Verdict::Infrastructure);
     assert!(!ended.states("off").contains(&FaultState::NoEffect));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_misbehaviour_that_ends_while_its_node_is_paused_is_over_when_it_resumes() {
+async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
     let freeze = FaultKind::Misbehave {
         how: "freeze".to_owned(),
         byzantine: false,
     };
-    let on = |id, kind, secs| (id, fault(id, kind, &["validator-3"], Lasts::For(Ms::secs(secs))));
+    let on = |id, kind, secs| {
+        (
+            id,
+            fault(id, kind, &["validator-3"], FaultDuration::For(Ms::secs(secs))),
+        )
+    };
     let steps = vec![
         on("odd", freeze, 1),
         on("paused", FaultKind::Pause, 2),
         ("", recovery("paused")),
     ];
-    run(plan(steps), Tamper::None).await.verdict(Verdict::Passed);
+    run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
 }
 
-fn time_of(ended: &Ended, fault: &str, wanted: FaultState) -> Ms {
+fn time_of(ended: &EndedRun, fault: &str, wanted: FaultState) -> Ms {
     let is_it = |record: &Record| matches!(record, Record::Fault { id, state, .. } if id == fault && *state == wanted);
     ended.records.iter().find(|stamped| is_it(&stamped.record)).unwrap().at
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_revert_delays_only_the_faults_of_its_own_node() {
-    let on = |id, kind, node, secs| (id, fault(id, kind, &[node], Lasts::For(Ms::secs(secs))));
+    let on = |id, kind, node, secs| (id, fault(id, kind, &[node], FaultDuration::For(Ms::secs(secs))));
     let steps = vec![
         on("slow", FaultKind::Kill, "validator-3", 1),
         on("ends", FaultKind::Isolate, "validator-2", 2),

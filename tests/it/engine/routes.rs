@@ -1,4 +1,4 @@
-//! A link fault counts only if the nodes' own traffic takes the links on which it acts.
+//! Tests of bypass detection: a link fault is verified only if the nodes' own traffic uses the affected links.
 
 use trialnet_model::traffic::Transport;
 use trialnet_testkit::Route;
@@ -8,13 +8,13 @@ use super::*;
 const DIRECT: Route = Route::Direct(Transport::Tcp);
 const ALL_PAIRS: [(usize, usize); 6] = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)];
 
-/// A plan that holds a fault on validator-3 for two seconds.
-fn holding(kind: FaultKind) -> Plan {
-    let link = fault("link", kind, &["validator-3"], Lasts::UntilHealed);
+/// Builds a plan that keeps a fault active on `validator-3` for two seconds.
+fn link_fault_plan(kind: FaultKind) -> Plan {
+    let link = fault("link", kind, &["validator-3"], FaultDuration::UntilHealed);
     plan(vec![("link", link), ("", Action::Wait(Ms::secs(2)))])
 }
 
-async fn run_routed(plan: Plan, pairs: &[(usize, usize)], route: Route) -> Ended {
+async fn run_routed(plan: Plan, pairs: &[(usize, usize)], route: Route) -> EndedRun {
     let first = std::sync::Once::new();
     run_with(plan, Tamper::None, |memory, _, _| {
         first.call_once(|| pairs.iter().for_each(|pair| memory.set_route(*pair, Some(route))));
@@ -42,59 +42,61 @@ async fn a_bypassed_fault_is_never_verified() {
             (&[(1, 3)][..], DIRECT),
             (&[(1, 3)][..], Route::Both(Transport::Udp)),
         ] {
-            let mut plan = holding(kind.clone());
+            let mut plan = link_fault_plan(kind.clone());
             plan.backend = BackendKind::Local;
             let ended = run_routed(plan, pairs, route).await;
-            ended.verdict(Verdict::Infrastructure);
+            ended.assert_verdict(Verdict::Infrastructure);
             assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-3"))]);
             assert!(!ended.states("link").contains(&FaultState::Verified));
-            let seen = &ended.finished.report.findings[0].seen;
+            let observed = &ended.finished.report.findings[0].seen;
             assert!(
-                seen.contains("-> validator-3") && seen.contains("link_faults"),
-                "{seen}"
+                observed.contains("-> validator-3") && observed.contains("link_faults"),
+                "{observed}"
             );
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_pairs_and_pairs_that_are_not_connected_do_not_matter() {
+async fn unaffected_and_unconnected_pairs_are_ignored() {
     for (pair, route) in [((0, 1), DIRECT), ((1, 3), Route::Pending)] {
-        let ended = run_routed(holding(FaultKind::Isolate), &[pair], route).await;
-        ended.verdict(Verdict::Passed);
+        let ended = run_routed(link_fault_plan(FaultKind::Isolate), &[pair], route).await;
+        ended.assert_verdict(Verdict::Passed);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_may_dial_after_the_injection() {
-    let ended = run_with(holding(FaultKind::Isolate), Tamper::None, |memory, _, event| {
+    let ended = run_with(link_fault_plan(FaultKind::Isolate), Tamper::None, |memory, _, event| {
         if let Event::Record(stamped) = event {
             let route = (stamped.at < Ms::secs(8)).then_some(Route::Pending);
             ALL_PAIRS.iter().for_each(|pair| memory.set_route(*pair, route));
         }
     })
     .await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn growth_over_a_route_that_appears_under_the_fault_is_not_a_safety_violation() {
-    let ended = run_with(holding(FaultKind::Isolate), Tamper::None, |memory, _, event| {
-        if let Event::Record(Stamped { record, .. }) = event
+async fn a_bypass_that_appears_during_a_fault_is_an_infra_error() {
+    let ended = run_with(link_fault_plan(FaultKind::Isolate), Tamper::None, |memory, _, event| {
+        if let Event::Record(TimedRecord { record, .. }) = event
             && matches!(record, Record::Fault { state, .. } if *state == FaultState::Verified)
         {
             memory.set_route((1, 3), Some(DIRECT));
         }
     })
     .await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
 }
 
 #[tokio::test(start_paused = true)]
 async fn packet_rules_act_on_any_route() {
-    let mut plan = holding(FaultKind::Isolate);
+    let mut plan = link_fault_plan(FaultKind::Isolate);
     plan.backend = BackendKind::Kubernetes;
     plan.kubernetes.link_faults = LinkFaults::Packets;
-    assert!(plan.duties().packets);
-    run_routed(plan, &ALL_PAIRS, DIRECT).await.verdict(Verdict::Passed);
+    assert!(plan.agent_requirements().packets);
+    run_routed(plan, &ALL_PAIRS, DIRECT)
+        .await
+        .assert_verdict(Verdict::Passed);
 }

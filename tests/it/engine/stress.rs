@@ -1,4 +1,4 @@
-//! What is used beside the programs of nodes.
+//! Tests of the CPU, memory and disk stressors.
 
 use futures::FutureExt;
 use trialnet_engine::backend::Deployer;
@@ -15,7 +15,7 @@ fn stress(id: &str, cpu: u32, memory: u64, targets: &[&str]) -> Action {
             drops: false,
         }),
         targets,
-        Lasts::UntilHealed,
+        FaultDuration::UntilHealed,
     )
 }
 
@@ -26,7 +26,7 @@ fn heal(id: &str) -> Action {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stress_adds_up_and_each_ends_by_itself() {
+async fn stressors_combine_and_are_reverted_independently() {
     let steps = vec![
         ("busy", stress("busy", 2, 0, &["validator-0"])),
         ("full", stress("full", 1, 64 << 20, &["validator-0", "validator-1"])),
@@ -35,12 +35,15 @@ async fn stress_adds_up_and_each_ends_by_itself() {
         ("", heal("full")),
         (
             "",
-            expect(What::Recovery { of: "full".to_owned() }, Window::Within(Ms::secs(10))),
+            expect(
+                Condition::Recovery { of: "full".to_owned() },
+                Window::Within(Ms::secs(10)),
+            ),
         ),
     ];
     let left = Mutex::new(Vec::new());
     let ended = run_with(plan(steps), Tamper::None, |memory, _, event| {
-        if let Event::Record(Stamped {
+        if let Event::Record(TimedRecord {
             record: Record::Fault { id, state, .. },
             ..
         }) = event
@@ -48,31 +51,31 @@ async fn stress_adds_up_and_each_ends_by_itself() {
         {
             let ops = memory.ops();
             let on = |fault: &str| {
-                let seen = ops.stressed("validator-0", fault).now_or_never().unwrap();
-                seen.unwrap()[0].seen.is_some()
+                let observed = ops.probe_stress("validator-0", fault).now_or_never().unwrap();
+                observed.unwrap()[0].observed.is_some()
             };
             left.lock().unwrap().push((id.clone(), on("busy"), on("full")));
         }
     })
     .await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     for id in ["busy", "full"] {
-        assert_eq!(ended.states(id), WHOLE_LIFE, "{id}");
+        assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
     let left = left.into_inner().unwrap();
     let (busy, full) = ("busy".to_owned(), "full".to_owned());
     assert_eq!(left, [(busy, false, true), (full, false, false)]);
-    let said = ended.verified();
-    assert_eq!(said[0], "2 threads had 2.0 processors beside node of validator-0");
+    let details = ended.verified_details();
+    assert_eq!(details[0], "2 threads used 2.0 CPUs in node of validator-0");
     assert!(
-        said[1].starts_with("1 threads had 1.0 processors and 64 MiB are held"),
-        "{said:?}"
+        details[1].starts_with("1 threads used 1.0 CPUs and 64 MiB allocated"),
+        "{details:?}"
     );
-    assert!(said[1].contains("beside node of validator-1"), "{said:?}");
+    assert!(details[1].contains("in node of validator-1"), "{details:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn stress_that_uses_nothing_is_infrastructure() {
+async fn ineffective_stress_is_an_infra_error() {
     let ended = run(
         plan(vec![
             ("busy", stress("busy", 2, 0, &["validator-0"])),
@@ -81,34 +84,37 @@ async fn stress_that_uses_nothing_is_infrastructure() {
         Tamper::StressNothing,
     )
     .await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn memory_is_waited_for_as_long_as_more_of_it_is_taken() {
-    // More than 300 looks, of which 250 fit into the time that an effect usually has.
-    let asked = 20 << 20;
+async fn memory_verification_waits_while_the_allocation_grows() {
+    // This takes more than 300 probes; the normal verification timeout allows 250.
+    let requested = 20 << 20;
     let up_to = |most| {
-        let steps = vec![("full", stress("full", 0, asked, &["validator-0"])), ("", heal("full"))];
+        let steps = vec![
+            ("full", stress("full", 0, requested, &["validator-0"])),
+            ("", heal("full")),
+        ];
         run(plan(steps), Tamper::StressSlowly(most))
     };
-    let (slow, stuck) = tokio::join!(up_to(asked), up_to(3 << 20));
-    slow.verdict(Verdict::Passed);
-    assert_eq!(slow.states("full"), WHOLE_LIFE);
-    stuck.verdict(Verdict::Infrastructure);
+    let (slow, stuck) = tokio::join!(up_to(requested), up_to(3 << 20));
+    slow.assert_verdict(Verdict::Passed);
+    assert_eq!(slow.states("full"), FULL_LIFECYCLE);
+    stuck.assert_verdict(Verdict::Infrastructure);
     assert_eq!(stuck.codes()[0].0, "infra/fault-no-effect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn stress_that_ends_before_its_time_is_infrastructure() {
+async fn a_stressor_that_exits_early_is_an_infra_error() {
     let steps = vec![
         ("busy", stress("busy", 2, 0, &["validator-0"])),
         ("", progress(3)),
         ("", heal("busy")),
     ];
     let ended = run_with(plan(steps), Tamper::None, |memory, _, event| {
-        if let Event::Record(Stamped {
+        if let Event::Record(TimedRecord {
             record: Record::Fault { state, .. },
             ..
         }) = event
@@ -120,28 +126,31 @@ async fn stress_that_ends_before_its_time_is_infrastructure() {
         }
     })
     .await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/fault-no-effect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn stress_that_cannot_be_ended_is_infrastructure() {
+async fn a_stressor_that_cannot_be_stopped_is_an_infra_error() {
     let steps = vec![("busy", stress("busy", 2, 0, &["validator-0"])), ("", heal("busy"))];
     let ended = run(plan(steps), Tamper::StressForEver).await;
-    ended.verdict(Verdict::Infrastructure);
+    ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes()[0].0, "infra/revert-failed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_ends_for_a_full_volume_is_started_when_there_is_room_again() {
+async fn a_node_that_exits_on_a_full_volume_restarts_on_revert() {
     let full = |nodes: &[&str]| {
         let fill = Fill {
             percent: 100,
             size: 64 << 20,
         };
-        fault("full", FaultKind::Fill(fill), nodes, Lasts::UntilHealed)
+        fault("full", FaultKind::Fill(fill), nodes, FaultDuration::UntilHealed)
     };
-    let recovery = expect(What::Recovery { of: "full".to_owned() }, Window::Within(Ms::secs(10)));
+    let recovery = expect(
+        Condition::Recovery { of: "full".to_owned() },
+        Window::Within(Ms::secs(10)),
+    );
     let steps = vec![
         ("full", full(&["validator-0"])),
         ("", progress(3)),
@@ -149,16 +158,20 @@ async fn who_ends_for_a_full_volume_is_started_when_there_is_room_again() {
         ("", recovery),
     ];
     let ended = run(plan(steps), Tamper::None).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("full"), WHOLE_LIFE);
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("full"), FULL_LIFECYCLE);
     assert_eq!(
-        ended.verified()[0],
-        "the volume is 100 % full beside node of validator-0"
+        ended.verified_details()[0],
+        "the volume is 100 % full in node of validator-0"
     );
-    let exited = |stamped: &Stamped| match &stamped.record {
+    let exited = |stamped: &TimedRecord| match &stamped.record {
         Record::Node { node, event } => matches!(event, NodeEvent::Exited { asked: false, .. }).then(|| node.clone()),
         _ => None,
     };
     let gone: BTreeSet<_> = ended.records.iter().filter_map(exited).collect();
-    assert_eq!(gone, BTreeSet::from(["validator-0".to_owned()]), "nobody asked it to");
+    assert_eq!(
+        gone,
+        BTreeSet::from(["validator-0".to_owned()]),
+        "the exit was not requested"
+    );
 }

@@ -1,13 +1,15 @@
-//! A chain that nobody has heard of, in one file: what an adapter has to say is all that the rest needs of it.
+//! A toy chain in a single file, which shows that a new chain needs only a `ChainAdapter`.
 
 use serde_json::Value;
 use trialnet_chain::{ChainAdapter, ChainError, ConfigProblem, Dialect, RPC, Rendered};
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, File, Job, JobOutput, NodeSpec, Place, Port, Program, Write};
+use trialnet_model::spec::{
+    Addresses, Component, File, Job, JobOutput, NodeSpec, Placement, Port, Program, WritePolicy,
+};
 
 use super::*;
 
-/// Nodes in a ring, each of which dials the next.
+/// A chain whose nodes form a ring; each node dials the next.
 struct Toy;
 
 impl ChainAdapter for Toy {
@@ -15,8 +17,8 @@ impl ChainAdapter for Toy {
         "toy"
     }
 
-    fn engine(&self) -> Engine {
-        Engine::Bft
+    fn engine(&self) -> ConsensusModel {
+        ConsensusModel::Bft
     }
 
     fn dialect(&self, _network: &Network) -> Dialect {
@@ -55,7 +57,7 @@ impl ChainAdapter for Toy {
             .into()
     }
 
-    /// A load is taken, and never heard of again.
+    /// Accepts every transaction and never commits it.
     fn send_load<'a>(
         &'a self,
         _plan: &'a Plan,
@@ -66,13 +68,13 @@ impl ChainAdapter for Toy {
         Box::pin(async move { Ok(n.to_string()) })
     }
 
-    /// Each version comes with a genesis of its own.
-    fn genesis_given(&self, spec: &NodeSpec) -> Option<String> {
+    /// Returns a different genesis for each version.
+    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String> {
         Some(format!("rules of {}", spec.components[0].version))
     }
 
-    /// But its nodes keep the one that they began with.
-    fn genesis_told<'a>(&'a self, _rpc: &'a trialnet_chain::rpc::Rpc) -> trialnet_chain::Answer<'a, String> {
+    /// Always reports the initial genesis, even after an upgrade.
+    fn reported_genesis<'a>(&'a self, _rpc: &'a trialnet_chain::rpc::Rpc) -> trialnet_chain::RpcFuture<'a, String> {
         Box::pin(async { Ok("rules of 0.1.0".to_owned()) })
     }
 
@@ -107,7 +109,7 @@ impl ChainAdapter for Toy {
             };
             NodeSpec {
                 name: nodes[*from].name.clone(),
-                place: Place::default(),
+                placement: Placement::default(),
                 components: vec![Component {
                     name: "toy".to_owned(),
                     program: Program::Trialnet,
@@ -120,7 +122,7 @@ impl ChainAdapter for Toy {
                         path: "next".into(),
                         content: addresses.links[&link].to_string().into_bytes(),
                         secret: false,
-                        write: Write::Always,
+                        write: WritePolicy::Always,
                     }],
                     user: None,
                     resources: Resources::default(),
@@ -136,10 +138,10 @@ impl ChainAdapter for Toy {
     }
 }
 
-/// A network of it, with one node that is killed and whether the quorum has to be there meanwhile.
-async fn played(killed: &[&str], expected: Action) -> Ended {
+/// Runs a toy network: kills the nodes in `killed`, runs the step `expected`, then heals the fault.
+async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
     let mut plan = plan(vec![
-        ("k", fault("k", FaultKind::Kill, killed, Lasts::UntilHealed)),
+        ("k", fault("k", FaultKind::Kill, killed, FaultDuration::UntilHealed)),
         ("", expected),
         (
             "",
@@ -150,23 +152,23 @@ async fn played(killed: &[&str], expected: Action) -> Ended {
     ]);
     plan.network.links = Toy.topology(&plan.network.nodes);
     plan.network.block_time = Toy.default_block_time();
-    run_of(&Toy, plan, Tamper::None, |_, _, _| {}).await
+    run_with_adapter(&Toy, plan, Tamper::None, |_, _, _| {}).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chain_is_one_file() {
-    let goes_on = || expect(What::Progress { blocks: 3 }, Window::Within(Ms::secs(5)));
-    let ended = played(&["validator-1"], goes_on()).await;
-    ended.verdict(Verdict::Passed);
-    assert_eq!(ended.states("k"), WHOLE_LIFE);
+async fn a_new_chain_needs_only_an_adapter() {
+    let makes_progress = || expect(Condition::Progress { blocks: 3 }, Window::Within(Ms::secs(5)));
+    let ended = run_toy(&["validator-1"], makes_progress()).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("k"), FULL_LIFECYCLE);
 
-    // Two of four in a ring are too few, and so it is judged, whatever the chain is called.
-    let ended = played(&["validator-1", "validator-2"], goes_on()).await;
-    ended.verdict(Verdict::LivenessFailed);
+    // Two of four nodes are not a quorum, regardless of the chain.
+    let ended = run_toy(&["validator-1", "validator-2"], makes_progress()).await;
+    ended.assert_verdict(Verdict::LivenessFailed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_is_sent_as_its_chain_says_and_has_to_be_committed() {
+async fn load_is_sent_through_the_adapter_and_must_be_committed() {
     let load = Action::Load(Load {
         id: "load".to_owned(),
         rate: 10.0,
@@ -175,21 +177,21 @@ async fn a_load_is_sent_as_its_chain_says_and_has_to_be_committed() {
         call: None,
         nodes: vec!["validator-0".to_owned()],
     });
-    let ended = played(&["validator-1"], load).await;
+    let ended = run_toy(&["validator-1"], load).await;
     assert_eq!(ended.codes(), [("expect/load", None)]);
-    let seen = &ended.finished.report.steps[1].seen;
-    assert!(seen.ends_with("0 of 2 followed were committed"), "{seen}");
+    let observed = &ended.finished.report.steps[1].seen;
+    assert!(observed.ends_with("0 of 2 tracked were committed"), "{observed}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
-    let mut plan = upgrade::plan_of(&[&[0], &[1]], trialnet_model::upgrade::OnFailure::Rollback);
+    let mut plan = upgrade::upgrade_plan(&[&[0], &[1]], trialnet_model::upgrade::OnFailure::Rollback);
     plan.network.links = Toy.topology(&plan.network.nodes);
-    let ended = run_of(&Toy, plan, Tamper::None, |_, _, _| {}).await;
+    let ended = run_with_adapter(&Toy, plan, Tamper::None, |_, _, _| {}).await;
     assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);
     let report = &ended.finished.report;
-    assert_eq!(report.findings[0].seen, "it says: rules of 0.1.0");
+    assert_eq!(report.findings[0].seen, "it reports: rules of 0.1.0");
     let moves = report.upgrades[0].nodes.iter();
-    let told: Vec<_> = moves.map(|one| (one.back, one.genesis.as_deref())).collect();
-    assert_eq!(told, [(false, None), (true, Some("rules of 0.1.0"))]);
+    let reported: Vec<_> = moves.map(|one| (one.back, one.genesis.as_deref())).collect();
+    assert_eq!(reported, [(false, None), (true, Some("rules of 0.1.0"))]);
 }

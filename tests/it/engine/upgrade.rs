@@ -1,4 +1,4 @@
-//! Upgrades on the double: batches and gates, and each way in which one fails.
+//! Tests of upgrades on the in-memory backend: batches, gates and every failure mode.
 
 use trialnet_judge::Judge;
 use trialnet_model::record::UpgradeState;
@@ -14,7 +14,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         id,
         kind: FaultKind::Upgrade,
         targets: Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
-        lasts: Lasts::Itself,
+        lasts: FaultDuration::Itself,
         component: None,
         wipe: false,
         on_restart: trialnet_model::OnRestart::default(),
@@ -44,8 +44,8 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
     })
 }
 
-/// A plan that upgrades, goes on whatever becomes of that, and grows.
-pub(super) fn plan_of(batches: &[&[usize]], on_failure: OnFailure) -> Plan {
+/// Builds a plan that upgrades, continues even if the upgrade fails, and then expects progress.
+pub(super) fn upgrade_plan(batches: &[&[usize]], on_failure: OnFailure) -> Plan {
     let mut plan = plan(vec![("roll", upgrade(batches, on_failure)), ("", progress(5))]);
     plan.steps[0].go_on = true;
     for name in ["0.1.0", NEW] {
@@ -58,18 +58,18 @@ pub(super) fn plan_of(batches: &[&[usize]], on_failure: OnFailure) -> Plan {
     plan
 }
 
-/// Runs a plan with something that is wrong once the network is ready.
-async fn run_wrong(plan: Plan, wrong: impl Fn(&Memory) + Send + Sync) -> Ended {
+/// Runs a plan and calls `on_ready` once the network is ready.
+async fn run_with_ready_hook(plan: Plan, on_ready: impl Fn(&Memory) + Send + Sync) -> EndedRun {
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
-            wrong(memory);
+            on_ready(memory);
         }
     })
     .await
 }
 
-/// Of each node that was moved: where to, whether that was back, and whether it passed its gate.
-fn moves(ended: &Ended) -> Vec<(&str, &str, bool, bool)> {
+/// Returns the node, target version, rollback flag and gate result of each version change.
+fn version_changes(ended: &EndedRun) -> Vec<(&str, &str, bool, bool)> {
     let nodes = ended.finished.report.upgrades.iter().flat_map(|upgrade| &upgrade.nodes);
     nodes
         .map(|one| (one.node.as_str(), one.to.as_str(), one.back, one.gated_ms.is_some()))
@@ -77,18 +77,18 @@ fn moves(ended: &Ended) -> Vec<(&str, &str, bool, bool)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_after_the_other() {
-    let ended = run_wrong(plan_of(&[&[0], &[1], &[2], &[3]], OnFailure::Stop), |_| {}).await;
+async fn a_rolling_upgrade_replaces_one_batch_at_a_time() {
+    let ended = run_with_ready_hook(upgrade_plan(&[&[0], &[1], &[2], &[3]], OnFailure::Stop), |_| {}).await;
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::Passed, "{:?}", report.findings);
     let all: Vec<_> = (0..4).map(|node| format!("validator-{node}")).collect();
     let wanted: Vec<_> = all.iter().map(|node| (node.as_str(), NEW, false, true)).collect();
-    assert_eq!(moves(&ended), wanted);
+    assert_eq!(version_changes(&ended), wanted);
     for node in &all {
         assert_eq!(ended.memory.version(node).as_deref(), Some(NEW));
         assert_eq!(report.versions[node], NEW);
     }
-    // Each batch begins when the one before has passed its gate.
+    // Each batch starts after the previous one has passed its gate.
     let nodes = &report.upgrades[0].nodes;
     assert!(
         nodes.windows(2).all(|two| two[0].gated_ms <= Some(two[1].begun_ms)),
@@ -97,9 +97,9 @@ async fn one_after_the_other() {
     assert_eq!(report.mixed.len(), 1, "{:?}", report.mixed);
     assert_eq!(report.mixed[0].versions, ["0.1.0", NEW]);
     assert!(report.mixed[0].to_ms > Some(report.mixed[0].from_ms));
-    assert_eq!(report.steps[0].seen, "4 of 4 nodes moved to 0.2.0");
-    // What a node runs is what the backend started, not what was asked.
-    let started = |stamped: &Stamped| match &stamped.record {
+    assert_eq!(report.steps[0].seen, "4 of 4 nodes upgraded to 0.2.0");
+    // Check the version that the backend actually started, not the requested one.
+    let started = |stamped: &TimedRecord| match &stamped.record {
         Record::Node {
             event: NodeEvent::Started {
                 version, generation, ..
@@ -112,8 +112,8 @@ async fn one_after_the_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_that_halts_the_chain_is_one_moment() {
-    let ended = run_wrong(plan_of(&[&[0, 1, 2, 3]], OnFailure::Stop), |_| {}).await;
+async fn upgrading_all_nodes_at_once_ends_the_mixed_version_period() {
+    let ended = run_with_ready_hook(upgrade_plan(&[&[0, 1, 2, 3]], OnFailure::Stop), |_| {}).await;
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::Passed, "{:?}", report.findings);
     assert!(
@@ -124,10 +124,10 @@ async fn a_batch_that_halts_the_chain_is_one_moment() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_program_that_ends_at_its_start_goes_back() {
+async fn a_version_that_exits_at_startup_is_rolled_back() {
     for on_failure in [OnFailure::Rollback, OnFailure::Restore] {
-        let plan = plan_of(&[&[0], &[1], &[2], &[3]], on_failure);
-        let ended = run_wrong(plan, |memory| memory.flaw(None, NEW, Flaw::Dies)).await;
+        let plan = upgrade_plan(&[&[0], &[1], &[2], &[3]], on_failure);
+        let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Dies)).await;
         let report = &ended.finished.report;
         assert_eq!(report.verdict, Verdict::ExpectationFailed, "{:?}", report.findings);
         assert_eq!(report.findings.len(), 1, "{:?}", report.findings);
@@ -136,29 +136,35 @@ async fn a_program_that_ends_at_its_start_goes_back() {
         assert_eq!(finding.node.as_deref(), Some("validator-0"));
         assert!(finding.seen.contains("exited with code 1"), "{finding:?}");
         assert_eq!(
-            moves(&ended),
+            version_changes(&ended),
             [("validator-0", NEW, false, false), ("validator-0", "0.1.0", true, true)]
         );
         assert_eq!(ended.memory.version("validator-0").as_deref(), Some("0.1.0"));
         let (after, steps) = (&report.steps[1].state, &report.steps);
-        assert_eq!(*after, StepEnd::Ok, "the network goes on: {steps:?}");
-        let older = |record: &Stamped| matches!(&record.record, Record::Node { node, event: NodeEvent::Wiped } if node == "validator-0");
+        assert_eq!(*after, StepEnd::Ok, "the network must make progress: {steps:?}");
+        let older = |record: &TimedRecord| matches!(&record.record, Record::Node { node, event: NodeEvent::Wiped } if node == "validator-0");
         let restored = ended.records.iter().filter(|record| older(record)).count();
         assert_eq!(restored, usize::from(on_failure == OnFailure::Restore));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_moved_goes_back_in_reverse() {
-    let mut plan = plan_of(&[&[2], &[1], &[0]], OnFailure::Rollback);
-    // The third node of the step is of a version of its own, and cannot be anything else.
+async fn upgraded_nodes_are_rolled_back_in_reverse_order() {
+    let mut plan = upgrade_plan(&[&[2], &[1], &[0]], OnFailure::Rollback);
+    // The third node in the upgrade starts from a different version, and fails on the new one.
     plan.network.nodes[0].version = "0.1.1".to_owned();
     plan.versions.insert("0.1.1".to_owned(), Version::default());
-    let ended = run_wrong(plan, |memory| memory.flaw(Some("validator-0"), NEW, Flaw::Silent)).await;
+    let ended = run_with_ready_hook(plan, |memory| {
+        memory.add_flaw(Some("validator-0"), NEW, Flaw::Unresponsive)
+    })
+    .await;
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::ExpectationFailed, "{:?}", report.findings);
     assert_eq!(report.findings[0].code, "upgrade/silent", "{:?}", report.findings);
-    let back: Vec<_> = moves(&ended).into_iter().filter(|(_, _, back, _)| *back).collect();
+    let back: Vec<_> = version_changes(&ended)
+        .into_iter()
+        .filter(|(_, _, back, _)| *back)
+        .collect();
     assert_eq!(
         back,
         [
@@ -169,11 +175,11 @@ async fn what_was_moved_goes_back_in_reverse() {
     );
 }
 
-/// The others have never moved, and the chain needs them while the first is down.
+/// The other nodes were never upgraded, and the chain needs them while the first is down.
 #[tokio::test(start_paused = true)]
-async fn a_rollback_step_takes_back_only_what_is_still_on() {
+async fn a_rollback_step_affects_only_nodes_on_the_new_version() {
     for on_failure in [OnFailure::Stop, OnFailure::Rollback] {
-        let mut plan = plan_of(&[&[0], &[1], &[2], &[3]], on_failure);
+        let mut plan = upgrade_plan(&[&[0], &[1], &[2], &[3]], on_failure);
         let Action::Upgrade(mut undo) = upgrade(&[&[3], &[2], &[1], &[0]], OnFailure::Stop) else {
             unreachable!()
         };
@@ -187,46 +193,46 @@ async fn a_rollback_step_takes_back_only_what_is_still_on() {
         (undo.id, undo.undoes) = ("undo".to_owned(), Some("roll".to_owned()));
         (undo.to, undo.expect_version) = ("0.1.0".to_owned(), "0.1.0".to_owned());
         plan.steps[1].action = Action::Upgrade(undo);
-        let ended = run_wrong(plan, |memory| memory.flaw(None, NEW, Flaw::Dies)).await;
+        let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Dies)).await;
         assert_eq!(ended.codes(), [("upgrade/exited", Some("validator-0"))]);
         let back = ("validator-0", "0.1.0", on_failure == OnFailure::Rollback, true);
-        assert_eq!(moves(&ended), [("validator-0", NEW, false, false), back]);
+        assert_eq!(version_changes(&ended), [("validator-0", NEW, false, false), back]);
         assert_eq!(ended.finished.report.steps[1].state, StepEnd::Ok);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_stands_still_does_not_pass_its_gate() {
-    let mut plan = plan_of(&[&[0], &[1]], OnFailure::Stop);
+async fn a_stalled_node_fails_its_gate() {
+    let mut plan = upgrade_plan(&[&[0], &[1]], OnFailure::Stop);
     plan.steps[0].go_on = false;
-    let ended = run_wrong(plan, |memory| memory.flaw(None, NEW, Flaw::Stands)).await;
+    let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Stalls)).await;
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::ExpectationFailed, "{:?}", report.findings);
     let finding = &report.findings[0];
     assert_eq!(finding.code, "upgrade/gate", "{finding:?}");
     assert_eq!(finding.node.as_deref(), Some("validator-0"));
-    assert_eq!(moves(&ended).len(), 1, "nobody else is touched");
+    assert_eq!(version_changes(&ended).len(), 1, "no other node is upgraded");
     assert_eq!(ended.memory.version("validator-1").as_deref(), Some("0.1.0"));
     assert_eq!(report.steps[1].state, StepEnd::NotReached);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_what_it_was_is_found_by_what_it_says() {
-    let plan = plan_of(&[&[0], &[1]], OnFailure::Stop);
-    let ended = run_wrong(plan, |memory| memory.tamper(Tamper::ReplaceNothing)).await;
+async fn an_unreplaced_node_is_detected_by_its_reported_version() {
+    let plan = upgrade_plan(&[&[0], &[1]], OnFailure::Stop);
+    let ended = run_with_ready_hook(plan, |memory| memory.tamper(Tamper::ReplaceNothing)).await;
     let report = &ended.finished.report;
     let finding = &report.findings[0];
     assert_eq!(finding.code, "upgrade/version", "{finding:?}");
-    assert!(finding.seen.contains("it calls itself 0.1.0"), "{finding:?}");
+    assert!(finding.seen.contains("it reports 0.1.0"), "{finding:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_way_back_may_fail_too() {
-    let mut plan = plan_of(&[&[0], &[1]], OnFailure::Rollback);
+async fn a_failed_rollback_is_reported() {
+    let mut plan = upgrade_plan(&[&[0], &[1]], OnFailure::Rollback);
     plan.steps.pop();
-    let ended = run_wrong(plan, |memory| {
-        memory.flaw(None, NEW, Flaw::Stands);
-        memory.flaw(None, "0.1.0", Flaw::Dies);
+    let ended = run_with_ready_hook(plan, |memory| {
+        memory.add_flaw(None, NEW, Flaw::Stalls);
+        memory.add_flaw(None, "0.1.0", Flaw::Dies);
     })
     .await;
     let report = &ended.finished.report;
@@ -238,37 +244,38 @@ async fn the_way_back_may_fail_too() {
         "{:?}",
         report.findings
     );
-    let failed = |stamped: &&Stamped| matches!(&stamped.record, Record::Upgrade { back: true, state: UpgradeState::Failed { code, .. }, .. } if code == "upgrade/rollback-failed");
+    let failed = |stamped: &&TimedRecord| matches!(&stamped.record, Record::Upgrade { back: true, state: UpgradeState::Failed { code, .. }, .. } if code == "upgrade/rollback-failed");
     assert_eq!(ended.records.iter().filter(failed).count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_records_give_the_same_verdict_again() {
-    let plan = plan_of(&[&[0], &[1]], OnFailure::Rollback);
-    let ended = run_wrong(plan, |memory| memory.flaw(None, NEW, Flaw::Dies)).await;
-    ended.verdict(Verdict::ExpectationFailed);
-    ended.judged_again();
+async fn replaying_the_records_gives_the_same_verdict() {
+    let plan = upgrade_plan(&[&[0], &[1]], OnFailure::Rollback);
+    let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Dies)).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
+    ended.assert_replay_matches();
 }
 
-/// What happens to a node after its gate is no matter of the upgrade any more.
-async fn run_and_after(plan: Plan, wrong: impl Fn(&Memory) + Send + Sync) -> Ended {
+/// Runs a plan and calls `on_gated` once `validator-0` has passed its gate. Failures after the gate are not attributed
+/// to the upgrade.
+async fn run_with_gate_hook(plan: Plan, on_gated: impl Fn(&Memory) + Send + Sync) -> EndedRun {
     run_with(plan, Tamper::None, |memory, _, event| {
         let gated = |record: &Record| {
             matches!(record, Record::Upgrade { state: UpgradeState::Gated { .. }, node, .. } if node == "validator-0")
         };
         if matches!(event, Event::Record(stamped) if gated(&stamped.record)) {
-            wrong(memory);
+            on_gated(memory);
         }
     })
     .await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_ends_after_its_gate_is_found_for_itself() {
-    let mut plan = plan_of(&[&[0]], OnFailure::Rollback);
+async fn an_exit_after_the_gate_is_a_liveness_failure() {
+    let mut plan = upgrade_plan(&[&[0]], OnFailure::Rollback);
     plan.limits.settle = Ms::secs(1);
-    let ended = run_and_after(plan, |memory| memory.die("validator-0", 3)).await;
-    ended.verdict(Verdict::LivenessFailed);
+    let ended = run_with_gate_hook(plan, |memory| memory.die("validator-0", 3)).await;
+    ended.assert_verdict(Verdict::LivenessFailed);
     let finding = &ended.finished.report.findings[0];
     assert_eq!(
         (finding.code.as_str(), finding.step),
@@ -279,26 +286,26 @@ async fn a_node_that_ends_after_its_gate_is_found_for_itself() {
     assert_eq!(
         ended.memory.version("validator-0").as_deref(),
         Some(NEW),
-        "nothing goes back"
+        "no rollback is expected"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_stands_still_after_its_gate_is_found_for_itself() {
-    let mut plan = plan_of(&[&[0]], OnFailure::Rollback);
+async fn a_stall_after_the_gate_is_a_liveness_failure() {
+    let mut plan = upgrade_plan(&[&[0]], OnFailure::Rollback);
     plan.limits.settle = Ms::secs(1);
-    // What does not change is recorded once a second, and three times have to be behind.
+    // An unchanged sample is recorded once per second, and the lag finding needs three samples.
     plan.steps[1].action = progress(120);
-    let ended = run_and_after(plan, |memory| memory.flaw(None, NEW, Flaw::Stands)).await;
-    ended.verdict(Verdict::LivenessFailed);
+    let ended = run_with_gate_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Stalls)).await;
+    ended.assert_verdict(Verdict::LivenessFailed);
     let finding = &ended.finished.report.findings[0];
     assert_eq!(finding.code, "liveness/lag", "{finding:?}");
     assert_eq!(finding.node.as_deref(), Some("validator-0"));
 }
 
-/// The same with nodes that have to end by themselves.
+/// Builds an upgrade plan in which all nodes must exit on their own at `height`.
 fn at_height(height: u64) -> Plan {
-    let mut plan = plan_of(&[&[0, 1, 2, 3]], OnFailure::Stop);
+    let mut plan = upgrade_plan(&[&[0, 1, 2, 3]], OnFailure::Stop);
     if let Action::Upgrade(upgrade) = &mut plan.steps[0].action {
         upgrade.halt = Some(height);
     }
@@ -306,12 +313,12 @@ fn at_height(height: u64) -> Plan {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_end_at_its_height_is_found() {
+async fn a_node_that_does_not_exit_at_the_halt_height_is_detected() {
     let mut plan = at_height(10);
     plan.limits.start = Ms::secs(1);
     plan.steps[0].go_on = false;
-    let ended = run_wrong(plan, |_| {}).await;
-    ended.verdict(Verdict::ExpectationFailed);
+    let ended = run_with_ready_hook(plan, |_| {}).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
     let codes = ended.codes();
     assert!(
         codes.len() == 4
@@ -324,12 +331,12 @@ async fn who_does_not_end_at_its_height_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_may_end_at_their_height_before_the_step_begins() {
+async fn nodes_may_exit_at_the_halt_height_before_the_step_starts() {
     let mut plan = at_height(200);
     plan.invariants.max_lag = 200;
-    plan.steps[0].when = Some(When::After(Ms::secs(1)));
+    plan.steps[0].when = Some(StartCondition::After(Ms::secs(1)));
     let ended = run_with(plan, Tamper::None, |memory, _, event| {
-        if let Event::Record(Stamped {
+        if let Event::Record(TimedRecord {
             record: Record::Sample(sample),
             ..
         }) = event
@@ -340,13 +347,14 @@ async fn nodes_may_end_at_their_height_before_the_step_begins() {
         }
     })
     .await;
-    ended.verdict(Verdict::Passed);
+    ended.assert_verdict(Verdict::Passed);
     assert_eq!(ended.memory.version("validator-3").as_deref(), Some(NEW));
 }
 
-/// A full node takes the place of a validator: both come back, in this order, with what the other's key has signed.
-fn key_moves(chain: ChainKind) -> Plan {
-    let mut plan = plan_of(&[&[0, 3]], OnFailure::Stop);
+/// Builds a plan in which a full node takes over a validator's key. The old holder restarts first, then the new holder
+/// with the key's signing state.
+fn key_move_plan(chain: ChainKind) -> Plan {
+    let mut plan = upgrade_plan(&[&[0, 3]], OnFailure::Stop);
     plan.network.chain = chain;
     plan.network.nodes[3].power = 0;
     for version in plan.versions.values_mut() {
@@ -364,12 +372,12 @@ fn key_moves(chain: ChainKind) -> Plan {
     plan
 }
 
-/// Where what a key has signed stands in a file of its own.
-const KEYS_MOVE: [ChainKind; 2] = [ChainKind::Cometbft, ChainKind::CosmosSdk];
+/// The chains that keep a key's signing state in a separate file.
+const KEY_MOVE_CHAINS: [ChainKind; 2] = [ChainKind::Cometbft, ChainKind::CosmosSdk];
 
-/// The nodes that were started again, in their order.
-fn restarted(ended: &Ended) -> Vec<&str> {
-    let started = |stamped: &'_ Stamped| match &stamped.record {
+/// Returns the restarted nodes in order of restart.
+fn restarted(ended: &EndedRun) -> Vec<&str> {
+    let started = |stamped: &'_ TimedRecord| match &stamped.record {
         Record::Node {
             node,
             event: NodeEvent::Started { generation, .. },
@@ -384,9 +392,9 @@ fn restarted(ended: &Ended) -> Vec<&str> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_moves_with_what_it_has_signed() {
-    for chain in KEYS_MOVE {
-        let ended = run_wrong(key_moves(chain), |_| {}).await;
+async fn a_key_moves_with_its_signing_state() {
+    for chain in KEY_MOVE_CHAINS {
+        let ended = run_with_ready_hook(key_move_plan(chain), |_| {}).await;
         let report = &ended.finished.report;
         assert_eq!(report.verdict, Verdict::Passed, "{chain:?}: {:?}", report.findings);
         assert_eq!(
@@ -402,12 +410,12 @@ async fn a_key_moves_with_what_it_has_signed() {
     }
 }
 
-/// The observer names a key by whose it was at first, before and after.
+/// The observer names a key after its original holder, both before and after the move.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_has_moved_counts_for_who_has_it() {
-    let ended = run_wrong(key_moves(ChainKind::Cometbft), |_| {}).await;
+async fn a_moved_key_counts_for_its_new_holder() {
+    let ended = run_with_ready_hook(key_move_plan(ChainKind::Cometbft), |_| {}).await;
     let set = |nodes: [&str; 3]| BTreeMap::from(nodes.map(|node| (node.to_owned(), 10)));
-    let told = |after: &Stamped, height| Stamped {
+    let validators_record = |after: &TimedRecord, height| TimedRecord {
         record: Record::Validators {
             node: "validator-1".to_owned(),
             sent: after.at,
@@ -421,25 +429,25 @@ async fn a_key_that_has_moved_counts_for_who_has_it() {
     for stamped in &ended.records {
         judge.feed(stamped);
         if stamped.record == Record::Ready {
-            judge.feed(&told(stamped, 1));
+            judge.feed(&validators_record(stamped, 1));
             assert_ne!(judge.validators_of("validator-1"), Some((1, &now)));
         }
         if matches!(&stamped.record, Record::Upgrade { node, state: UpgradeState::Gated { .. }, .. } if node == "validator-3")
         {
             assert_eq!(judge.validators_of("validator-1"), Some((1, &now)));
-            assert_eq!(judge.power_in_force("validator-3", 10), Some(1));
-            judge.feed(&told(stamped, 9));
+            assert_eq!(judge.power_applied_at("validator-3", 10), Some(1));
+            judge.feed(&validators_record(stamped, 9));
         }
     }
     assert_eq!(judge.validators_of("validator-1"), Some((9, &now)));
-    assert_eq!(judge.power_in_force("validator-0", 0), Some(9));
+    assert_eq!(judge.power_applied_at("validator-0", 0), Some(9));
 }
 
-/// Whoever had the key has run again since it was stopped, so that it may have signed more.
+/// The old holder ran again after it was stopped, so it may have signed more.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_was_used_meanwhile_does_not_start_elsewhere() {
-    for chain in KEYS_MOVE {
-        let ended = run_with(key_moves(chain), Tamper::StartMore, |_, _, _| {}).await;
+async fn a_key_is_not_moved_if_its_old_holder_ran_again() {
+    for chain in KEY_MOVE_CHAINS {
+        let ended = run_with(key_move_plan(chain), Tamper::StartMore, |_, _, _| {}).await;
         let report = &ended.finished.report;
         assert_eq!(
             report.verdict,
@@ -454,30 +462,30 @@ async fn a_key_that_was_used_meanwhile_does_not_start_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upgraded_node_is_asked_for_a_transaction_anew() {
+async fn a_transaction_is_queried_again_on_an_upgraded_node() {
     let tx = trialnet_model::Tx {
         id: "t".to_owned(),
         body: trialnet_model::TxBody::Raw("a=b".to_owned()),
         node: "validator-0".to_owned(),
     };
-    let there = || expect(What::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(10)));
+    let committed = || expect(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(10)));
     let roll = upgrade(&[&[1]], OnFailure::Stop);
     let mut plan = plan(vec![
         ("t", Action::Tx(tx)),
-        ("", there()),
+        ("", committed()),
         ("roll", roll),
-        ("", there()),
+        ("", committed()),
     ]);
-    plan.versions = plan_of(&[&[1]], OnFailure::Stop).versions;
-    let answers = std::sync::Mutex::new(0);
+    plan.versions = upgrade_plan(&[&[1]], OnFailure::Stop).versions;
+    let confirmations = std::sync::Mutex::new(0);
     let ended = run_with(plan, Tamper::None, |_, _, event| {
         if let Event::Record(stamped) = event
             && let Record::Tx { event, .. } = &stamped.record
             && matches!(event, trialnet_model::record::TxEvent::Committed { node, .. } if node == "validator-1")
         {
-            *answers.lock().unwrap() += 1;
+            *confirmations.lock().unwrap() += 1;
         }
     });
-    ended.await.verdict(Verdict::Passed);
-    assert!(*answers.lock().unwrap() >= 2);
+    ended.await.assert_verdict(Verdict::Passed);
+    assert!(*confirmations.lock().unwrap() >= 2);
 }

@@ -3,20 +3,20 @@
 //! Byte-level mutations rarely survive validation, so this module also mutates whole TOML values.
 
 use toml::Value;
-use trialnet_chain::ForeignKeys;
+use trialnet_chain::ExternalKeys;
 use trialnet_cli::commands::render::{PodImages, objects_with_images};
 use trialnet_judge::Judge;
 use trialnet_kubernetes::objects::Image;
-use trialnet_kubernetes::objects::images::images_of;
+use trialnet_kubernetes::objects::images::component_images;
 use trialnet_model::{Action, Plan, PullPolicy};
-use trialnet_scenario::Loaded;
+use trialnet_scenario::LoadedScenario;
 
-use super::{bear, files, passed_apart, read_scenario, seeds};
-use crate::trials::Dice;
+use super::{assert_handles, files, read_scenario, run_in_subprocess, seeds};
+use crate::trials::SeededRng;
 
 /// Renders the plan output, the node files of every revision, the Kubernetes objects, the transactions and an empty
 /// report. Any of them may be an error.
-pub(super) fn render(Loaded { plan, .. }: &Loaded) {
+pub(super) fn render(LoadedScenario { plan, .. }: &LoadedScenario) {
     assert!(!trialnet_cli::commands::plan::render_plan(plan).is_empty());
     let stored: Plan = serde_json::from_slice(&serde_json::to_vec(plan).unwrap()).unwrap();
     drop(Judge::new(&stored).report());
@@ -32,7 +32,7 @@ pub(super) fn render(Loaded { plan, .. }: &Loaded) {
         Ok(PodImages {
             own_command: vec!["trialnet".to_owned()],
             own: image.clone(),
-            components: images_of(specs, None, true, |_| Ok(Some(image.clone())))?,
+            components: component_images(specs, None, true, |_| Ok(Some(image.clone())))?,
         })
     });
     for object in objects.into_iter().flat_map(|(objects, _)| objects) {
@@ -44,7 +44,7 @@ pub(super) fn render(Loaded { plan, .. }: &Loaded) {
             drop(trialnet_chain::tx_bytes(
                 adapter,
                 plan,
-                &ForeignKeys::new(),
+                &ExternalKeys::new(),
                 tx,
                 &plan.network.version,
             ));
@@ -97,15 +97,15 @@ const KEYS: [&str; 14] = [
 ];
 const SUFFIXES: [&str; 10] = ["", "", "", "", "", ".0", ".0.amount", ".7", ".x", "."];
 
-/// An extreme value of the same type as `value`.
-fn extreme(value: &Value, dice: &mut Dice) -> Value {
+/// Returns an extreme value of the same type as `value`.
+fn extreme(value: &Value, dice: &mut SeededRng) -> Value {
     let is_duration = |text: &str| text.starts_with(char::is_numeric) && text.ends_with(['s', 'm', 'h']);
     match value {
         Value::Integer(_) => dice.one_of(&INTEGERS).unwrap().into(),
         Value::Float(_) => dice.one_of(&FLOATS).unwrap().into(),
         Value::Boolean(flag) => (!flag).into(),
         Value::String(text) if is_duration(text) => dice.one_of(&DURATIONS).unwrap().into(),
-        _ if dice.from(0, 15) == 0 => "a".repeat(70_000).into(),
+        _ if dice.range(0, 15) == 0 => "a".repeat(70_000).into(),
         _ => dice.one_of(&STRINGS).unwrap().into(),
     }
 }
@@ -119,10 +119,10 @@ fn leaves(value: &mut Value) -> Vec<&mut Value> {
 }
 
 /// Adds a configuration key, or replaces one value.
-fn mutate(scenario: &mut Value, dice: &mut Dice) {
-    if dice.from(0, 3) > 0 {
+fn mutate(scenario: &mut Value, dice: &mut SeededRng) {
+    if dice.range(0, 3) > 0 {
         let mut leaves = leaves(scenario);
-        let at = usize::try_from(dice.from(0, leaves.len() as u64 - 1)).unwrap();
+        let at = usize::try_from(dice.range(0, leaves.len() as u64 - 1)).unwrap();
         *leaves[at] = extreme(leaves[at], dice);
         return;
     }
@@ -137,20 +137,20 @@ fn mutate(scenario: &mut Value, dice: &mut Dice) {
 
 #[test]
 fn extreme_values_are_rendered_or_rejected() {
-    if passed_apart("rendering::extreme_values_are_rendered_or_rejected") {
+    if run_in_subprocess("rendering::extreme_values_are_rendered_or_rejected") {
         return;
     }
     let corpus = [files("fixtures/valid", "toml"), files("scenarios", "toml")].concat();
     // Continues after a panic, so that a long run reports all of them.
     let panics = |seed: &u64| {
-        let mut dice = Dice::new(*seed);
+        let mut dice = SeededRng::new(*seed);
         let text = std::fs::read_to_string(dice.one_of(&corpus).unwrap()).unwrap();
         let mut scenario: Value = toml::from_str(&text).unwrap();
-        for _ in 0..dice.from(1, 2) {
+        for _ in 0..dice.range(1, 2) {
             mutate(&mut scenario, &mut dice);
         }
         let text = toml::to_string(&scenario).unwrap().into_bytes();
-        std::panic::catch_unwind(|| bear(&format!("values {seed}"), &text, || read_scenario(&text))).is_err()
+        std::panic::catch_unwind(|| assert_handles(&format!("values {seed}"), &text, || read_scenario(&text))).is_err()
     };
     assert_eq!(seeds(60, 6000).filter(panics).count(), 0);
 }

@@ -1,4 +1,4 @@
-//! Objects, namespaces and guards against a real cluster: they are made, they go, and nobody else's are touched.
+//! Objects, namespaces and reapers on a real cluster: creation, deletion, and that foreign objects are never touched.
 
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -12,11 +12,11 @@ use kube::api::{ApiResource, DeleteParams};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trialnet_agent::registry;
-use trialnet_agent::registry::InCluster;
+use trialnet_agent::registry::ClusterLocation;
 use trialnet_kubernetes::api::{Api, Manifest};
-use trialnet_kubernetes::guard::{Guard, Setup, expires_in};
 use trialnet_kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO};
 use trialnet_kubernetes::provider::Flags;
+use trialnet_kubernetes::reaper::{Reaper, Setup, expires_in};
 use trialnet_kubernetes::{gc, provider, teardown};
 use trialnet_model::record::Record;
 use trialnet_model::{Ms, env};
@@ -24,8 +24,8 @@ use trialnet_model::{Ms, env};
 use super::opt_in::{self, cluster, tool};
 use crate::support::{self, exe, is_full_suite};
 
-/// For a machine that is busy with other tests; what is waited for takes a few seconds.
-const LIMIT: Duration = Duration::from_secs(300);
+/// A generous timeout for a busy host; the waits normally take a few seconds.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn manifest<K: kube::Resource<DynamicType = ()>>(value: Value) -> Manifest {
     Manifest {
@@ -34,16 +34,16 @@ fn manifest<K: kube::Resource<DynamicType = ()>>(value: Value) -> Manifest {
     }
 }
 
-/// A namespace of a run of trialnet; removed when the test ends, also when it fails.
-struct Space {
+/// The namespace of a simulated run. It is deleted on drop, even if the test fails.
+struct RunNamespace {
     api: Api,
     run: String,
     name: String,
 }
 
-impl Space {
-    /// A name that nobody else has, for a namespace that does not exist yet.
-    fn plan(api: &Api, purpose: &str) -> Self {
+impl RunNamespace {
+    /// Picks a unique name, without creating the namespace.
+    fn new(api: &Api, purpose: &str) -> Self {
         let run = format!("{:08x}", rand::random::<u32>());
         Self {
             api: api.clone(),
@@ -63,7 +63,7 @@ impl Space {
         } }))
     }
 
-    async fn make(&self, expires: &str) {
+    async fn create(&self, expires: &str) {
         self.api.apply_manifests(&[self.namespace(expires)]).await.unwrap();
     }
 
@@ -76,16 +76,16 @@ impl Space {
         namespace.annotations()[EXPIRES].clone()
     }
 
-    /// Waits until it is gone.
-    async fn gone(&self) {
-        until("the namespace is gone", async || !self.exists().await).await;
+    /// Waits until the namespace is deleted.
+    async fn wait_for_deletion(&self) {
+        wait_until("the namespace is deleted", async || !self.exists().await).await;
     }
 }
 
-impl Drop for Space {
+impl Drop for RunNamespace {
     fn drop(&mut self) {
         let (api, name) = (self.api.context().unwrap().to_owned(), self.name.clone());
-        // A runtime of its own: this one may be on its way out.
+        // Use a separate runtime, because the test's runtime may be shutting down.
         let removal = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -103,25 +103,29 @@ impl Drop for Space {
     }
 }
 
-/// Looks again and again until it is so.
-pub(super) async fn until(what: &str, mut so: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !so().await {
-        assert!(begun.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        tokio::time::sleep(super::runs::POLL).await;
+/// Polls until the condition holds. Panics after [`LIMIT`].
+pub(super) async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "timed out after {TIMEOUT:?} waiting until: {what}"
+        );
+        tokio::time::sleep(super::harness::POLL_INTERVAL).await;
     }
 }
 
-/// Four pods that ignore SIGTERM as any first process does, with a claim each.
-fn network(space: &Space, claims: bool) -> Vec<Manifest> {
-    let labels = json!({ MANAGED_BY: MANAGER, RUN: space.run });
+/// Returns manifests for four pods that ignore SIGTERM, as PID 1 does by default. With `claims`, each has a
+/// PersistentVolumeClaim.
+fn network(ns: &RunNamespace, claims: bool) -> Vec<Manifest> {
+    let labels = json!({ MANAGED_BY: MANAGER, RUN: ns.run });
     let mut set = json!({ "apiVersion": "apps/v1", "kind": "StatefulSet",
-        "metadata": { "name": "v", "namespace": space.name, "labels": labels },
+        "metadata": { "name": "v", "namespace": ns.name, "labels": labels },
         "spec": {
             "replicas": 4, "serviceName": "v", "podManagementPolicy": "Parallel",
             "selector": { "matchLabels": { "app": "v" } },
             "template": {
-                "metadata": { "labels": { "app": "v", MANAGED_BY: MANAGER, RUN: space.run } },
+                "metadata": { "labels": { "app": "v", MANAGED_BY: MANAGER, RUN: ns.run } },
                 "spec": {
                     "terminationGracePeriodSeconds": 2, "automountServiceAccountToken": false,
                     "securityContext": { "runAsNonRoot": true, "runAsUser": 1000, "fsGroup": 1000, "seccompProfile": { "type": "RuntimeDefault" } },
@@ -142,70 +146,73 @@ fn network(space: &Space, claims: bool) -> Vec<Manifest> {
     vec![
         manifest::<k8s_openapi::api::apps::v1::StatefulSet>(set),
         manifest::<ConfigMap>(json!({ "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": { "name": "v", "namespace": space.name, "labels": labels }, "data": { "f0": "x" } })),
-        space.namespace(&expires_in(Ms::secs(600))),
+            "metadata": { "name": "v", "namespace": ns.name, "labels": labels }, "data": { "f0": "x" } })),
+        ns.namespace(&expires_in(Ms::secs(600))),
     ]
 }
 
-async fn running(space: &Space) -> usize {
-    let pods = space.api.list::<Pod>(Some(&space.name), "").await.unwrap();
+async fn count_running_pods(ns: &RunNamespace) -> usize {
+    let pods = ns.api.list::<Pod>(Some(&ns.name), "").await.unwrap();
     let phase = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     pods.iter().filter(phase).count()
 }
 
-async fn volumes(space: &Space) -> usize {
-    let volumes = space.api.list::<PersistentVolume>(None, "").await.unwrap();
+async fn count_volumes(ns: &RunNamespace) -> usize {
+    let volumes = ns.api.list::<PersistentVolume>(None, "").await.unwrap();
     let ours = |volume: &&PersistentVolume| {
         let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-        claim.and_then(|claim| claim.namespace.as_ref()) == Some(&space.name)
+        claim.and_then(|claim| claim.namespace.as_ref()) == Some(&ns.name)
     };
     volumes.iter().filter(ours).count()
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_network_is_made_and_removed_with_its_volumes() {
+async fn a_network_is_created_and_deleted_with_its_volumes() {
     let api = cluster().await;
     for claims in [false, true] {
-        let space = Space::plan(&api, "network");
-        let begun = Instant::now();
-        api.apply_manifests(&network(&space, claims)).await.unwrap();
-        // Again, as after an answer that was lost.
-        api.apply_manifests(&network(&space, claims)).await.unwrap();
-        let applied = begun.elapsed();
-        until("four pods run", async || running(&space).await == 4).await;
-        let up = begun.elapsed();
-        assert_eq!(volumes(&space).await, if claims { 4 } else { 0 });
-        let begun = Instant::now();
-        let left = teardown::remove(&api, &space.name, teardown::LIMIT).await;
-        let took = begun.elapsed();
+        let ns = RunNamespace::new(&api, "network");
+        let started = Instant::now();
+        api.apply_manifests(&network(&ns, claims)).await.unwrap();
+        // Apply again, as a retry after a lost response would.
+        api.apply_manifests(&network(&ns, claims)).await.unwrap();
+        let applied = started.elapsed();
+        wait_until("four pods are running", async || count_running_pods(&ns).await == 4).await;
+        let up = started.elapsed();
+        assert_eq!(count_volumes(&ns).await, if claims { 4 } else { 0 });
+        let started = Instant::now();
+        let left = teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await;
+        let took = started.elapsed();
         println!("claims: {claims}: applied twice in {applied:?}, four pods run after {up:?}, removed in {took:?}");
         assert_eq!(left, [""; 0]);
-        assert!(!space.exists().await);
-        assert_eq!(volumes(&space).await, 0);
-        let claimed = api.list::<PersistentVolumeClaim>(Some(&space.name), "").await.unwrap();
+        assert!(!ns.exists().await);
+        assert_eq!(count_volumes(&ns).await, 0);
+        let claimed = api.list::<PersistentVolumeClaim>(Some(&ns.name), "").await.unwrap();
         assert!(claimed.is_empty());
-        // There is nothing any more, which is no error.
-        assert_eq!(teardown::remove(&api, &space.name, teardown::LIMIT).await, [""; 0]);
+        // Deleting a namespace that no longer exists is not an error.
+        assert_eq!(
+            teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await,
+            [""; 0]
+        );
     }
 }
 
-/// A storage class as the cluster's own, except that it keeps volumes; removed when the test ends.
-struct Keeping(Space);
+/// A storage class with the cluster's provisioner and the `Retain` reclaim policy. It is deleted on drop.
+struct RetainingClass(RunNamespace);
 
-impl Keeping {
-    async fn make(api: &Api) -> Self {
+impl RetainingClass {
+    async fn create(api: &Api) -> Self {
         let classes = api.list::<StorageClass>(None, "").await.unwrap();
-        let class = Self(Space::plan(api, "keeping"));
+        let class = Self(RunNamespace::new(api, "keeping"));
         let provisioner = &classes.first().expect("the cluster has a storage class").provisioner;
-        let made = json!({ "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": class.0.name },
+        let object = json!({ "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": class.0.name },
             "provisioner": provisioner, "reclaimPolicy": "Retain", "volumeBindingMode": "WaitForFirstConsumer" });
-        api.apply_manifests(&[manifest::<StorageClass>(made)]).await.unwrap();
+        api.apply_manifests(&[manifest::<StorageClass>(object)]).await.unwrap();
         class
     }
 }
 
-impl Drop for Keeping {
+impl Drop for RetainingClass {
     fn drop(&mut self) {
         let context = self.0.api.context().unwrap();
         let delete = ["--context", context, "delete", "storageclass", &self.0.name];
@@ -215,40 +222,43 @@ impl Drop for Keeping {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn volumes_go_with_a_network_though_their_storage_class_keeps_them() {
+async fn teardown_deletes_volumes_despite_a_retain_policy() {
     let api = cluster().await;
-    let class = Keeping::make(&api).await;
-    let space = Space::plan(&api, "kept");
-    let mut objects = network(&space, true);
+    let class = RetainingClass::create(&api).await;
+    let ns = RunNamespace::new(&api, "kept");
+    let mut objects = network(&ns, true);
     objects[0].value["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] = class.0.name.as_str().into();
     api.apply_manifests(&objects).await.unwrap();
-    until("four pods run", async || running(&space).await == 4).await;
-    assert_eq!(volumes(&space).await, 4);
-    assert_eq!(teardown::remove(&api, &space.name, teardown::LIMIT).await, [""; 0]);
-    assert_eq!(volumes(&space).await, 0);
+    wait_until("four pods are running", async || count_running_pods(&ns).await == 4).await;
+    assert_eq!(count_volumes(&ns).await, 4);
+    assert_eq!(
+        teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await,
+        [""; 0]
+    );
+    assert_eq!(count_volumes(&ns).await, 0);
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn refusals_of_the_server_are_told_apart() {
+async fn api_server_rejections_map_to_distinct_error_codes() {
     let api = cluster().await;
-    let space = Space::plan(&api, "refused");
+    let ns = RunNamespace::new(&api, "refused");
     let config = |name: &str, extra: (&str, Value)| {
         let mut value =
-            json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name, "namespace": space.name } });
+            json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name, "namespace": ns.name } });
         value[extra.0] = extra.1;
         manifest::<ConfigMap>(value)
     };
     let code = async |object: Manifest| {
-        let trouble = api.apply_manifests(&[object]).await.unwrap_err();
-        println!("{} {trouble}", trouble.code);
-        trouble.code
+        let error = api.apply_manifests(&[object]).await.unwrap_err();
+        println!("{} {error}", error.code);
+        error.code
     };
     assert_eq!(
         code(config("early", ("data", json!({ "a": "b" })))).await,
         "infra/object-missing"
     );
-    space.make(&expires_in(Ms::secs(600))).await;
+    ns.create(&expires_in(Ms::secs(600))).await;
     assert_eq!(
         code(config("wrong", ("dada", json!({ "a": "b" })))).await,
         "infra/object-invalid"
@@ -257,18 +267,18 @@ async fn refusals_of_the_server_are_told_apart() {
         code(config("Wrong_Name", ("data", json!({})))).await,
         "infra/object-invalid"
     );
-    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "root", "namespace": space.name },
+    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "root", "namespace": ns.name },
         "spec": { "containers": [{ "name": "a", "image": "a" }] } });
     assert_eq!(code(manifest::<Pod>(pod)).await, "infra/object-refused");
     let quota = manifest::<ResourceQuota>(json!({ "apiVersion": "v1", "kind": "ResourceQuota",
-        "metadata": { "name": "small", "namespace": space.name }, "spec": { "hard": { "count/secrets": "0" } } }));
+        "metadata": { "name": "small", "namespace": ns.name }, "spec": { "hard": { "count/secrets": "0" } } }));
     api.apply_manifests(&[quota]).await.unwrap();
     let secret = manifest::<Secret>(json!({ "apiVersion": "v1", "kind": "Secret",
-        "metadata": { "name": "key", "namespace": space.name } }));
-    // It holds once its controller has counted.
-    until("the quota counts", async || {
+        "metadata": { "name": "key", "namespace": ns.name } }));
+    // The quota is enforced once its controller has computed the usage.
+    wait_until("the quota is enforced", async || {
         let quota = api
-            .get::<ResourceQuota>(Some(&space.name), "small")
+            .get::<ResourceQuota>(Some(&ns.name), "small")
             .await
             .unwrap()
             .unwrap();
@@ -277,7 +287,7 @@ async fn refusals_of_the_server_are_told_apart() {
     .await;
     assert_eq!(code(secret).await, "infra/quota");
     drop(
-        api.delete::<Namespace>(None, &space.name, &DeleteParams::background())
+        api.delete::<Namespace>(None, &ns.name, &DeleteParams::background())
             .await,
     );
     let late = code(config("late", ("data", json!({})))).await;
@@ -291,45 +301,48 @@ async fn refusals_of_the_server_are_told_apart() {
 #[ignore = "needs a cluster"]
 async fn a_stuck_finalizer_is_reported() {
     let api = cluster().await;
-    let space = Space::plan(&api, "stuck");
-    space.make(&expires_in(Ms::secs(600))).await;
+    let ns = RunNamespace::new(&api, "stuck");
+    ns.create(&expires_in(Ms::secs(600))).await;
     let held = |finalizers: Value| {
         manifest::<ConfigMap>(json!({ "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": { "name": "held", "namespace": space.name, "finalizers": finalizers } }))
+            "metadata": { "name": "held", "namespace": ns.name, "finalizers": finalizers } }))
     };
     api.apply_manifests(&[held(json!(["example.com/stuck"]))])
         .await
         .unwrap();
     let mut left = Vec::new();
-    // The namespace's controller gives its reason after 5 s, or later when it has much to do.
-    until("the finalizer is named", async || {
-        left = teardown::remove(&api, &space.name, Duration::from_secs(8)).await;
+    // The namespace controller reports the reason after 5 s, or later under load.
+    wait_until("the finalizer is reported", async || {
+        left = teardown::remove(&api, &ns.name, Duration::from_secs(8)).await;
         left[0].contains("example.com/stuck")
     })
     .await;
     println!("{left:?}");
-    assert!(space.exists().await);
+    assert!(ns.exists().await);
     let free = json!({ "metadata": { "finalizers": null } });
-    assert_eq!(api.merge::<ConfigMap>(Some(&space.name), "held", &free).await, Ok(true));
-    assert_eq!(teardown::remove(&api, &space.name, teardown::LIMIT).await, [""; 0]);
+    assert_eq!(api.merge::<ConfigMap>(Some(&ns.name), "held", &free).await, Ok(true));
+    assert_eq!(
+        teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await,
+        [""; 0]
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn what_is_not_ours_is_never_touched() {
+async fn foreign_namespaces_are_never_deleted() {
     let api = cluster().await;
-    let space = Space::plan(&api, "other");
-    // A name like ours and even an expiry, but no label that says who made it.
-    let mut namespace = space.namespace("2020-01-01T00:00:00Z");
-    namespace.value["metadata"]["labels"] = json!({ RUN: space.run });
+    let ns = RunNamespace::new(&api, "other");
+    // The namespace has a matching name and an expiry, but no `managed-by` label.
+    let mut namespace = ns.namespace("2020-01-01T00:00:00Z");
+    namespace.value["metadata"]["labels"] = json!({ RUN: ns.run });
     api.apply_manifests(&[namespace]).await.unwrap();
-    let left = teardown::remove(&api, &space.name, teardown::LIMIT).await;
-    assert!(left[0].contains("was left alone"), "{left:?}");
+    let left = teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await;
+    assert!(left[0].contains("was not deleted"), "{left:?}");
     let state = tempfile::tempdir().unwrap();
     let output = trialnet(&state, &["gc"]);
-    assert!(!text(&output).contains(&space.name), "{}", text(&output));
-    assert!(space.exists().await);
-    let namespace = api.get::<Namespace>(None, &space.name).await.unwrap().unwrap();
+    assert!(!text(&output).contains(&ns.name), "{}", text(&output));
+    assert!(ns.exists().await);
+    let namespace = api.get::<Namespace>(None, &ns.name).await.unwrap().unwrap();
     assert!(namespace.metadata.deletion_timestamp.is_none());
 }
 
@@ -345,12 +358,12 @@ fn text(output: &Output) -> String {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn gc_removes_what_expired_and_ps_shows_it() {
+async fn ps_lists_expired_namespaces_and_gc_removes_them() {
     let api = cluster().await;
     let state = tempfile::tempdir().unwrap();
-    let (over, alive) = (Space::plan(&api, "over"), Space::plan(&api, "alive"));
-    over.make("2020-01-01T00:00:00Z").await;
-    alive.make(&expires_in(Ms::secs(600))).await;
+    let (expired, alive) = (RunNamespace::new(&api, "over"), RunNamespace::new(&api, "alive"));
+    expired.create("2020-01-01T00:00:00Z").await;
+    alive.create(&expires_in(Ms::secs(600))).await;
 
     let shown = trialnet(&state, &["ps", "--check"]);
     assert_eq!(shown.status.code(), Some(96));
@@ -362,24 +375,27 @@ async fn gc_removes_what_expired_and_ps_shows_it() {
             .unwrap_or_else(|| panic!("no {name} in\n{shown}"))
     };
     println!("{shown}");
-    assert!(line(&over.name).contains("LEFT OVER") && line(&over.name).contains("test@here 1"));
+    assert!(line(&expired.name).contains("LEFT OVER") && line(&expired.name).contains("test@here 1"));
     assert!(line(&alive.name).contains(" up ") && line(&alive.name).ends_with("0/0"));
 
     let dry = text(&trialnet(&state, &["gc", "--dry-run"]));
     assert!(
-        dry.contains(&format!("would remove the namespace {}", over.name)),
+        dry.contains(&format!("would remove the namespace {}", expired.name)),
         "{dry}"
     );
-    assert!(over.exists().await);
-    // It expired years ago, but not a hundred.
+    assert!(expired.exists().await);
+    // The namespace expired less than 100 years ago.
     let old = text(&trialnet(&state, &["gc", "--older-than", "100years"]));
-    assert!(!old.contains(&over.name), "{old}");
+    assert!(!old.contains(&expired.name), "{old}");
     let done = text(&trialnet(&state, &["gc"]));
-    assert!(done.contains(&format!("removed the namespace {}", over.name)), "{done}");
-    assert!(!over.exists().await);
+    assert!(
+        done.contains(&format!("removed the namespace {}", expired.name)),
+        "{done}"
+    );
+    assert!(!expired.exists().await);
     assert!(alive.exists().await);
     assert!(!done.contains(&alive.name), "{done}");
-    // What is in use does not count; other tests may leave something for a moment.
+    // Active namespaces do not fail the check, but other tests may briefly leave expired ones.
     let shown = trialnet(&state, &["ps", "--check"]);
     let (code, shown) = (shown.status.code(), text(&shown));
     assert!(shown.contains(&alive.name), "{shown}");
@@ -407,11 +423,11 @@ fn check_unreachable_cluster(address: &str) -> Duration {
             .env("PATH", dir.path());
         command.output().unwrap()
     };
-    let begun = Instant::now();
+    let started = Instant::now();
     let output = run(&["ps", "--check"]);
-    let took = begun.elapsed();
+    let took = started.elapsed();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    assert_eq!(text(&output).trim(), "no run is up, and nothing is left over");
+    assert_eq!(text(&output).trim(), "no active or left-over runs");
     let output = run(&["gc", "--context", "kind-x"]);
     // Neither the name of the context nor the loopback address proves that the cluster is local.
     assert!(
@@ -432,26 +448,26 @@ fn a_cluster_that_refuses_connections_is_ignored_unless_it_is_named() {
 
 #[test]
 #[ignore = "depends on the wall clock"]
-fn a_cluster_that_never_answers_is_ignored_unless_it_is_named() {
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let took = check_unreachable_cluster(&silent.local_addr().unwrap().to_string());
+fn an_unresponsive_cluster_is_ignored_unless_it_is_named() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let took = check_unreachable_cluster(&listener.local_addr().unwrap().to_string());
     assert!(!is_full_suite() || took < Duration::from_secs(20), "{took:?}");
 }
 
-/// What a guard is told of a run in this namespace.
-fn setup(space: &Space, state: &tempfile::TempDir, owner: u32) -> Setup {
+/// Returns the reaper's setup for a run in this namespace.
+fn setup(ns: &RunNamespace, state: &tempfile::TempDir, owner: u32) -> Setup {
     registry::prepare(state.path()).unwrap();
     Setup {
-        run: space.run.clone(),
+        run: ns.run.clone(),
         scenario: "cluster-test".to_owned(),
         owner,
         run_dir: state.path().join("run"),
         state_dir: state.path().to_path_buf(),
-        cluster: InCluster {
+        cluster: ClusterLocation {
             kubeconfig: None,
             kubeconfig_files: Vec::new(),
-            context: space.api.context().unwrap().to_owned(),
-            namespace: space.name.clone(),
+            context: ns.api.context().unwrap().to_owned(),
+            namespace: ns.name.clone(),
             created: None,
         },
         expiry: Ms::secs(600),
@@ -459,62 +475,65 @@ fn setup(space: &Space, state: &tempfile::TempDir, owner: u32) -> Setup {
     }
 }
 
-async fn spawn(space: &Space, state: &tempfile::TempDir) -> (Guard, mpsc::UnboundedReceiver<Record>) {
+async fn spawn_reaper(ns: &RunNamespace, state: &tempfile::TempDir) -> (Reaper, mpsc::UnboundedReceiver<Record>) {
     let (records, reported) = mpsc::unbounded_channel();
-    let setup = setup(space, state, std::process::id());
+    let setup = setup(ns, state, std::process::id());
     let log = state.path().join("guard.log");
-    (Guard::spawn(&exe(), &log, setup, records).await.unwrap(), reported)
+    (Reaper::spawn(&exe(), &log, setup, records).await.unwrap(), reported)
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_guard_keeps_its_namespace_and_removes_it_when_asked() {
+async fn the_reaper_renews_its_namespace_and_deletes_it_on_request() {
     let api = cluster().await;
-    let (space, state) = (Space::plan(&api, "asked"), tempfile::tempdir().unwrap());
-    let (guard, mut reported) = spawn(&space, &state).await;
+    let (ns, state) = (RunNamespace::new(&api, "asked"), tempfile::tempdir().unwrap());
+    let (reaper, mut reported) = spawn_reaper(&ns, &state).await;
     assert_eq!(registry::list_runs_in(state.path()).len(), 1);
     let soon = expires_in(Ms::secs(60));
-    space.make(&soon).await;
-    until("the expiry moves", async || space.expires().await > soon).await;
-    assert_eq!(guard.teardown(teardown::LIMIT).await, [""; 0]);
-    assert!(!space.exists().await);
+    ns.create(&soon).await;
+    wait_until("the expiry is extended", async || ns.expires().await > soon).await;
+    assert_eq!(reaper.teardown(teardown::DEFAULT_TIMEOUT).await, [""; 0]);
+    assert!(!ns.exists().await);
     assert!(registry::list_runs_in(state.path()).is_empty());
     assert!(reported.try_recv().is_err());
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn the_end_of_a_guard_is_reported_and_trialnet_removes_the_namespace_itself() {
+async fn a_dead_reaper_is_reported_and_trialnet_deletes_the_namespace() {
     let api = cluster().await;
-    let (space, state) = (Space::plan(&api, "died"), tempfile::tempdir().unwrap());
-    let (guard, mut reported) = spawn(&space, &state).await;
-    space.make(&expires_in(Ms::secs(600))).await;
-    kill(guard.pid());
+    let (ns, state) = (RunNamespace::new(&api, "died"), tempfile::tempdir().unwrap());
+    let (reaper, mut reported) = spawn_reaper(&ns, &state).await;
+    ns.create(&expires_in(Ms::secs(600))).await;
+    kill(reaper.pid());
     let Some(Record::Trouble { code, .. }) = reported.recv().await else {
         panic!("nothing reported")
     };
     assert_eq!(code, "infra/guard-died");
-    assert_eq!(guard.teardown(teardown::LIMIT).await, [""; 0]);
-    assert!(!space.exists().await);
+    assert_eq!(reaper.teardown(teardown::DEFAULT_TIMEOUT).await, [""; 0]);
+    assert!(!ns.exists().await);
     assert!(registry::list_runs_in(state.path()).is_empty());
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_guard_says_when_somebody_else_removes_its_namespace() {
+async fn the_reaper_reports_external_deletion_of_its_namespace() {
     let api = cluster().await;
-    let (space, state) = (Space::plan(&api, "robbed"), tempfile::tempdir().unwrap());
-    let (guard, mut reported) = spawn(&space, &state).await;
+    let (ns, state) = (RunNamespace::new(&api, "robbed"), tempfile::tempdir().unwrap());
+    let (reaper, mut reported) = spawn_reaper(&ns, &state).await;
     let soon = expires_in(Ms::secs(60));
-    space.make(&soon).await;
-    until("the expiry moves", async || space.expires().await > soon).await;
-    assert_eq!(teardown::remove(&api, &space.name, teardown::LIMIT).await, [""; 0]);
+    ns.create(&soon).await;
+    wait_until("the expiry is extended", async || ns.expires().await > soon).await;
+    assert_eq!(
+        teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await,
+        [""; 0]
+    );
     let Some(Record::Trouble { code, .. }) = reported.recv().await else {
         panic!("nothing reported")
     };
     assert_eq!(code, "infra/namespace-gone");
-    drop(guard);
-    until("the guard forgets the run", async || {
+    drop(reaper);
+    wait_until("the reaper deregisters the run", async || {
         registry::list_runs_in(state.path()).is_empty()
     })
     .await;
@@ -525,38 +544,38 @@ fn kill(pid: u32) {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
 }
 
-/// A process that stands for trialnet: it tells a guard its setup, and then lives until it is killed.
-struct Stand {
+/// A reaper and a fake trialnet parent, which sends the setup and then sleeps until it is killed.
+struct ReaperWithParent {
     parent: Child,
-    guard: Child,
+    reaper: Child,
 }
 
-impl Stand {
-    fn start(space: &Space, state: &tempfile::TempDir) -> Self {
-        let question = state.path().join("question.json");
-        let script = format!("read -r _; cat {}; exec sleep 600", question.display());
+impl ReaperWithParent {
+    fn start(ns: &RunNamespace, state: &tempfile::TempDir) -> Self {
+        let request_file = state.path().join("question.json");
+        let script = format!("read -r _; cat {}; exec sleep 600", request_file.display());
         let mut parent = Command::new("sh")
             .args(["-c", &script])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let ask = json!({ "id": 1, "ask": { "Setup": setup(space, state, parent.id()) } });
-        std::fs::write(&question, format!("{ask}\n")).unwrap();
-        let guard = opt_in::trialnet(state.path())
+        let request = json!({ "id": 1, "ask": { "Setup": setup(ns, state, parent.id()) } });
+        std::fs::write(&request_file, format!("{request}\n")).unwrap();
+        let reaper = opt_in::trialnet(state.path())
             .args(["guard-kubernetes", "--protocol", "1"])
             .stdin(parent.stdout.take().unwrap())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         std::io::Write::write_all(&mut parent.stdin.take().unwrap(), b"\n").unwrap();
-        Self { parent, guard }
+        Self { parent, reaper }
     }
 }
 
-impl Drop for Stand {
+impl Drop for ReaperWithParent {
     fn drop(&mut self) {
-        for child in [&mut self.parent, &mut self.guard] {
+        for child in [&mut self.parent, &mut self.reaper] {
             drop(child.kill());
             drop(child.wait());
         }
@@ -565,53 +584,60 @@ impl Drop for Stand {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_guard_answers_sigterm_and_ignores_the_terminal() {
+async fn the_reaper_tears_down_on_sigterm_and_ignores_terminal_signals() {
     let api = cluster().await;
-    let (space, state) = (Space::plan(&api, "term"), tempfile::tempdir().unwrap());
-    let mut stand = Stand::start(&space, &state);
+    let (ns, state) = (RunNamespace::new(&api, "term"), tempfile::tempdir().unwrap());
+    let mut processes = ReaperWithParent::start(&ns, &state);
     let soon = expires_in(Ms::secs(60));
-    space.make(&soon).await;
-    until("the expiry moves", async || space.expires().await > soon).await;
-    let pid = nix::unistd::Pid::from_raw(i32::try_from(stand.guard.id()).unwrap());
+    ns.create(&soon).await;
+    wait_until("the expiry is extended", async || ns.expires().await > soon).await;
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(processes.reaper.id()).unwrap());
     use nix::sys::signal::{Signal, kill};
     for ignored in [Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
         kill(pid, ignored).unwrap();
     }
-    let now = space.expires().await;
-    until("the expiry moves again", async || space.expires().await > now).await;
+    let now = ns.expires().await;
+    wait_until("the expiry is extended again", async || ns.expires().await > now).await;
     kill(pid, Signal::SIGTERM).unwrap();
-    space.gone().await;
-    assert!(stand.guard.wait().unwrap().success());
+    ns.wait_for_deletion().await;
+    assert!(processes.reaper.wait().unwrap().success());
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn gc_removes_what_a_dead_run_of_this_machine_left_before_it_expires() {
+async fn gc_removes_a_dead_run_of_this_host_before_it_expires() {
     let api = cluster().await;
-    let (space, state) = (Space::plan(&api, "both"), tempfile::tempdir().unwrap());
-    let mut stand = Stand::start(&space, &state);
-    until("the run is registered", async || {
+    let (ns, state) = (RunNamespace::new(&api, "both"), tempfile::tempdir().unwrap());
+    let mut processes = ReaperWithParent::start(&ns, &state);
+    wait_until("the run is registered", async || {
         registry::list_runs_in(state.path()).len() == 1
     })
     .await;
-    api.apply_manifests(&network(&space, false)).await.unwrap();
-    stand.guard.kill().unwrap();
-    stand.parent.kill().unwrap();
-    stand.guard.wait().unwrap();
-    stand.parent.wait().unwrap();
+    api.apply_manifests(&network(&ns, false)).await.unwrap();
+    processes.reaper.kill().unwrap();
+    processes.parent.kill().unwrap();
+    processes.reaper.wait().unwrap();
+    processes.parent.wait().unwrap();
     let dry = text(&trialnet(&state, &["gc", "--dry-run"]));
     assert!(
-        dry.contains(&format!("would remove the namespace {}", space.name)),
+        dry.contains(&format!("would remove the namespace {}", ns.name)),
         "{dry}"
     );
     let sweep = async |older_than: Duration| {
-        gc::sweep_registered(state.path(), &Flags::default(), older_than, false, teardown::LIMIT).await
+        gc::sweep_registered(
+            state.path(),
+            &Flags::default(),
+            older_than,
+            false,
+            teardown::DEFAULT_TIMEOUT,
+        )
+        .await
     };
     let done = sweep(Duration::from_secs(3600)).await;
     assert_eq!((done.done.len(), done.left.len()), (0, 0), "{done:?}");
-    assert!(space.exists().await, "it is younger");
+    assert!(ns.exists().await, "the run is newer than `older_than`");
     let done = sweep(Duration::ZERO).await;
     assert_eq!((done.done.len(), done.left.len()), (1, 0), "{done:?}");
-    assert!(!space.exists().await, "{done:?}");
+    assert!(!ns.exists().await, "{done:?}");
     assert!(registry::list_runs_in(state.path()).is_empty());
 }

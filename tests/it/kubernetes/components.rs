@@ -1,4 +1,5 @@
-//! Nodes of several components on a cluster, through the seam that every chain uses: six small programs in one pod.
+//! Multi-component nodes on a cluster, through the backend interface that all chains use: six small processes in one
+//! pod.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -13,18 +14,19 @@ use tokio::sync::mpsc;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
-use trialnet_model::error::Trouble;
+use trialnet_model::error::InfraError;
 use trialnet_model::link::LinkId;
 use trialnet_model::process::{ComponentState, RunState};
-use trialnet_model::spec::{Component, NodeSpec, Place, Port, Program, Wanted};
+use trialnet_model::spec::{Component, NodeRequest, NodeSpec, Placement, Port, Program};
 use trialnet_model::{Ms, Persistence, Resources};
 
-use super::cluster::until;
+use super::cluster::wait_until;
 use super::containers::{component_in, pod_of};
 use super::opt_in::cluster;
 use crate::support::exe;
 
-/// The services of a CITA-Cloud node, each at a port of its own and dialling the next: `network` to its peer's.
+/// The services of a CITA-Cloud node and their ports. Each dials the next one; `network` also dials its peer's
+/// `network`.
 const SERVICES: [(&str, u16); 6] = [
     ("network", 50_000),
     ("consensus", 50_001),
@@ -35,27 +37,27 @@ const SERVICES: [(&str, u16); 6] = [
 ];
 const NODES: [&str; 2] = ["node-0", "node-1"];
 
-fn options(place: &tempfile::TempDir) -> KubernetesOptions {
+fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
     KubernetesOptions {
         exe: exe(),
-        run_dir: place.path().to_path_buf(),
+        run_dir: dir.path().to_path_buf(),
         run_id: format!("{:08x}", rand::random::<u32>()),
         scenario: "six-components".to_owned(),
         settings: trialnet_model::Kubernetes::default(),
         flags: Flags::default(),
         persistence: Persistence::Ephemeral,
-        // The first half of the test takes less, and the second waits for it.
+        // Longer than the first half of the test. The second half waits for the lease to expire.
         lease: Ms::secs(30),
         start: Ms::secs(120),
         voting: Vec::new(),
         min_available: None,
-        alone: std::collections::BTreeSet::new(),
+        dedicated: std::collections::BTreeSet::new(),
         outages: false,
-        duties: trialnet_model::Duties::default(),
+        agent_requirements: trialnet_model::AgentRequirements::default(),
     }
 }
 
-/// The component at this place: it listens at its port and dials the one after it.
+/// Returns the component at this index, which listens on its port and dials the next component.
 fn component(index: usize, peer: Option<String>) -> Component {
     let (name, port) = SERVICES[index];
     let mut args = vec!["testnode".to_owned(), "--listen".to_owned(), format!("0.0.0.0:{port}")];
@@ -84,8 +86,8 @@ async fn components(ops: &dyn NodeOps, node: &str) -> Vec<ComponentState> {
     ops.state(node).await.unwrap().components
 }
 
-/// Whether somebody greets at this port of the node.
-async fn greets(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
+/// Returns whether the service sends a greeting on its port.
+async fn responds(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
     let endpoint = ops.endpoint(node, service, service).unwrap();
     let greeting = async {
         let mut stream = TcpStream::connect(endpoint.address).await?;
@@ -95,8 +97,8 @@ async fn greets(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
     matches!(greeting, Ok(Ok(_)))
 }
 
-async fn network(backend: &Kubernetes) -> Result<(), Trouble> {
-    let wanted = NODES.map(|node| Wanted {
+async fn deploy_network(backend: &Kubernetes) -> Result<(), InfraError> {
+    let wanted = NODES.map(|node| NodeRequest {
         node: node.to_owned(),
         ports: SERVICES.map(|(name, number)| Port::new(name, number)).to_vec(),
         volumes: vec!["home".to_owned()],
@@ -109,7 +111,7 @@ async fn network(backend: &Kubernetes) -> Result<(), Trouble> {
     let addresses = backend.reserve(&wanted, std::slice::from_ref(&link)).await?;
     let specs = NODES.map(|node| NodeSpec {
         name: node.to_owned(),
-        place: Place::default(),
+        placement: Placement::default(),
         components: (0..SERVICES.len())
             .map(|index| {
                 let peer = (index == 0 && node == link.from).then(|| addresses.links[&link].to_string());
@@ -124,58 +126,64 @@ async fn network(backend: &Kubernetes) -> Result<(), Trouble> {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_component_of_six_is_killed_and_started_again_and_the_others_go_on() {
+async fn killing_and_restarting_one_component_does_not_affect_the_others() {
     let api = cluster().await;
-    let place = tempfile::tempdir().unwrap();
-    let (records, _seen) = mpsc::unbounded_channel();
-    let backend = Kubernetes::new(options(&place), records);
+    let dir = tempfile::tempdir().unwrap();
+    let (records, _receiver) = mpsc::unbounded_channel();
+    let backend = Kubernetes::new(options(&dir), records);
     let done = AssertUnwindSafe(async {
-        network(&backend).await.unwrap();
+        deploy_network(&backend).await.unwrap();
         let pods = api.list::<Pod>(Some(backend.namespace()), "").await.unwrap();
-        assert_eq!(pods.len(), 2, "six components are one pod");
+        assert_eq!(pods.len(), 2, "the six components must share one pod");
         let ops = backend.ops();
         for (service, _) in SERVICES {
-            until(service, async || greets(&*ops, "node-0", service).await).await;
+            wait_until(service, async || responds(&*ops, "node-0", service).await).await;
         }
         let before = components(&*ops, "node-0").await;
         assert_eq!(before.len(), 6);
 
         ops.kill("node-0", Some("executor")).await.unwrap();
-        until("the executor is gone", async || {
+        wait_until("the executor has exited", async || {
             components(&*ops, "node-0").await[2].run == RunState::Gone
         })
         .await;
-        assert!(!greets(&*ops, "node-0", "executor").await);
+        assert!(!responds(&*ops, "node-0", "executor").await);
         for (service, _) in SERVICES.iter().filter(|(service, _)| *service != "executor") {
-            // It has nothing to do with it.
-            until(service, async || greets(&*ops, "node-0", service).await).await;
+            // The other components are unaffected.
+            wait_until(service, async || responds(&*ops, "node-0", service).await).await;
         }
-        until("the other executor", async || greets(&*ops, "node-1", "executor").await).await;
+        wait_until("the other node's executor responds", async || {
+            responds(&*ops, "node-1", "executor").await
+        })
+        .await;
 
         ops.start("node-0").await.unwrap();
-        until("the executor runs again", async || {
-            greets(&*ops, "node-0", "executor").await
+        wait_until("the executor is running again", async || {
+            responds(&*ops, "node-0", "executor").await
         })
         .await;
         let after = components(&*ops, "node-0").await;
         for (before, after) in before.iter().zip(&after) {
-            let again = u32::from(before.name == "executor");
-            assert_eq!(after.generation, before.generation + again, "{after:?}");
-            assert_eq!(after.pid == before.pid, again == 0, "{after:?}");
-            assert_eq!(after.place, before.place, "its container stays: {after:?}");
+            let restarts = u32::from(before.name == "executor");
+            assert_eq!(after.generation, before.generation + restarts, "{after:?}");
+            assert_eq!(after.pid == before.pid, restarts == 0, "{after:?}");
+            assert_eq!(
+                after.container, before.container,
+                "the container must not be replaced: {after:?}"
+            );
             assert_eq!(after.run, RunState::Running);
         }
 
-        // What ends beside a component that is held down starts with it when nobody renews.
+        // A component that exits while another is kept down restarts together with it when the lease expires.
         let storage = component_in(&pod_of(&api, backend.namespace(), "node-1").await, "storage");
         ops.kill("node-1", Some("executor")).await.unwrap();
         assert!(storage.signal(Signal::SIGKILL));
-        until("both are gone", async || {
+        wait_until("both components have exited", async || {
             let runs = components(&*ops, "node-1").await;
             runs[2].run == RunState::Gone && runs[3].run == RunState::Gone
         })
         .await;
-        until("both run again", async || {
+        wait_until("both components are running again", async || {
             let runs = components(&*ops, "node-1").await;
             runs.iter().all(|component| component.run == RunState::Running)
         })

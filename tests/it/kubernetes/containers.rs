@@ -88,17 +88,17 @@ pub(super) async fn pod_of(api: &Api, namespace: &str, node: &str) -> Pod {
 /// The process of a component, which its supervisor started.
 pub(super) fn component_in(pod: &Pod, component: &str) -> Process {
     let variable = format!("{COMPONENT_VARIABLE}={component}");
-    only(pod, component, |process| {
+    single_process(pod, component, |process| {
         !process.has_args(&SUPERVISE) && process.environment.split(' ').any(|entry| entry == variable)
     })
 }
 
 /// The supervisor of a pod with one component. It is the first process of its container.
 pub(super) fn supervisor_in(pod: &Pod) -> Process {
-    only(pod, "supervisor", |process| process.has_args(&SUPERVISE))
+    single_process(pod, "supervisor", |process| process.has_args(&SUPERVISE))
 }
 
-fn only(pod: &Pod, what: &str, wanted: impl Fn(&Process) -> bool) -> Process {
+fn single_process(pod: &Pod, what: &str, wanted: impl Fn(&Process) -> bool) -> Process {
     let (mut found, others): (Vec<_>, Vec<_>) = processes_in(pod).into_iter().partition(wanted);
     assert!(
         found.len() == 1,

@@ -1,5 +1,5 @@
-//! What keeps a run from working and is not the chain's fault: each ends it soon after the fact, as infrastructure, and the words name
-//! the cause.
+//! Failures that the chain does not cause. Each must end the run promptly with an infrastructure verdict that names the
+//! cause.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,22 +13,22 @@ use kube::api::{DeleteParams, PostParams};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use trialnet_kubernetes::access::Who;
+use trialnet_kubernetes::access::RoleSubject;
 use trialnet_kubernetes::api::{Api, Manifest};
 use trialnet_kubernetes::{access, image};
 
-use super::cluster::until;
+use super::cluster::wait_until;
+use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
 use super::opt_in::{self, cluster, test_cluster, tool};
-use super::runs::{LIMIT, Run, four};
 use crate::support::{is_full_suite, require_binary};
 
-/// Between the fact and the finding: on a busy machine less than what the start may take. What it takes is printed.
-fn soon() -> Duration {
+/// Returns the time allowed between a failure and its finding. Even on a busy host it is below the start timeout.
+fn detection_timeout() -> Duration {
     Duration::from_secs(if is_full_suite() { 15 } else { 60 })
 }
 
-/// Two CometBFT validators of a version that is this.
-fn of_version(version: &str, more: &str) -> String {
+/// Returns a scenario with two CometBFT validators; `version` is the body of their version table.
+fn scenario_with_version(version: &str, more: &str) -> String {
     format!(
         "format = 1\nname = \"NAME\"\n[versions.\"0.38.17\"]\n{version}\n{more}\n\
          [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\n\
@@ -37,75 +37,77 @@ fn of_version(version: &str, more: &str) -> String {
     )
 }
 
-/// The run begins to end by itself, as infrastructure with this code on a validator, [`soon`] after an event with such words was there.
-async fn fails(api: &Api, mut run: Run, fact: &str, code: &str, words: &[&str]) {
-    let begun = Instant::now();
-    let mut known = None;
-    let trouble = format!("\"{code}\"");
-    let ends = |records: &str| records.contains(&trouble) && records.contains("\"tearing-down\"");
+/// Asserts that the run starts tearing down within [`detection_timeout`] of a Kubernetes event that contains `fact`,
+/// and ends with an infrastructure verdict with this code.
+async fn assert_fails_fast(api: &Api, mut run: Run, cause: &str, code: &str, words: &[&str]) {
+    let started = Instant::now();
+    let mut observed = None;
+    let quoted_code = format!("\"{code}\"");
+    let ends = |records: &str| records.contains(&quoted_code) && records.contains("\"tearing-down\"");
     while !ends(&run.records()) {
-        if known.is_none() && seen(api, &run, fact).await {
-            known = Some(Instant::now());
+        if observed.is_none() && has_event(api, &run, cause).await {
+            observed = Some(Instant::now());
         }
-        assert!(begun.elapsed() < LIMIT, "no {code}:\n{}", run.words());
-        let over = run.child.try_wait().unwrap().is_some() && !run.records().contains(&trouble);
-        assert!(!over, "it ended without {code}:\n{}", run.words());
-        tokio::time::sleep(super::runs::POLL).await;
+        assert!(started.elapsed() < RUN_TIMEOUT, "no {code}:\n{}", run.output());
+        let exited = run.child.try_wait().unwrap().is_some() && !run.records().contains(&quoted_code);
+        assert!(!exited, "the run exited without {code}:\n{}", run.output());
+        tokio::time::sleep(super::harness::POLL_INTERVAL).await;
     }
-    // Between two looks the run may have come to know it and have ended.
-    let kept = std::fs::read_to_string(run.folder().join("events.jsonl")).unwrap_or_default();
+    // The run may have seen the event and ended between two polls.
+    let kept = std::fs::read_to_string(run.run_dir().join("events.jsonl")).unwrap_or_default();
     assert!(
-        known.is_some() || kept.contains(fact),
-        "no event says {fact:?}:\n{kept}"
+        observed.is_some() || kept.contains(cause),
+        "no event contains {cause:?}:\n{kept}"
     );
-    let took = known.map(|known| known.elapsed()).unwrap_or_default();
-    println!("{code}: {took:?} after {fact:?}");
-    assert!(took < soon(), "{took:?}");
-    ends_as_infrastructure(&mut run, code, words).await;
+    let took = observed.map(|observed| observed.elapsed()).unwrap_or_default();
+    println!("{code}: {took:?} after {cause:?}");
+    assert!(took < detection_timeout(), "{took:?}");
+    assert_infra_verdict(&mut run, code, words).await;
 }
 
-/// Whether the namespace has an event, or a container a state, with these words.
-async fn seen(api: &Api, run: &Run, fact: &str) -> bool {
+/// Returns whether the message or reason of an event in the run's namespace contains `fact`.
+async fn has_event(api: &Api, run: &Run, cause: &str) -> bool {
     for namespace in run.namespaces().await {
         let name = namespace.name_any();
         let events = api.list::<Event>(Some(&name), "").await.unwrap_or_default();
-        let said = |event: &Event| {
+        let mentions_fact = |event: &Event| {
             let words = event.message.clone().unwrap_or_default() + &event.reason.clone().unwrap_or_default();
-            words.contains(fact)
+            words.contains(cause)
         };
-        if events.iter().any(said) {
+        if events.iter().any(mentions_fact) {
             return true;
         }
     }
     false
 }
 
-/// Exit code 96, a verdict of infrastructure whose first finding has this code and these words, and nothing is left.
-async fn ends_as_infrastructure(run: &mut Run, code: &str, words: &[&str]) {
-    let exit = run.ended(LIMIT).await;
+/// Asserts exit code 96, an infrastructure verdict whose first finding has this code and these fragments, and a
+/// complete cleanup.
+async fn assert_infra_verdict(run: &mut Run, code: &str, words: &[&str]) {
+    let exit = run.wait_for_exit(RUN_TIMEOUT).await;
     let verdict = run.verdict();
     let finding = &verdict["findings"][0];
     assert_eq!(
         (exit, &verdict["verdict"]),
         (Some(96), &json!("infrastructure")),
         "{}",
-        run.words()
+        run.output()
     );
     assert_eq!(finding["code"], code, "{finding}");
     assert_eq!(finding["class"], "infrastructure", "{finding}");
-    let seen = finding["seen"].as_str().unwrap().to_owned() + finding["expected"].as_str().unwrap();
+    let message = finding["seen"].as_str().unwrap().to_owned() + finding["expected"].as_str().unwrap();
     for word in words {
-        assert!(seen.contains(word), "{seen:?} does not say {word:?}");
+        assert!(message.contains(word), "{message:?} does not contain {word:?}");
     }
-    run.leaves_nothing().await;
+    run.assert_cleaned_up().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn an_image_that_nobody_has() {
+async fn a_missing_image_fails_fast() {
     let api = cluster().await;
     let image = "image = \"localhost:1/nobody/nothing:1\"";
-    let run = Run::start(&api, &of_version(image, ""));
+    let run = Run::start(&api, &scenario_with_version(image, ""));
     let words = [
         "localhost:1/nobody/nothing:1",
         "kubectl --context",
@@ -113,16 +115,16 @@ async fn an_image_that_nobody_has() {
         "describe pod",
         "objects/pod.validator-",
     ];
-    fails(&api, run, "Failed to pull image", "infra/image", &words).await;
-    let never = of_version(image, "[backend.kubernetes]\npull_policy = \"never\"");
+    assert_fails_fast(&api, run, "Failed to pull image", "infra/image", &words).await;
+    let never = scenario_with_version(image, "[backend.kubernetes]\npull_policy = \"never\"");
     let run = Run::start(&api, &never);
-    fails(&api, run, "ErrImageNeverPull", "infra/image", &words).await;
+    assert_fails_fast(&api, run, "ErrImageNeverPull", "infra/image", &words).await;
 }
 
-/// The pod of the new revision never runs, and is not waited for.
+/// The run must not wait for the new revision's pod, which never starts.
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn an_upgrade_to_an_image_that_nobody_has() {
+async fn an_upgrade_to_a_missing_image_fails_fast() {
     let api = cluster().await;
     require_binary("cometbft-0.38.17");
     let steps = "[[steps]]\nupgrade = { to = \"0.38.26\", nodes = [\"full-0\"] }\n";
@@ -132,7 +134,7 @@ async fn an_upgrade_to_an_image_that_nobody_has() {
          groups = {{ validator.role = \"validator\", full.role = \"full\" }}\n{steps}"
     );
     let words = ["localhost:1/nobody/nothing:2", "objects/pod.full-0"];
-    fails(
+    assert_fails_fast(
         &api,
         Run::start(&api, &scenario),
         "Failed to pull image",
@@ -144,10 +146,10 @@ async fn an_upgrade_to_an_image_that_nobody_has() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_quota_that_is_too_small() {
+async fn an_exceeded_quota_fails_fast() {
     let api = cluster().await;
-    let run = Run::start(&api, &four("", "[backend.kubernetes.quota]\npods = \"2\"\n"));
-    fails(
+    let run = Run::start(&api, &four_devnodes("", "[backend.kubernetes.quota]\npods = \"2\"\n"));
+    assert_fails_fast(
         &api,
         run,
         "exceeded quota",
@@ -159,10 +161,10 @@ async fn a_quota_that_is_too_small() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_node_of_the_cluster_without_room() {
+async fn an_unschedulable_pod_fails_fast() {
     let api = cluster().await;
-    let run = Run::start(&api, &four("", "resources = { cpu = \"500\" }\n"));
-    fails(
+    let run = Run::start(&api, &four_devnodes("", "resources = { cpu = \"500\" }\n"));
+    assert_fails_fast(
         &api,
         run,
         "Insufficient cpu",
@@ -172,34 +174,41 @@ async fn a_node_of_the_cluster_without_room() {
     .await;
 }
 
-/// The run ends by itself as infrastructure, and its teardown begins [`soon`] after the fact; the first finding is returned.
-async fn ends_soon_after(run: &mut Run, fact: impl Fn(&Run) -> bool) -> Value {
-    let begun = Instant::now();
-    let (mut known, mut over) = (None, None);
+/// Asserts that teardown begins within [`detection_timeout`] of `fact` becoming true and that the verdict is
+/// infrastructure. Returns the first finding.
+async fn assert_ends_after(run: &mut Run, cause: impl Fn(&Run) -> bool) -> Value {
+    let started = Instant::now();
+    let (mut observed, mut teardown_at) = (None, None);
     while run.child.try_wait().unwrap().is_none() {
-        if known.is_none() && fact(run) {
-            known = Some(Instant::now());
+        if observed.is_none() && cause(run) {
+            observed = Some(Instant::now());
         }
-        if over.is_none() && run.records().contains("\"tearing-down\"") {
-            over = Some(Instant::now());
+        if teardown_at.is_none() && run.records().contains("\"tearing-down\"") {
+            teardown_at = Some(Instant::now());
         }
-        assert!(begun.elapsed() < LIMIT, "it goes on:\n{}", run.words());
+        assert!(
+            started.elapsed() < RUN_TIMEOUT,
+            "the run is still running:\n{}",
+            run.output()
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(fact(run), "it was for something else:\n{}", run.words());
-    let known = known.unwrap_or_else(Instant::now);
-    let took = over.unwrap_or_else(Instant::now).saturating_duration_since(known);
-    println!("its teardown began {took:?} later");
-    assert!(took < soon(), "{took:?}");
-    assert_eq!(run.ended(LIMIT).await, Some(96), "{}", run.words());
+    assert!(cause(run), "the run ended for another reason:\n{}", run.output());
+    let observed = observed.unwrap_or_else(Instant::now);
+    let took = teardown_at
+        .unwrap_or_else(Instant::now)
+        .saturating_duration_since(observed);
+    println!("teardown began {took:?} later");
+    assert!(took < detection_timeout(), "{took:?}");
+    assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(96), "{}", run.output());
     let verdict = run.verdict();
     assert_eq!(verdict["verdict"], "infrastructure", "{verdict:#}");
     verdict["findings"][0].clone()
 }
 
-/// What the containers of a component have said.
-fn said(run: &Run, component: &str) -> String {
-    let logs = std::fs::read_dir(run.folder().join("logs"));
+/// Returns the concatenated logs of a component on all nodes.
+fn component_logs(run: &Run, component: &str) -> String {
+    let logs = std::fs::read_dir(run.run_dir().join("logs"));
     let logs = logs.into_iter().flatten().flatten().map(|file| file.path());
     let of = format!(".{component}.log");
     let logs = logs.filter(|path| path.to_string_lossy().ends_with(&of));
@@ -208,48 +217,53 @@ fn said(run: &Run, component: &str) -> String {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_program_that_ends_at_once() {
+async fn a_binary_that_exits_at_startup_fails_fast() {
     let api = cluster().await;
-    // It does not know the chain's arguments, and says so. The supervisor holds it down, so that it is no loop.
-    let mut run = Run::start(&api, &of_version("binary = \"/bin/ls\"", ""));
-    let finding = ends_soon_after(&mut run, |run| run.records().contains("\"exited\"")).await;
+    // `ls` rejects the chain's arguments. The supervisor does not restart it, so there is no crash loop.
+    let mut run = Run::start(&api, &scenario_with_version("binary = \"/bin/ls\"", ""));
+    let finding = assert_ends_after(&mut run, |run| run.records().contains("\"exited\"")).await;
     assert_eq!(finding["code"], "infra/exit-at-start", "{finding}");
     assert!(
         finding.to_string().contains("unrecognized option"),
-        "its last lines: {finding}"
+        "expected the last log lines: {finding}"
     );
-    run.leaves_nothing().await;
+    run.assert_cleaned_up().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn a_container_with_too_little_memory() {
+async fn an_oom_killed_container_fails_fast() {
     let api = cluster().await;
     require_binary("cometbft-0.38.17");
-    // An application that reads a line without an end, and keeps all of it.
+    // This application buffers an endless line until it runs out of memory.
     let app = "app = { binary = \"tail\", args = [\"/dev/zero\", \"unix://{socket}\"] }\n[network.groups";
     let resources = "count = 2\nresources = { memory = \"64Mi\", memory_limit = \"64Mi\" }";
-    let scenario = of_version("binary = \"cometbft-0.38.17\"", "").replace("count = 2", resources);
+    let scenario = scenario_with_version("binary = \"cometbft-0.38.17\"", "").replace("count = 2", resources);
     let scenario = scenario.replace("[network.groups", app);
     let mut run = Run::start(&api, &scenario);
-    let finding = ends_soon_after(&mut run, |run| said(run, "app").contains("infra/out-of-memory")).await;
-    // The latter where the line to the supervisor broke at that moment.
+    let finding = assert_ends_after(&mut run, |run| {
+        component_logs(run, "app").contains("infra/out-of-memory")
+    })
+    .await;
+    // The second code occurs if the control connection to the supervisor broke at that moment.
     let codes = ["infra/out-of-memory", "infra/exit-at-start"];
     assert!(codes.iter().any(|code| finding["code"] == *code), "{finding}");
     assert!(finding.to_string().contains("OOMKilled"), "{finding}");
-    run.leaves_nothing().await;
+    run.assert_cleaned_up().await;
 }
 
-/// A pod of somebody else whose program ends at once, and is started again by the kubelet for ever.
-struct Loop {
+/// An external pod that exits immediately and that the kubelet keeps restarting.
+struct CrashLoop {
     api: Api,
     namespace: String,
 }
 
-impl Loop {
-    async fn make(api: &Api) -> Self {
-        let made = image::of_program(Path::new("/bin/ls")).unwrap();
-        image::load(&test_cluster(), std::slice::from_ref(&made)).await.unwrap();
+impl CrashLoop {
+    async fn create(api: &Api) -> Self {
+        let built = image::from_binary(Path::new("/bin/ls")).unwrap();
+        image::load(&test_cluster(), std::slice::from_ref(&built))
+            .await
+            .unwrap();
         let namespace = format!("loop-it-{:08x}", rand::random::<u32>());
         let apply = |resource, value| {
             let manifest = Manifest { resource, value };
@@ -261,8 +275,8 @@ impl Loop {
             "metadata": { "name": "looping", "namespace": namespace },
             "spec": { "replicas": 1, "selector": { "matchLabels": { "app": "looping" } }, "template": {
                 "metadata": { "labels": { "app": "looping" } },
-                "spec": { "containers": [{ "name": "main", "image": made.tag, "imagePullPolicy": "Never",
-                    "command": [made.program, "--no-such-flag"] }] } } } });
+                "spec": { "containers": [{ "name": "main", "image": built.tag, "imagePullPolicy": "Never",
+                    "command": [built.program, "--no-such-flag"] }] } } } });
         apply(kube::api::ApiResource::erase::<Deployment>(&()), deployment).await;
         Self {
             api: api.clone(),
@@ -270,8 +284,8 @@ impl Loop {
         }
     }
 
-    /// Whether the kubelet has started it again and waits before it does so once more.
-    async fn loops(&self) -> bool {
+    /// Returns whether the container has restarted and is in `CrashLoopBackOff`.
+    async fn is_backing_off(&self) -> bool {
         let pods = self.api.list::<Pod>(Some(&self.namespace), "").await.unwrap();
         let mut statuses = pods
             .into_iter()
@@ -284,7 +298,7 @@ impl Loop {
     }
 }
 
-impl Drop for Loop {
+impl Drop for CrashLoop {
     fn drop(&mut self) {
         let context = self.api.context().unwrap();
         let delete = ["--context", context, "delete", "namespace", "--wait=false"];
@@ -296,58 +310,61 @@ impl Drop for Loop {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_crash_loop() {
+async fn an_attached_pod_in_a_crash_loop_fails_fast() {
     let api = cluster().await;
-    let looping = Loop::make(&api).await;
-    let begun = Instant::now();
-    while !looping.loops().await {
-        assert!(begun.elapsed() < LIMIT, "the kubelet does not start it again");
+    let looping = CrashLoop::create(&api).await;
+    let started = Instant::now();
+    while !looping.is_backing_off().await {
+        assert!(
+            started.elapsed() < RUN_TIMEOUT,
+            "the pod did not enter CrashLoopBackOff"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let attach = format!(
         "chain = \"cometbft\"\nversion = \"0.38.17\"\nattach = {{ namespace = \"{}\", selector = \"app=looping\" }}",
         looping.namespace
     );
-    let scenario = of_version("binary = \"cometbft-0.38.17\"", "").replace("count = 2", "count = 1");
+    let scenario = scenario_with_version("binary = \"cometbft-0.38.17\"", "").replace("count = 2", "count = 1");
     let scenario = scenario.replace("chain = \"cometbft\"\nversion = \"0.38.17\"", &attach);
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut run = Run::start(&api, &scenario);
-    let code = run.ended(LIMIT).await;
-    assert!(begun.elapsed() < soon(), "{:?}", begun.elapsed());
-    assert_eq!(code, Some(96), "{}", run.words());
+    let code = run.wait_for_exit(RUN_TIMEOUT).await;
+    assert!(started.elapsed() < detection_timeout(), "{:?}", started.elapsed());
+    assert_eq!(code, Some(96), "{}", run.output());
     let verdict = run.verdict();
     let finding = &verdict["findings"][0];
     assert_eq!(finding["code"], "infra/crash-loop", "{verdict:#}");
     assert!(
         finding.to_string().contains("unrecognized option"),
-        "its last lines: {finding}"
+        "expected the last log lines: {finding}"
     );
 }
 
-/// A way to the API server that can be shut, and a kubeconfig that takes it.
-struct Door {
+/// A TCP proxy to the API server that can be closed and reopened.
+struct ApiProxy {
     open: watch::Sender<bool>,
     port: u16,
 }
 
-impl Door {
-    async fn make() -> Self {
+impl ApiProxy {
+    async fn start() -> Self {
         let server = server_of(&kubeconfig());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (open, seen) = watch::channel(true);
+        let (open, is_open) = watch::channel(true);
         tokio::spawn(async move {
             loop {
-                let (mut near, _) = listener.accept().await.unwrap();
-                let (mut seen, server) = (seen.clone(), server.clone());
-                if !*seen.borrow() {
+                let (mut client, _) = listener.accept().await.unwrap();
+                let (mut is_open, server) = (is_open.clone(), server.clone());
+                if !*is_open.borrow() {
                     continue;
                 }
                 tokio::spawn(async move {
-                    let mut far = TcpStream::connect(server).await.unwrap();
+                    let mut upstream = TcpStream::connect(server).await.unwrap();
                     tokio::select! {
-                        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
-                        _ = seen.wait_for(|open| !open) => {}
+                        _ = tokio::io::copy_bidirectional(&mut client, &mut upstream) => {}
+                        _ = is_open.wait_for(|open| !open) => {}
                     }
                 });
             }
@@ -355,18 +372,18 @@ impl Door {
         Self { open, port }
     }
 
-    fn set(&self, open: bool) {
+    fn set_open(&self, open: bool) {
         self.open.send_replace(open);
     }
 }
 
-/// The kubeconfig of the tests, as it is.
+/// Returns the tests' kubeconfig as JSON.
 fn kubeconfig() -> Value {
     serde_json::to_value(opt_in::kubeconfig()).unwrap()
 }
 
-/// The entry of a list of the kubeconfig that the current context names.
-fn named<'a>(config: &'a mut Value, list: &str, what: &str) -> &'a mut Value {
+/// Returns the entry of a kubeconfig list that the current context refers to.
+fn current_entry<'a>(config: &'a mut Value, list: &str, what: &str) -> &'a mut Value {
     let current = config["current-context"].clone();
     let contexts = config["contexts"].as_array().unwrap();
     let context = contexts.iter().find(|context| context["name"] == current).unwrap();
@@ -375,122 +392,126 @@ fn named<'a>(config: &'a mut Value, list: &str, what: &str) -> &'a mut Value {
     &mut entries.iter_mut().find(|entry| entry["name"] == name).unwrap()[what]
 }
 
-/// Host and port of the API server.
+/// Returns the host and port of the API server.
 fn server_of(config: &Value) -> String {
-    let url = named(&mut config.clone(), "clusters", "cluster")["server"]
+    let url = current_entry(&mut config.clone(), "clusters", "cluster")["server"]
         .as_str()
         .unwrap()
         .to_owned();
     url.trim_start_matches("https://").trim_end_matches('/').to_owned()
 }
 
-/// A copy of the kubeconfig whose server is at this port of the loopback.
-fn by_way_of(place: &Path, port: u16) -> PathBuf {
+/// Writes a copy of the kubeconfig whose server is this loopback port.
+fn write_proxy_kubeconfig(dir: &Path, port: u16) -> PathBuf {
     let mut config = kubeconfig();
-    named(&mut config, "clusters", "cluster")["server"] = json!(format!("https://127.0.0.1:{port}"));
-    write(place, &config)
+    current_entry(&mut config, "clusters", "cluster")["server"] = json!(format!("https://127.0.0.1:{port}"));
+    write_kubeconfig(dir, &config)
 }
 
-fn write(place: &Path, config: &Value) -> PathBuf {
-    let path = place.join("kubeconfig");
+fn write_kubeconfig(dir: &Path, config: &Value) -> PathBuf {
+    let path = dir.join("kubeconfig");
     std::fs::write(&path, config.to_string()).unwrap();
     path
 }
 
-fn start_by(api: &Api, scenario: &str, config: impl FnOnce(&Path) -> PathBuf) -> Run {
-    Run::start_with(api, scenario, |command, place| {
-        super::opt_in::use_relay(command, &config(place));
+fn start_with_kubeconfig(api: &Api, scenario: &str, config: impl FnOnce(&Path) -> PathBuf) -> Run {
+    Run::start_with(api, scenario, |command, dir| {
+        super::opt_in::use_relay(command, &config(dir));
     })
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn an_api_server_that_does_not_answer() {
+async fn an_unreachable_api_server_fails_fast() {
     let api = cluster().await;
-    // One where nobody listens, and one that takes connections and says nothing.
+    // One port refuses connections; the other accepts them and never responds.
     let closed = {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.local_addr().unwrap().port()
     };
-    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    for port in [closed, mute.local_addr().unwrap().port()] {
-        let begun = Instant::now();
-        let mut run = start_by(&api, &four("", ""), |place| by_way_of(place, port));
-        run.ended(LIMIT).await;
-        let took = begun.elapsed();
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for port in [closed, unresponsive.local_addr().unwrap().port()] {
+        let started = Instant::now();
+        let mut run = start_with_kubeconfig(&api, &four_devnodes("", ""), |dir| write_proxy_kubeconfig(dir, port));
+        run.wait_for_exit(RUN_TIMEOUT).await;
+        let took = started.elapsed();
         println!("unreachable: {took:?}");
         let reached = run.records();
-        assert!(reached.contains("infra/cluster-unreachable"), "{}", run.words());
-        assert!(took < soon(), "{took:?}\n{}", run.words());
-        // The guard cannot ask whether something is left, and says so; nothing is.
-        assert_eq!(run.child.wait().unwrap().code(), Some(96), "{}", run.words());
+        assert!(reached.contains("infra/cluster-unreachable"), "{}", run.output());
+        assert!(took < detection_timeout(), "{took:?}\n{}", run.output());
+        // The reaper reports that it cannot check for leftovers; there are none.
+        assert_eq!(run.child.wait().unwrap().code(), Some(96), "{}", run.output());
         assert!(run.namespaces().await.is_empty());
     }
 }
 
-/// A run that has just lost its way to the API server.
-async fn cut_off(api: &Api) -> (Door, Run) {
-    let door = Door::make().await;
-    let scenario = four("[[steps]]\nwait = \"5m\"\n", "");
-    let mut run = start_by(api, &scenario, |place| by_way_of(place, door.port));
-    run.says("\"ready\"").await;
-    door.set(false);
-    (door, run)
+/// Starts a run and disconnects it from the API server once the network is ready.
+async fn start_and_disconnect(api: &Api) -> (ApiProxy, Run) {
+    let proxy = ApiProxy::start().await;
+    let scenario = four_devnodes("[[steps]]\nwait = \"5m\"\n", "");
+    let mut run = start_with_kubeconfig(api, &scenario, |dir| write_proxy_kubeconfig(dir, proxy.port));
+    run.wait_for_record("\"ready\"").await;
+    proxy.set_open(false);
+    (proxy, run)
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn an_api_server_that_goes_away() {
+async fn losing_the_api_server_during_a_run_fails_fast() {
     let api = cluster().await;
-    let (door, mut run) = cut_off(&api).await;
-    let begun = Instant::now();
-    while !run.words().contains("infra/cluster-unreachable") {
-        assert!(begun.elapsed() < soon(), "{}", run.words());
+    let (proxy, mut run) = start_and_disconnect(&api).await;
+    let started = Instant::now();
+    while !run.output().contains("infra/cluster-unreachable") {
+        assert!(started.elapsed() < detection_timeout(), "{}", run.output());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let took = begun.elapsed();
-    println!("cut off: {took:?}");
-    // It comes back, so that what is there can be removed.
-    door.set(true);
-    ends_as_infrastructure(&mut run, "infra/cluster-unreachable", &["API server"]).await;
+    let took = started.elapsed();
+    println!("disconnect detected after {took:?}");
+    // Reconnect so that the run can clean up.
+    proxy.set_open(true);
+    assert_infra_verdict(&mut run, "infra/cluster-unreachable", &["API server"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn an_api_server_that_stays_away() {
+async fn the_reaper_cleans_up_after_a_long_api_server_outage() {
     let api = cluster().await;
-    let (door, mut run) = cut_off(&api).await;
-    let begun = Instant::now();
-    let code = run.ended(LIMIT).await;
-    let took = begun.elapsed();
-    println!("gone for good: {took:?}\n{}", run.words());
-    // It has tried to take its faults and nodes away, too.
-    assert!(took < Duration::from_secs(60), "{took:?}\n{}", run.words());
-    assert_eq!(code, Some(96), "{}", run.words());
-    let words = run.words();
+    let (proxy, mut run) = start_and_disconnect(&api).await;
+    let started = Instant::now();
+    let code = run.wait_for_exit(RUN_TIMEOUT).await;
+    let took = started.elapsed();
+    println!("exited {took:?} after the disconnect\n{}", run.output());
+    // This includes the attempts to revert faults and delete the nodes.
+    assert!(took < Duration::from_secs(60), "{took:?}\n{}", run.output());
+    assert_eq!(code, Some(96), "{}", run.output());
+    let output = run.output();
     assert!(
-        words.contains("the API server has not answered") && words.contains("trialnet gc"),
-        "{words}"
+        output.contains("the API server has not responded") && output.contains("trialnet gc"),
+        "{output}"
     );
-    assert_eq!(run.namespaces().await.len(), 1, "nobody could remove it");
-    // The guard is still at it.
-    door.set(true);
-    run.leaves_nothing().await;
+    assert_eq!(
+        run.namespaces().await.len(),
+        1,
+        "the namespace cannot have been deleted yet"
+    );
+    // The reaper is still retrying.
+    proxy.set_open(true);
+    run.assert_cleaned_up().await;
 }
 
-/// A service account with a role; removed at the end.
+/// A service account bound to a ClusterRole. Call [`Self::remove`] to delete them.
 struct Account {
     api: Api,
     name: String,
 }
 
 impl Account {
-    /// The role that `trialnet rbac` prints, without one verb of one resource.
-    async fn make(api: &Api, without: Option<(&str, &str)>) -> Self {
+    /// Creates an account with the role that `trialnet rbac` prints, minus the `(resource, verb)` in `without`.
+    async fn create(api: &Api, without: Option<(&str, &str)>) -> Self {
         let name = format!("trialnet-shown-{:08x}", rand::random::<u32>());
         let account = Self { api: api.clone(), name };
-        let who = Who::ServiceAccount("default".into(), account.name.clone());
-        let mut objects = access::role(&account.name, &who, access::Runs::default());
+        let who = RoleSubject::ServiceAccount("default".into(), account.name.clone());
+        let mut objects = access::role(&account.name, &who, access::RoleOptions::default());
         if let Some((resource, verb)) = without {
             for rule in objects[0]["rules"].as_array_mut().unwrap() {
                 let resources = rule["resources"].as_array().unwrap().clone();
@@ -510,17 +531,17 @@ impl Account {
             };
             api.apply_manifests(&[Manifest { resource, value }]).await.unwrap();
         }
-        // The API server counts it a moment later.
+        // RBAC changes take a moment to propagate.
         let who = format!("--as=system:serviceaccount:default:{}", account.name);
-        until("the role counts", async || {
-            let asked = ["auth", "can-i", "create", "namespaces", &who];
-            tool("kubectl").args(asked).output().unwrap().status.success()
+        wait_until("the role takes effect", async || {
+            let args = ["auth", "can-i", "create", "namespaces", &who];
+            tool("kubectl").args(args).output().unwrap().status.success()
         })
         .await;
         account
     }
 
-    /// A kubeconfig with its credentials.
+    /// Returns a kubeconfig with the account's token.
     async fn kubeconfig(&self) -> Value {
         let accounts = kube::Api::<ServiceAccount>::namespaced(self.api.client().clone(), "default");
         let request = TokenRequest {
@@ -535,7 +556,7 @@ impl Account {
             .await
             .unwrap();
         let mut config = kubeconfig();
-        *named(&mut config, "users", "user") = json!({ "token": granted.status.unwrap().token });
+        *current_entry(&mut config, "users", "user") = json!({ "token": granted.status.unwrap().token });
         config
     }
 
@@ -555,29 +576,29 @@ impl Account {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn the_role_that_rbac_prints_suffices_and_without_one_verb_does_not() {
+async fn the_rbac_role_is_sufficient_and_a_missing_verb_fails_fast() {
     let api = cluster().await;
-    let whole = Account::make(&api, None).await;
-    let config = whole.kubeconfig().await;
+    let full_access = Account::create(&api, None).await;
+    let config = full_access.kubeconfig().await;
     let steps = "[[steps]]\nkill = { nodes = [\"validator-0\"] }\n\
                  [[steps]]\nexpect.progress = { blocks = 2, within = \"60s\" }\n";
-    let mut run = start_by(&api, &four(steps, ""), |place| write(place, &config));
-    assert_eq!(run.ended(LIMIT).await, Some(0), "{}", run.words());
-    run.leaves_nothing().await;
-    whole.remove().await;
+    let mut run = start_with_kubeconfig(&api, &four_devnodes(steps, ""), |dir| write_kubeconfig(dir, &config));
+    assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
+    run.assert_cleaned_up().await;
+    full_access.remove().await;
 
-    let lacks = Account::make(&api, Some(("pods/portforward", "create"))).await;
-    let config = lacks.kubeconfig().await;
-    let begun = Instant::now();
-    let mut run = start_by(&api, &four("", ""), |place| write(place, &config));
-    run.ended(LIMIT).await;
-    let took = begun.elapsed();
-    assert!(took < soon(), "{took:?}");
-    ends_as_infrastructure(
+    let restricted = Account::create(&api, Some(("pods/portforward", "create"))).await;
+    let config = restricted.kubeconfig().await;
+    let started = Instant::now();
+    let mut run = start_with_kubeconfig(&api, &four_devnodes("", ""), |dir| write_kubeconfig(dir, &config));
+    run.wait_for_exit(RUN_TIMEOUT).await;
+    let took = started.elapsed();
+    assert!(took < detection_timeout(), "{took:?}");
+    assert_infra_verdict(
         &mut run,
         "infra/cluster-forbidden",
         &["create pods/portforward", "trialnet rbac"],
     )
     .await;
-    lacks.remove().await;
+    restricted.remove().await;
 }

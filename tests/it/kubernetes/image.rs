@@ -1,4 +1,4 @@
-//! Images that are made from programs and loaded into a real cluster, permissions, and what `doctor` says.
+//! Images built from binaries and loaded into a real cluster, RBAC permissions, and `doctor` output.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use kube::Client;
 use kube::api::{Api, DeleteParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
-use trialnet_kubernetes::access::{NEEDS, Scope, Who};
-use trialnet_kubernetes::image::Made;
+use trialnet_kubernetes::access::{RUN_PERMISSIONS, RoleSubject, Scope};
+use trialnet_kubernetes::image::BuiltImage;
 use trialnet_kubernetes::provider::{Cluster, Flags};
 use trialnet_kubernetes::{access, image, provider};
 use trialnet_model::{Kubernetes, Provider};
@@ -20,16 +20,16 @@ use trialnet_model::{Kubernetes, Provider};
 use super::opt_in::{client_config, cluster, test_cluster, tool, trialnet};
 use crate::support::{self, require_binary};
 
-/// For a machine that is busy with other tests; what is waited for takes a few seconds.
-const LIMIT: Duration = Duration::from_secs(120);
+/// A generous timeout for a busy host; the waits normally take a few seconds.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A namespace that goes when the test ends, also when it fails.
-struct Space {
+/// A namespace that is deleted on drop, even if the test fails.
+struct TestNamespace {
     client: Client,
     name: String,
 }
 
-impl Space {
+impl TestNamespace {
     async fn new(client: &Client, purpose: &str) -> Self {
         let name = format!("images-it-{purpose}-{:08x}", rand::random::<u32>());
         let made: Namespace = serde_json::from_value(json!({ "metadata": { "name": name, "labels": {
@@ -46,8 +46,8 @@ impl Space {
         }
     }
 
-    /// Runs a command in an image to its end, as the user 1000; its exit code and output.
-    async fn run(&self, name: &str, made: &Made, command: &[String]) -> (i32, String) {
+    /// Runs a command in an image as user 1000. Returns its exit code and output.
+    async fn run(&self, name: &str, made: &BuiltImage, command: &[String]) -> (i32, String) {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &self.name);
         let pod: Pod = serde_json::from_value(json!({
             "metadata": { "name": name },
@@ -66,14 +66,14 @@ impl Space {
             },
         }))
         .unwrap();
-        // The namespace's service account comes a moment after the namespace.
-        let created = wait("the pod is taken", || async {
+        // The default service account is created shortly after the namespace.
+        let created = retry("the pod is accepted", || async {
             pods.create(&PostParams::default(), &pod)
                 .await
                 .map_err(|error| error.to_string())
         });
         created.await;
-        let code = wait("the pod has ended", || async {
+        let code = retry("the pod has terminated", || async {
             let pod = pods.get(name).await.map_err(|error| error.to_string())?;
             let status = pod
                 .status
@@ -87,7 +87,7 @@ impl Space {
     }
 }
 
-impl Drop for Space {
+impl Drop for TestNamespace {
     fn drop(&mut self) {
         let namespaces: Api<Namespace> = Api::all(self.client.clone());
         let name = self.name.clone();
@@ -99,33 +99,33 @@ impl Drop for Space {
     }
 }
 
-/// Asks until there is an answer.
-async fn wait<T, F: Future<Output = Result<T, String>>>(what: &str, ask: impl Fn() -> F) -> T {
+/// Retries until `ask` succeeds. Panics with the last error after [`TIMEOUT`].
+async fn retry<T, F: Future<Output = Result<T, String>>>(what: &str, attempt: impl Fn() -> F) -> T {
     let mut last = String::new();
-    let asked = async {
+    let polling = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(100));
         loop {
             ticks.tick().await;
-            match ask().await {
-                Ok(answer) => return answer,
-                Err(seen) => last = seen,
+            match attempt().await {
+                Ok(result) => return result,
+                Err(error) => last = error,
             }
         }
     };
-    let answer = tokio::time::timeout(LIMIT, asked).await;
-    answer.unwrap_or_else(|_| panic!("waited {LIMIT:?} until {what}; last: {last}"))
+    let result = tokio::time::timeout(TIMEOUT, polling).await;
+    result.unwrap_or_else(|_| panic!("waited {TIMEOUT:?} until {what}; last: {last}"))
 }
 
-fn words(words: &[&str]) -> Vec<String> {
+fn to_strings(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// A program of these tests' own, with something in it that no node has seen yet.
-fn fresh(folder: &Path, name: &str, args: &[&str]) -> PathBuf {
-    let (code, out) = (folder.join("code.c"), folder.join(name));
+/// Compiles a test binary with random content, so that no cluster node has its image yet.
+fn compile_unique_binary(dir: &Path, name: &str, args: &[&str]) -> PathBuf {
+    let (code, out) = (dir.join("code.c"), dir.join(name));
     let source = format!(
-        "#include <stdio.h>\n#include <unistd.h>\n#include <math.h>\nint main(int n, char **v) {{ volatile double x = n; \
-         printf(\"%d {:08x} %g\\n\", (int)getuid(), pow(x, 3)); return 3; }}",
+        "#include <stdio.h>\n#include <unistd.h>\n#include <math.h>\nint main(int n, char **v) {{ volatile double x = \
+         n; printf(\"%d {:08x} %g\\n\", (int)getuid(), pow(x, 3)); return 3; }}",
         rand::random::<u32>()
     );
     std::fs::write(&code, source).unwrap();
@@ -143,27 +143,30 @@ fn fresh(folder: &Path, name: &str, args: &[&str]) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
-async fn programs_run_in_pods_from_images_made_of_them() {
+async fn images_built_from_binaries_run_in_pods() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
     let begin = Instant::now();
-    let own = image::of_self(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let linked = image::of_program(&fresh(folder.path(), "linked", &[])).unwrap();
-    let single = image::of_program(&fresh(folder.path(), "single", &["-static"])).unwrap();
-    let made = begin.elapsed();
-    let all = [own.made.clone(), linked.clone(), single.clone()];
+    let own = image::from_trialnet(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let linked = image::from_binary(&compile_unique_binary(dir.path(), "linked", &[])).unwrap();
+    let single = image::from_binary(&compile_unique_binary(dir.path(), "single", &["-static"])).unwrap();
+    let build_time = begin.elapsed();
+    let all = [own.image.clone(), linked.clone(), single.clone()];
     image::load(&cluster, &all).await.unwrap();
-    let loaded = begin.elapsed() - made;
+    let loaded = begin.elapsed() - build_time;
     image::load(&cluster, &all).await.unwrap();
-    let again = begin.elapsed() - made - loaded;
-    println!("three images made in {made:?}, loaded in {loaded:?}, found there in {again:?}");
-    let space = Space::new(&client, "run").await;
-    let own_command = [own.command.clone(), words(&["--version"])].concat();
-    let (linked_command, single_command) = (words(&[&linked.program, "a"]), words(&[&single.program, "a", "b"]));
+    let again = begin.elapsed() - build_time - loaded;
+    println!("three images built in {build_time:?}, loaded in {loaded:?}, found already loaded in {again:?}");
+    let ns = TestNamespace::new(&client, "run").await;
+    let own_command = [own.command.clone(), to_strings(&["--version"])].concat();
+    let (linked_command, single_command) = (
+        to_strings(&[&linked.program, "a"]),
+        to_strings(&[&single.program, "a", "b"]),
+    );
     let (own, linked, single) = tokio::join!(
-        space.run("own", &own.made, &own_command),
-        space.run("linked", &linked, &linked_command),
-        space.run("single", &single, &single_command),
+        ns.run("own", &own.image, &own_command),
+        ns.run("linked", &linked, &linked_command),
+        ns.run("single", &single, &single_command),
     );
     assert_eq!(own, (0, format!("trialnet {}\n", env!("CARGO_PKG_VERSION"))));
     assert!(
@@ -178,17 +181,17 @@ async fn programs_run_in_pods_from_images_made_of_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster and chain binaries"]
-async fn a_chain_of_the_machine_runs_in_a_pod() {
+async fn a_chain_binary_from_the_host_runs_in_a_pod() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
-    let made = image::of_program(&require_binary("cometbft-0.38.17")).unwrap();
+    let made = image::from_binary(&require_binary("cometbft-0.38.17")).unwrap();
     image::load(&cluster, std::slice::from_ref(&made)).await.unwrap();
-    let space = Space::new(&client, "chain").await;
-    let (code, said) = space.run("chain", &made, &words(&[&made.program, "version"])).await;
-    assert!(code == 0 && said.starts_with("0.38.17"), "{code}: {said}");
+    let ns = TestNamespace::new(&client, "chain").await;
+    let (code, stdout) = ns.run("chain", &made, &to_strings(&[&made.program, "version"])).await;
+    assert!(code == 0 && stdout.starts_with("0.38.17"), "{code}: {stdout}");
 }
 
-/// Begins to load an image into a node.
-fn import(node: &str, made: &Made) -> std::process::Child {
+/// Starts importing an image into a cluster node.
+fn import(node: &str, made: &BuiltImage) -> std::process::Child {
     let args = [
         "exec",
         "-i",
@@ -217,34 +220,34 @@ fn import(node: &str, made: &Made) -> std::process::Child {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
-async fn many_may_load_the_same_image_at_once() {
+async fn concurrent_loads_of_the_same_image_succeed() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
-    let folder = tempfile::tempdir().unwrap();
-    let made = image::of_program(&fresh(folder.path(), "twice", &["-static"])).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let made = image::from_binary(&compile_unique_binary(dir.path(), "twice", &["-static"])).unwrap();
     let images = [made.clone()];
     try_join_all((0..4).map(|_| image::load(&cluster, &images)))
         .await
         .unwrap();
     if cluster.provider == Provider::Kind {
-        // Past the lock, as trialnets of several users do.
-        let other = image::of_program(&fresh(folder.path(), "unlocked", &["-static"])).unwrap();
+        // Bypass the lock, as trialnet processes of different users would.
+        let other = image::from_binary(&compile_unique_binary(dir.path(), "unlocked", &["-static"])).unwrap();
         let node = format!("{}-control-plane", cluster.name);
         let imports: Vec<_> = (0..4).map(|_| import(&node, &other)).collect();
         for import in imports {
             let output = import.wait_with_output().unwrap();
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            // containerd may refuse all but one; that is what a load tries again after.
-            assert!(output.status.success() || said.contains("already exists"), "{said}");
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            // containerd may reject all but one import; `image::load` retries after this error.
+            assert!(output.status.success() || stderr.contains("already exists"), "{stderr}");
         }
         image::load(&cluster, &[other]).await.unwrap();
     }
-    let space = Space::new(&client, "twice").await;
-    assert_eq!(space.run("twice", &made, &words(&[&made.program])).await.0, 3);
+    let ns = TestNamespace::new(&client, "twice").await;
+    assert_eq!(ns.run("twice", &made, &to_strings(&[&made.program])).await.0, 3);
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_cluster_that_is_not_there_is_told_with_the_programs_words() {
+async fn image_load_errors_name_the_cause() {
     // Loading an image runs docker.
     test_cluster();
     let cluster = Cluster {
@@ -256,21 +259,23 @@ async fn a_cluster_that_is_not_there_is_told_with_the_programs_words() {
         created: false,
         node_image: None,
     };
-    let made = image::of_self(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap().made;
-    let trouble = image::load(&cluster, std::slice::from_ref(&made)).await.unwrap_err();
-    assert_eq!(trouble.code, "infra/image-load");
-    assert!(trouble.seen.contains("no-such-cluster"), "{trouble}");
+    let made = image::from_trialnet(Path::new(env!("CARGO_BIN_EXE_trialnet")))
+        .unwrap()
+        .image;
+    let error = image::load(&cluster, std::slice::from_ref(&made)).await.unwrap_err();
+    assert_eq!(error.code, "infra/image-load");
+    assert!(error.seen.contains("no-such-cluster"), "{error}");
     let existing = Cluster {
         provider: Provider::Existing,
         ..cluster
     };
-    let trouble = image::load(&existing, &[made]).await.unwrap_err();
-    assert!(trouble.seen.contains("`image`"), "{trouble}");
+    let error = image::load(&existing, &[made]).await.unwrap_err();
+    assert!(error.seen.contains("`image`"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
-async fn trialnet_makes_a_cluster_of_its_own_and_removes_it() {
+async fn trialnet_creates_and_deletes_its_own_cluster() {
     test_cluster();
     require_binary("kind");
     let flags = Flags {
@@ -281,35 +286,40 @@ async fn trialnet_makes_a_cluster_of_its_own_and_removes_it() {
     let kubeconfig = cluster.kubeconfig.clone().unwrap();
     let before = std::env::var_os("KUBECONFIG").map(std::fs::read);
     let used = async {
-        cluster.make("it-created").await?;
+        cluster.create("it-created").await?;
         let client = cluster.client().await?;
-        provider::answers(&client, provider::ANSWER_LIMIT).await?;
+        provider::server_version(&client, provider::API_SERVER_TIMEOUT).await?;
         access::require(&client, "trialnet-any").await?;
-        let made = provider::created().await;
+        let made = provider::list_created().await;
         let (name, made) = made
             .iter()
             .find(|(name, _)| *name == cluster.name)
-            .expect("it is there");
+            .expect("the created cluster is listed");
         assert!(
             !provider::is_abandoned(name, *made, "app.kubernetes.io/managed-by=trialnet", |_| true).await,
-            "it is young: a run may be about to use it"
+            "a new cluster is not abandoned: a run may be about to use it"
         );
-        image::reaches(&cluster).await
+        image::check_loading(&cluster).await
     };
     let used = used.await;
     cluster.delete().await.unwrap();
     assert!(used.unwrap().contains(&format!("{}-control-plane", cluster.name)));
-    assert!(!provider::created().await.iter().any(|(name, _)| *name == cluster.name));
+    assert!(
+        !provider::list_created()
+            .await
+            .iter()
+            .any(|(name, _)| *name == cluster.name)
+    );
     assert!(!kubeconfig.exists(), "{}", kubeconfig.display());
     let after = std::env::var_os("KUBECONFIG").map(std::fs::read);
     assert!(
         before.map(Result::unwrap) == after.map(Result::unwrap),
-        "the user's own kubeconfig is left alone"
+        "the user's kubeconfig must be unchanged"
     );
     cluster.delete().await.unwrap();
 }
 
-/// The exit code and output of `trialnet doctor --backend kubernetes`.
+/// Returns the exit code and output of `trialnet doctor --backend kubernetes`.
 fn doctor(trialnet: &mut Command, args: &[&str]) -> (Option<i32>, String) {
     let command = trialnet.args(["doctor", "--backend", "kubernetes"]).args(args);
     let output = command.output().unwrap();
@@ -330,11 +340,11 @@ fn doctor_reports_an_unreachable_cluster() {
     // It must not find docker or kind.
     command.env("PATH", dir.path());
     let kubeconfig = format!("--kubeconfig={}", path.display());
-    let (code, said) = doctor(&mut command, &[&kubeconfig, "--context=kind-gone", "--allow-remote"]);
-    assert_eq!(code, Some(96), "{said}");
+    let (code, stdout) = doctor(&mut command, &[&kubeconfig, "--context=kind-gone", "--allow-remote"]);
+    assert_eq!(code, Some(96), "{stdout}");
     assert!(
-        said.contains("infra/cluster-unreachable") && said.contains("onnection refused"),
-        "{said}"
+        stdout.contains("infra/cluster-unreachable") && stdout.contains("onnection refused"),
+        "{stdout}"
     );
 }
 
@@ -343,24 +353,24 @@ fn doctor_reports_an_unreachable_cluster() {
 fn doctor_describes_a_working_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/quickstart.toml");
-    let (code, said) = doctor(&mut trialnet(dir.path()), &[scenario.to_str().unwrap()]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, stdout) = doctor(&mut trialnet(dir.path()), &[scenario.to_str().unwrap()]);
+    assert_eq!(code, Some(0), "{stdout}");
     for part in [
         "Kubernetes version",
         "permissions",
         "capacity",
-        "the plan wants",
+        "requested: ",
         "storage class",
         "Pod Security",
         "images",
     ] {
-        assert!(said.contains(part), "{part} in\n{said}");
+        assert!(stdout.contains(part), "{part} in\n{stdout}");
     }
 }
 
-/// A client with the rights of `trialnet rbac`, less what `without` names.
-async fn limited(client: &Client, space: &Space, without: Option<(&str, &str)>) -> Client {
-    let name = space.name.clone();
+/// Returns a client with the permissions of `trialnet rbac`, minus the `(resource, verb)` in `without`.
+async fn restricted_client(client: &Client, ns: &TestNamespace, without: Option<(&str, &str)>) -> Client {
+    let name = ns.name.clone();
     let apply = PatchParams::apply("trialnet-tests").force();
     let account: ServiceAccount =
         serde_json::from_value(json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": name } }))
@@ -369,8 +379,8 @@ async fn limited(client: &Client, space: &Space, without: Option<(&str, &str)>) 
     accounts.patch(&name, &apply, &Patch::Apply(&account)).await.unwrap();
     let mut objects = access::role(
         &name,
-        &Who::ServiceAccount(name.clone(), name.clone()),
-        access::Runs::default(),
+        &RoleSubject::ServiceAccount(name.clone(), name.clone()),
+        access::RoleOptions::default(),
     );
     if let Some((resource, verb)) = without {
         let rules = objects[0]["rules"].as_array_mut().unwrap();
@@ -379,7 +389,7 @@ async fn limited(client: &Client, space: &Space, without: Option<(&str, &str)>) 
         }
         rules.retain(|rule| !rule["verbs"].as_array().unwrap().is_empty());
     }
-    // They go with the namespace.
+    // The owner reference deletes them with the namespace.
     let owner = Api::<Namespace>::all(client.clone()).get(&name).await.unwrap();
     for object in &mut objects {
         object["metadata"]["ownerReferences"] =
@@ -411,26 +421,26 @@ async fn limited(client: &Client, space: &Space, without: Option<(&str, &str)>) 
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
-async fn a_role_without_a_needed_verb_is_named_before_anything_is_made() {
+async fn the_permission_check_names_a_missing_verb() {
     let client = cluster().await.client().clone();
     assert_eq!(
         access::check(&client, None).await.unwrap(),
         [],
-        "the administrator may do everything"
+        "the administrator has all permissions"
     );
     let (whole, less, extra) = tokio::join!(
-        Space::new(&client, "whole"),
-        Space::new(&client, "less"),
-        Space::new(&client, "extra"),
+        TestNamespace::new(&client, "whole"),
+        TestNamespace::new(&client, "less"),
+        TestNamespace::new(&client, "extra"),
     );
-    let enough = limited(&client, &whole, None).await;
-    let short = limited(&client, &less, Some(("statefulsets", "patch"))).await;
-    let extra_missing = limited(&client, &extra, Some(("nodes", "list"))).await;
-    // The API server takes a new role into account within moments.
-    let seen = wait("the roles count", || async {
+    let enough = restricted_client(&client, &whole, None).await;
+    let short = restricted_client(&client, &less, Some(("statefulsets", "patch"))).await;
+    let extra_missing = restricted_client(&client, &extra, Some(("nodes", "list"))).await;
+    // RBAC changes take a moment to propagate.
+    let forbidden = retry("the roles take effect", || async {
         access::require(&enough, "trialnet-not-there-yet")
             .await
-            .map_err(|trouble| trouble.seen)?;
+            .map_err(|error| error.seen)?;
         let short = access::require(&short, "trialnet-not-there-yet")
             .await
             .err()
@@ -442,12 +452,10 @@ async fn a_role_without_a_needed_verb_is_named_before_anything_is_made() {
         }
     })
     .await;
-    assert_eq!(seen.code, "infra/cluster-forbidden");
-    assert!(seen.seen.contains("patch statefulsets.apps"), "{seen}");
-    let missing = wait("the last role counts", || async {
-        let missing = access::check(&extra_missing, None)
-            .await
-            .map_err(|trouble| trouble.seen)?;
+    assert_eq!(forbidden.code, "infra/cluster-forbidden");
+    assert!(forbidden.seen.contains("patch statefulsets.apps"), "{forbidden}");
+    let missing = retry("the last role takes effect", || async {
+        let missing = access::check(&extra_missing, None).await.map_err(|error| error.seen)?;
         if missing.len() == 1 {
             Ok(missing)
         } else {
@@ -455,12 +463,15 @@ async fn a_role_without_a_needed_verb_is_named_before_anything_is_made() {
         }
     })
     .await;
-    assert_eq!((missing[0].need.scope, missing[0].verb), (Scope::Extra, "list"));
+    assert_eq!(
+        (missing[0].permission.scope, missing[0].verb),
+        (Scope::Optional, "list")
+    );
     access::require(&extra_missing, "trialnet-not-there-yet").await.unwrap();
 }
 
 #[test]
-fn the_printed_role_is_the_table() {
+fn the_printed_role_covers_every_required_resource() {
     let dir = tempfile::tempdir().unwrap();
     let printed = support::trialnet(dir.path())
         .args(["rbac", "--service-account", "ci/trialnet"])
@@ -468,7 +479,7 @@ fn the_printed_role_is_the_table() {
         .unwrap();
     assert!(printed.status.success(), "{printed:?}");
     let text = String::from_utf8(printed.stdout).unwrap();
-    let resources: BTreeMap<_, _> = NEEDS.iter().map(|need| (need.resource, need)).collect();
+    let resources: BTreeMap<_, _> = RUN_PERMISSIONS.iter().map(|need| (need.resource, need)).collect();
     for resource in resources.keys() {
         assert!(text.contains(resource), "{resource} in\n{text}");
     }

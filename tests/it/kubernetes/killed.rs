@@ -1,4 +1,5 @@
-//! Whatever happens to trialnet, nothing is left in the cluster: SIGKILL at random moments, of its guard too, and the polite signals.
+//! No signal leaves anything in the cluster: SIGKILL of trialnet or its reaper at random times, SIGINT, SIGTERM and
+//! SIGHUP.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, SystemTime};
@@ -9,17 +10,17 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use trialnet_kubernetes::objects::EXPIRES;
 
-use super::agent::leaves_the_agents;
+use super::harness::{ACTIVE_FAULT_STEPS, CLEANUP_TIMEOUT, ForeignObjects, RUN_TIMEOUT, Run, four_devnodes, gc};
+use super::node_agent::wait_for_deregistration;
 use super::opt_in::cluster;
-use super::runs::{GONE, LIMIT, Others, Run, STRUCK, four, gc};
-use crate::killed::{end_both, signal};
+use crate::killed::{kill_both, send_signal};
 use crate::support::{repetitions, rng};
 
-/// Longer than a run usually takes until all its faults are on.
-const LATEST_MOMENT: u64 = 15_000;
-/// As long as a teardown takes at least.
-const TEARDOWN: u64 = 500;
-/// After so many seconds without its guard a namespace is nobody's.
+/// The maximum delay before a signal, in milliseconds. A run usually injects all its faults sooner.
+const MAX_DELAY_MS: u64 = 15_000;
+/// The minimum duration of a teardown, in milliseconds.
+const TEARDOWN_MS: u64 = 500;
+/// Seconds without renewal by the reaper after which a namespace expires.
 const EXPIRY: &str = "4";
 
 /// Each trial takes up to a minute.
@@ -27,9 +28,9 @@ fn trials() -> u64 {
     repetitions(2, 20)
 }
 
-/// Every other run has volumes; the others have agents that lose packets.
+/// Returns the scenario of a trial. Even trials use persistent volumes; odd trials use node agents for packet loss.
 fn scenario(trial: u64) -> String {
-    let text = four(STRUCK, "");
+    let text = four_devnodes(ACTIVE_FAULT_STEPS, "");
     match trial.is_multiple_of(2) {
         true => text,
         false => text
@@ -43,20 +44,20 @@ fn scenario(trial: u64) -> String {
     }
 }
 
-/// Waits for a random moment, but not longer than until every fault is on; or, in every other trial, for one while the run takes its faults and its
-/// network away.
-async fn random_moment(run: &mut Run, trial: u64, rng: &mut ChaCha8Rng) {
-    let ends = trial % 2 == 1;
-    if ends {
-        run.says("\"ready\"").await;
-        signal(u64::from(run.child.id()), Signal::SIGTERM);
-        run.says("\"tearing-down\"").await;
+/// Sleeps for a random time of up to [`MAX_DELAY_MS`]. In odd trials, sends SIGTERM instead and sleeps until a random
+/// point in the teardown.
+async fn wait_random_delay(run: &mut Run, trial: u64, rng: &mut ChaCha8Rng) {
+    let in_teardown = trial % 2 == 1;
+    if in_teardown {
+        run.wait_for_record("\"ready\"").await;
+        send_signal(u64::from(run.child.id()), Signal::SIGTERM);
+        run.wait_for_record("\"tearing-down\"").await;
     }
-    let latest = if ends { TEARDOWN } else { LATEST_MOMENT };
-    let moment = Duration::from_millis(rng.random_range(0..latest));
-    let from = if ends { " of its teardown" } else { "" };
-    println!("{} is struck after {moment:?}{from}", run.name);
-    tokio::time::sleep(moment).await;
+    let latest = if in_teardown { TEARDOWN_MS } else { MAX_DELAY_MS };
+    let delay = Duration::from_millis(rng.random_range(0..latest));
+    let from = if in_teardown { " of its teardown" } else { "" };
+    println!("{} is signaled after {delay:?}{from}", run.name);
+    tokio::time::sleep(delay).await;
 }
 
 #[tokio::test]
@@ -64,118 +65,118 @@ async fn random_moment(run: &mut Run, trial: u64, rng: &mut ChaCha8Rng) {
 async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
     let api = cluster().await;
     let mut rng = rng();
-    let others = Others::make(&api).await;
+    let others = ForeignObjects::create(&api).await;
     for trial in 0..trials() {
         let mut run = Run::start(&api, &scenario(trial));
-        random_moment(&mut run, trial, &mut rng).await;
-        signal(u64::from(run.child.id()), Signal::SIGKILL);
+        wait_random_delay(&mut run, trial, &mut rng).await;
+        send_signal(u64::from(run.child.id()), Signal::SIGKILL);
         let status = run.child.wait().unwrap();
         assert_eq!(
             status.signal(),
             Some(9),
-            "it was not running any more: {status}\n{}",
-            run.words()
+            "trialnet had already exited: {status}\n{}",
+            run.output()
         );
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
-        run.can_be_judged();
+        run.assert_cleaned_up().await;
+        wait_for_deregistration(&api, &run).await;
+        run.assert_judged_not_passed();
     }
-    others.are_as_before().await;
+    others.assert_unchanged().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn sigkill_of_the_guard_is_infrastructure_and_trialnet_takes_its_faults_back() {
+async fn sigkill_of_the_reaper_is_an_infra_error_and_faults_are_reverted() {
     let api = cluster().await;
     let mut rng = rng();
     for trial in 0..trials() {
         let mut run = Run::start(&api, &scenario(trial));
-        run.says("\"injected\"").await;
-        let moment = Duration::from_millis(rng.random_range(0..5000));
-        tokio::time::sleep(moment).await;
-        let guard = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
-        signal(guard, Signal::SIGKILL);
-        println!("{}: the guard was killed {moment:?} after the first fault", run.name);
-        assert_eq!(run.ended(GONE).await, Some(96), "{}", run.words());
+        run.wait_for_record("\"injected\"").await;
+        let delay = Duration::from_millis(rng.random_range(0..5000));
+        tokio::time::sleep(delay).await;
+        let reaper = run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap();
+        send_signal(reaper, Signal::SIGKILL);
+        println!("{}: the reaper was killed {delay:?} after the first fault", run.name);
+        assert_eq!(run.wait_for_exit(CLEANUP_TIMEOUT).await, Some(96), "{}", run.output());
         let verdict = run.verdict();
         assert!(
             verdict["findings"].to_string().contains("infra/guard-died"),
             "{verdict}"
         );
         for fault in verdict["faults"].as_array().unwrap() {
-            let was_on = fault["injected_ms"].is_i64();
-            assert!(!was_on || fault["reverted_ms"].is_i64(), "{fault}");
+            let was_injected = fault["injected_ms"].is_i64();
+            assert!(!was_injected || fault["reverted_ms"].is_i64(), "{fault}");
         }
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
-        run.can_be_judged();
+        run.assert_cleaned_up().await;
+        wait_for_deregistration(&api, &run).await;
+        run.assert_judged_not_passed();
     }
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn after_sigkill_of_trialnet_and_its_guard_gc_removes_everything_once_it_expires() {
+async fn gc_removes_an_expired_run_after_sigkill_of_trialnet_and_the_reaper() {
     let api = cluster().await;
     let mut rng = rng();
-    let others = Others::make(&api).await;
+    let others = ForeignObjects::create(&api).await;
     for trial in 0..repetitions(1, 20) {
         let mut run = Run::start_with(&api, &scenario(trial), |command, _| {
             command.env("TRIALNET_EXPIRY", EXPIRY);
         });
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         while run.namespaces().await.is_empty() {
-            assert!(begun.elapsed() < LIMIT, "no namespace:\n{}", run.words());
+            assert!(started.elapsed() < RUN_TIMEOUT, "no namespace:\n{}", run.output());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        random_moment(&mut run, 0, &mut rng).await;
-        let entry = run.entry().unwrap();
-        let guard = entry["guard"]["pid"].as_u64().unwrap();
-        end_both(u64::from(run.child.id()), guard);
+        wait_random_delay(&mut run, 0, &mut rng).await;
+        let entry = run.registry_entry().unwrap();
+        let reaper = entry["guard"]["pid"].as_u64().unwrap();
+        kill_both(u64::from(run.child.id()), reaper);
         run.child.wait().unwrap();
-        // A machine that knows nothing of the run, as when its own is lost.
+        // Use an empty registry, as on another host after the run's host is lost.
         let elsewhere = tempfile::tempdir().unwrap();
         let [namespace] = &run.namespaces().await[..] else {
-            panic!("the namespace is gone without a guard")
+            panic!("the namespace was deleted although the reaper is dead")
         };
         let name = namespace.name_any();
         let expires = humantime::parse_rfc3339(&namespace.annotations()[EXPIRES]).unwrap();
         let ahead = expires.duration_since(SystemTime::now()).unwrap_or_default();
-        let words = gc(elsewhere.path(), &["--dry-run"]);
-        // It may have taken its time.
+        let output = gc(elsewhere.path(), &["--dry-run"]);
+        // The namespace may have expired while `gc` was running.
         if SystemTime::now() < expires {
-            assert!(!words.contains(&name), "{words}");
+            assert!(!output.contains(&name), "{output}");
         }
         assert!(ahead < Duration::from_secs(6), "{ahead:?}");
         let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
         tokio::time::sleep(left + Duration::from_millis(100)).await;
-        let words = gc(elsewhere.path(), &[]);
-        assert!(words.contains(&format!("removed the namespace {name}")), "{words}");
-        // Its own machine forgets it too; what is there is only an entry.
-        run.sweep();
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
-        run.can_be_judged();
+        let output = gc(elsewhere.path(), &[]);
+        assert!(output.contains(&format!("removed the namespace {name}")), "{output}");
+        // Remove the remaining registry entry on the run's own host.
+        run.run_gc();
+        run.assert_cleaned_up().await;
+        wait_for_deregistration(&api, &run).await;
+        run.assert_judged_not_passed();
     }
-    others.are_as_before().await;
+    others.assert_unchanged().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn polite_signals_interrupt_with_a_complete_run_folder() {
+async fn termination_signals_interrupt_with_a_complete_run_directory() {
     let api = cluster().await;
     let mut rng = rng();
-    for polite in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
+    for termination in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         let mut run = Run::start(&api, &scenario(0));
-        run.says("\"ready\"").await;
+        run.wait_for_record("\"ready\"").await;
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..6000))).await;
-        signal(u64::from(run.child.id()), polite);
-        let code = run.ended(GONE).await;
-        assert_eq!(code, Some(3), "{polite}:\n{}", run.words());
+        send_signal(u64::from(run.child.id()), termination);
+        let code = run.wait_for_exit(CLEANUP_TIMEOUT).await;
+        assert_eq!(code, Some(3), "{termination}:\n{}", run.output());
         let verdict = run.verdict();
-        assert_eq!(verdict["verdict"], "interrupted", "{}", run.words());
+        assert_eq!(verdict["verdict"], "interrupted", "{}", run.output());
         for fault in verdict["faults"].as_array().unwrap() {
-            let was_on = fault["injected_ms"].is_i64();
-            assert!(!was_on || fault["reverted_ms"].is_i64(), "{polite}: {fault}");
+            let was_injected = fault["injected_ms"].is_i64();
+            assert!(!was_injected || fault["reverted_ms"].is_i64(), "{termination}: {fault}");
         }
         let files = [
             "scenario.toml",
@@ -184,33 +185,33 @@ async fn polite_signals_interrupt_with_a_complete_run_folder() {
             "logs/validator-0.devnode.log",
         ];
         for file in files {
-            assert!(run.folder().join(file).is_file(), "{polite}: {file} is missing");
+            assert!(run.run_dir().join(file).is_file(), "{termination}: {file} is missing");
         }
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
+        run.assert_cleaned_up().await;
+        wait_for_deregistration(&api, &run).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn polite_signals_at_any_moment_leave_nothing() {
+async fn termination_signals_at_any_time_leave_nothing() {
     let api = cluster().await;
     let mut rng = rng();
-    let others = Others::make(&api).await;
-    let polite = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
-    for (trial, polite) in (0..trials()).zip(polite.into_iter().cycle()) {
+    let others = ForeignObjects::create(&api).await;
+    let termination = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
+    for (trial, termination) in (0..trials()).zip(termination.into_iter().cycle()) {
         let mut run = Run::start(&api, &scenario(trial));
-        // Before its first record it has made nothing, and may not listen for signals yet.
-        run.says("\"record\"").await;
-        random_moment(&mut run, 0, &mut rng).await;
-        signal(u64::from(run.child.id()), polite);
-        let code = run.ended(GONE).await;
-        assert_eq!(code, Some(3), "{polite}:\n{}", run.words());
+        // Before its first record, trialnet has created nothing and may not handle signals yet.
+        run.wait_for_record("\"record\"").await;
+        wait_random_delay(&mut run, 0, &mut rng).await;
+        send_signal(u64::from(run.child.id()), termination);
+        let code = run.wait_for_exit(CLEANUP_TIMEOUT).await;
+        assert_eq!(code, Some(3), "{termination}:\n{}", run.output());
         if !run.records().is_empty() {
-            assert_eq!(run.verdict()["verdict"], "interrupted", "{}", run.words());
+            assert_eq!(run.verdict()["verdict"], "interrupted", "{}", run.output());
         }
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
+        run.assert_cleaned_up().await;
+        wait_for_deregistration(&api, &run).await;
     }
-    others.are_as_before().await;
+    others.assert_unchanged().await;
 }

@@ -1,5 +1,5 @@
-//! Faults end by themselves when trialnet and its guard are killed, and the agents with them: at random moments, with faults of all kinds on, seen by
-//! looks of our own.
+//! Faults expire with their lease when trialnet, its reaper and the node agents are killed. The test kills them at
+//! random times, under all kinds of faults, and checks the result independently of trialnet.
 
 use std::time::{Duration, Instant};
 
@@ -9,44 +9,43 @@ use kube::api::DeleteParams;
 use rand::RngExt;
 use trialnet_kubernetes::api::Api;
 
-use super::agent::{ask, height, leaves_the_agents, outlasts};
-use super::cluster::until;
-use super::lost_agent::end_agents;
+use super::agent_failure::kill_agents;
+use super::cluster::wait_until;
+use super::harness::{Run, four_devnodes};
+use super::node_agent::{height, lease_expiry_timeout, query_rpc, wait_for_deregistration};
 use super::opt_in::{cluster, tool};
-use super::runs::{Run, four};
-use super::stress::{HELD, holding, limited};
-use crate::killed::end_both;
+use super::stress::{STRESS_BYTES, memory_stressors, stress_limits};
+use crate::killed::kill_both;
 use crate::support::{repetitions, rng};
 
-/// The steps of a run with faults on; `BYTES` stands for [`HELD`].
-const STRUCK: [&str; 6] = [
+/// Steps that keep faults active. `BYTES` is a placeholder for [`STRESS_BYTES`].
+const FAULT_STEPS: [&str; 6] = [
     "[[steps]]\nid = \"cut\"\n\
      partition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \"validator-3\"]] }\n\
      [[steps]]\nexpect.halt = { of = \"cut\", for = \"5m\" }\n",
     "[[steps]]\npause = { nodes = [\"validator-3\"] }\n\
      [[steps]]\ndelay = { nodes = [\"all\", \"!validator-3\"], latency = \"600ms\" }\n[[steps]]\nwait = \"5m\"\n",
-    "[[steps]]\nstop = { nodes = [\"validator-2\"] }\n\
-     [[steps]]\nstress = { nodes = [\"validator-0\", \"validator-1\"], memory = \"BYTES\" }\n[[steps]]\nwait = \"5m\"\n",
+    "[[steps]]\nstop = { nodes = [\"validator-2\"] }\n[[steps]]\nstress = { nodes = [\"validator-0\", \
+     \"validator-1\"], memory = \"BYTES\" }\n[[steps]]\nwait = \"5m\"\n",
     "[[steps]]\nkill = { nodes = [\"validator-0\"] }\n\
      [[steps]]\nloss = { nodes = [\"all\", \"!validator-0\"], percent = 20 }\n[[steps]]\nwait = \"5m\"\n",
     "[[steps]]\nisolate = { nodes = [\"validator-1\"] }\n\
      [[steps]]\nbandwidth = { nodes = [\"all\", \"!validator-1\"], rate = \"200kbit\" }\n[[steps]]\nwait = \"5m\"\n",
-    "[[steps]]\nid = \"mute\"\n\
-     partition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \"validator-3\"]], direction = \"one-way\" }\n\
-     [[steps]]\nexpect.halt = { of = \"mute\", for = \"5m\" }\n",
+    "[[steps]]\nid = \"mute\"\npartition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \
+     \"validator-3\"]], direction = \"one-way\" }\n[[steps]]\nexpect.halt = { of = \"mute\", for = \"5m\" }\n",
 ];
 
 const NODES: [&str; 4] = ["validator-0", "validator-1", "validator-2", "validator-3"];
 
-/// The heights of those that answer.
+/// Returns the heights of the nodes that respond.
 async fn heights(api: &Api, namespace: &str) -> Vec<u64> {
     let all = futures::future::join_all(NODES.map(|node| height(api, namespace, node))).await;
     all.into_iter().flatten().collect()
 }
 
-/// The longest time between two of the last blocks.
+/// Returns the longest interval between recent blocks.
 async fn interval(api: &Api, namespace: &str) -> Option<Duration> {
-    let chain = ask(api, namespace, NODES[0], "blockchain").await?;
+    let chain = query_rpc(api, namespace, NODES[0], "blockchain").await?;
     let times = chain["result"]["block_metas"].as_array()?.iter().take(4);
     let times = times.map(|meta| humantime::parse_rfc3339(meta["header"]["time"].as_str()?).ok());
     let times: Vec<_> = times.collect::<Option<_>>()?;
@@ -56,14 +55,15 @@ async fn interval(api: &Api, namespace: &str) -> Option<Duration> {
         .max()
 }
 
-/// Under which addresses the pods of a namespace are.
+/// Returns the IP addresses of the pods in a namespace.
 async fn addresses(api: &Api, namespace: &str) -> Vec<String> {
     let pods = api.list::<Pod>(Some(namespace), "").await.unwrap();
     pods.into_iter().filter_map(|pod| pod.status?.pod_ip).collect()
 }
 
-/// Which packets of these addresses the kernel loses or slows, in any network namespace of any cluster node.
-async fn struck_packets(api: &Api, addresses: &[String]) -> Vec<String> {
+/// Returns the nftables entries that drop or slow packets of these addresses, from all network namespaces of all
+/// cluster nodes.
+async fn packet_rules(api: &Api, addresses: &[String]) -> Vec<String> {
     let script =
         "for space in /var/run/netns/*; do nsenter --net=$space nft list table ip trialnet 2>/dev/null; done; true";
     let mut rules = String::new();
@@ -84,71 +84,78 @@ async fn struck_packets(api: &Api, addresses: &[String]) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn faults_end_with_their_lease() {
+async fn faults_expire_with_their_lease() {
     let api = cluster().await;
     let mut rng = rng();
-    let first = rng.random_range(0..STRUCK.len());
+    let first = rng.random_range(0..FAULT_STEPS.len());
     // Each trial takes half a minute.
     for trial in 0..usize::try_from(repetitions(3, 25)).unwrap() {
-        let steps = STRUCK[(first + trial) % STRUCK.len()].replace("BYTES", &HELD.to_string());
-        let mut run = Run::start(&api, &four(&steps, &limited()));
-        run.says("\"state\":\"injected\"").await;
-        let more = Duration::from_millis(rng.random_range(0..4000));
-        tokio::time::sleep(more).await;
+        let steps = FAULT_STEPS[(first + trial) % FAULT_STEPS.len()].replace("BYTES", &STRESS_BYTES.to_string());
+        let mut run = Run::start(&api, &four_devnodes(&steps, &stress_limits()));
+        run.wait_for_record("\"state\":\"injected\"").await;
+        let delay = Duration::from_millis(rng.random_range(0..4000));
+        tokio::time::sleep(delay).await;
         let namespace = run.namespaces().await[0].name_any();
         let addresses = addresses(&api, &namespace).await;
-        let guard = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
-        end_both(u64::from(run.child.id()), guard);
-        let begun = Instant::now();
+        let reaper = run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap();
+        kill_both(u64::from(run.child.id()), reaper);
+        let killed_at = Instant::now();
         // Some steps need no agents.
         let agents = if trial % 2 == 1 {
-            end_agents(&api).await.len()
+            kill_agents(&api).await.len()
         } else {
             0
         };
         run.child.wait().unwrap();
         println!(
-            "{}: killed with {agents} agents {more:?} after the first fault was injected:\n{steps}",
+            "{}: killed with {agents} agents {delay:?} after the first fault was injected:\n{steps}",
             run.name
         );
         let mut tip = None;
-        until("a node answers", async || {
+        wait_until("a node responds", async || {
             tip = heights(&api, &namespace).await.into_iter().max();
             tip.is_some()
         })
         .await;
         let tip = tip.unwrap();
-        // What was lost is sent again ever later, so that a chain goes on some seconds after its packets pass.
+        // TCP retransmits with exponential backoff, so the chain resumes a few seconds after packets pass again.
         let lossy = ["loss", "one-way", "bandwidth"].iter().any(|word| steps.contains(word));
-        let mut over = None;
-        let mut seen = String::new();
+        let mut expired_after = None;
+        let mut observed = String::new();
         loop {
             let now = heights(&api, &namespace).await;
             let interval = interval(&api, &namespace).await;
-            let packets = struck_packets(&api, &addresses).await;
-            let held = holding(&api, &namespace).await;
-            let moves = now.len() == 4 && now.iter().all(|height| *height > tip + 3);
+            let packets = packet_rules(&api, &addresses).await;
+            let held = memory_stressors(&api, &namespace).await;
+            let progress = now.len() == 4 && now.iter().all(|height| *height > tip + 3);
             let quick = interval.is_some_and(|interval| interval < Duration::from_millis(600));
-            if packets.is_empty() && held.is_empty() && now.len() == 4 && (lossy || moves && quick) {
-                over.get_or_insert_with(|| begun.elapsed());
+            if packets.is_empty() && held.is_empty() && now.len() == 4 && (lossy || progress && quick) {
+                expired_after.get_or_insert_with(|| killed_at.elapsed());
             }
-            if moves && quick && over.is_some() {
+            if progress && quick && expired_after.is_some() {
                 break;
             }
-            seen =
+            observed =
                 format!("heights {now:?} after {tip}, {interval:?} between blocks, {packets:?}, {held:?} hold memory");
-            let limit = if over.is_some() { outlasts() * 2 } else { outlasts() };
-            assert!(begun.elapsed() < limit, "{over:?}: {seen}");
-            tokio::time::sleep(super::runs::POLL).await;
+            let limit = if expired_after.is_some() {
+                lease_expiry_timeout() * 2
+            } else {
+                lease_expiry_timeout()
+            };
+            assert!(killed_at.elapsed() < limit, "{expired_after:?}: {observed}");
+            tokio::time::sleep(super::harness::POLL_INTERVAL).await;
         }
-        let moves = begun.elapsed();
-        println!("the faults were over {over:?} and the chain moved {moves:?} after SIGKILL; before: {seen}");
-        // Nobody is left who would remove it before it expires.
+        let progress = killed_at.elapsed();
+        println!(
+            "the faults expired {expired_after:?} and the chain progressed {progress:?} after SIGKILL; before: \
+             {observed}"
+        );
+        // No process is left to delete the namespace before it expires.
         let background = DeleteParams::background();
         api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
-        run.sweep();
-        run.leaves_nothing().await;
-        leaves_the_agents(&api, &run).await;
-        run.can_be_judged();
+        run.run_gc();
+        run.assert_cleaned_up().await;
+        wait_for_deregistration(&api, &run).await;
+        run.assert_judged_not_passed();
     }
 }

@@ -8,12 +8,12 @@ use trialnet_kubernetes::image;
 use trialnet_model::Provider;
 use trialnet_model::verdict::Verdict;
 
+use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
 use super::opt_in::{cluster, test_cluster, tool, trialnet};
-use super::runs::{LIMIT, Run, four};
 use super::upstream_images::{self, Image};
 use crate::support::{assert_verdict, require_binary, with_hang_guards};
 
-/// The cluster, and the name of a node that is not the primary one.
+/// Returns a client for the cluster and the name of a non-primary cluster node.
 async fn minikube() -> (Api, String) {
     assert_eq!(test_cluster().provider, Provider::Minikube, "this test needs minikube");
     let api = cluster().await;
@@ -24,13 +24,13 @@ async fn minikube() -> (Api, String) {
 
 async fn run(api: &Api, scenario: &str, expected: Verdict) -> Run {
     let mut run = Run::start(api, &with_hang_guards(scenario));
-    run.ended(LIMIT).await;
-    assert_verdict(&run.verdict(), expected, run.words());
-    run.leaves_nothing().await;
+    run.wait_for_exit(RUN_TIMEOUT).await;
+    assert_verdict(&run.verdict(), expected, run.output());
+    run.assert_cleaned_up().await;
     run
 }
 
-/// The exit code and output of `trialnet doctor` for a scenario, with line breaks and indentation removed.
+/// Returns the exit code and output of `trialnet doctor` for a scenario, with line breaks and indentation removed.
 fn doctor(scenario: &str) -> (Option<i32>, String) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("scenario.toml"), scenario.replace("NAME", "doctor")).unwrap();
@@ -53,7 +53,7 @@ kill = { nodes = ["validator-1"], how = "delete", grace = "1s" }
 [[steps]]
 expect.recovery = { of = "deleted", within = "2m" }
 "#;
-    let scenario = four(steps, "");
+    let scenario = four_devnodes(steps, "");
     let (code, output) = doctor(&scenario);
     assert_eq!(code, Some(0), "{output}");
     assert!(output.contains("k8s.io/minikube-hostpath"), "{output}");
@@ -65,9 +65,9 @@ expect.recovery = { of = "deleted", within = "2m" }
 #[ignore = "needs minikube with several nodes"]
 async fn pods_without_volumes_run_on_all_nodes() {
     let (api, _) = minikube().await;
-    let scenario = four("", "").replace("[network]\n", "[network]\npersistence = \"ephemeral\"\n");
+    let scenario = four_devnodes("", "").replace("[network]\n", "[network]\npersistence = \"ephemeral\"\n");
     let run = run(&api, &scenario, Verdict::Passed).await;
-    let pod = std::fs::read_to_string(run.folder().join("objects/pod.validator-0-0.yaml")).unwrap();
+    let pod = std::fs::read_to_string(run.run_dir().join("objects/pod.validator-0-0.yaml")).unwrap();
     assert!(!pod.contains("nodeSelector"), "{pod}");
 }
 
@@ -75,14 +75,14 @@ async fn pods_without_volumes_run_on_all_nodes() {
 #[ignore = "needs minikube with several nodes"]
 async fn a_drain_is_rejected_before_anything_starts() {
     let (api, _) = minikube().await;
-    let scenario = four("[[steps]]\ndrain = { nodes = [\"validator-1\"] }\n", "");
+    let scenario = four_devnodes("[[steps]]\ndrain = { nodes = [\"validator-1\"] }\n", "");
     let (code, output) = doctor(&scenario);
     assert_eq!(code, Some(96), "{output}");
     assert!(output.contains("FAILED multi-node volumes"), "{output}");
     let run = run(&api, &scenario, Verdict::Infrastructure).await;
     let records = run.records();
     assert!(records.contains("k8s.io/minikube-hostpath"), "{records}");
-    assert!(!run.folder().join("events.jsonl").exists(), "objects were applied");
+    assert!(!run.run_dir().join("events.jsonl").exists(), "objects were applied");
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn a_drain_is_rejected_before_anything_starts() {
 async fn an_image_that_one_node_lacks_is_loaded_again() {
     let (_, worker) = minikube().await;
     let cluster = test_cluster();
-    let images = [image::of_program(&require_binary("true")).unwrap()];
+    let images = [image::from_binary(&require_binary("true")).unwrap()];
     let crictl = |verb: &str| {
         let mut command = tool("minikube");
         command.args(["ssh", "--profile", &cluster.name, "--node", &worker, "--"]);

@@ -15,7 +15,7 @@ use crate::support;
 /// The variable that names the context of the cluster that the tests may change.
 const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 
-/// The test cluster. This function sends no request to it.
+/// Returns the test cluster without sending a request to it.
 ///
 /// # Panics
 /// Unless [`CONTEXT`] is set to the current context of the kubeconfig, and that context is a local cluster.
@@ -28,7 +28,7 @@ pub(super) fn test_cluster() -> Cluster {
         )
     };
     let cluster = provider::choose(&Kubernetes::default(), &Flags::default())
-        .unwrap_or_else(|trouble| panic!("{CONTEXT} is {allowed:?}, but there is no usable cluster: {trouble}"));
+        .unwrap_or_else(|error| panic!("{CONTEXT} is {allowed:?}, but there is no usable cluster: {error}"));
     assert!(
         cluster.context == allowed,
         "{CONTEXT} is {allowed:?}, but the current context of the kubeconfig is {:?}",
@@ -37,23 +37,23 @@ pub(super) fn test_cluster() -> Cluster {
     cluster
 }
 
-/// A client for the test cluster, whose API server has answered.
+/// Returns a client for the test cluster after checking that its API server responds.
 pub(super) async fn cluster() -> Api {
     let cluster = test_cluster();
     let client = cluster.client().await.unwrap();
-    if let Err(trouble) = provider::answers(&client, super::runs::GONE).await {
-        panic!("the test cluster {} is unreachable: {trouble}", cluster.context);
+    if let Err(error) = provider::server_version(&client, super::harness::CLEANUP_TIMEOUT).await {
+        panic!("the test cluster {} is unreachable: {error}", cluster.context);
     }
     Api::new(client).in_context(cluster.context)
 }
 
-/// The kubeconfig whose current context is the test cluster.
+/// Returns the kubeconfig whose current context is the test cluster.
 pub(super) fn kubeconfig() -> Kubeconfig {
     test_cluster();
     Kubeconfig::read().unwrap()
 }
 
-/// The client configuration of the test cluster, for a test that changes the server address or the credentials.
+/// Returns the client configuration of the test cluster, for a test that changes the server address or the credentials.
 pub(super) async fn client_config() -> Config {
     let options = KubeConfigOptions::default();
     let mut config = Config::from_custom_kubeconfig(kubeconfig(), &options).await.unwrap();
@@ -62,7 +62,7 @@ pub(super) async fn client_config() -> Config {
     config
 }
 
-/// A [`support::trialnet`] command that can reach the test cluster and create kind clusters.
+/// Returns a [`support::trialnet`] command that can reach the test cluster and create kind clusters.
 pub(super) fn trialnet(dir: &Path) -> Command {
     test_cluster();
     let mut command = support::trialnet(dir);
@@ -82,7 +82,7 @@ pub(super) fn use_relay(command: &mut Command, kubeconfig: &Path) {
     command.args(["--context", &context, "--allow-remote"]);
 }
 
-/// A command for a tool that manages clusters: `kubectl`, `kind`, `minikube` or `docker`.
+/// Returns a command for a tool that manages clusters: `kubectl`, `kind`, `minikube` or `docker`.
 pub(super) fn tool(name: &str) -> Command {
     test_cluster();
     Command::new(support::require_binary(name))

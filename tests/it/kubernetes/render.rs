@@ -1,4 +1,4 @@
-//! `trialnet render`: what every shipped scenario would be in a cluster, against a policy and against a real API server.
+//! `trialnet render`: checks the manifests of every shipped scenario against a security policy and a real API server.
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -13,8 +13,8 @@ use trialnet_scenario::run_names;
 use super::opt_in::{test_cluster, tool};
 use crate::support::{self, is_full_suite};
 
-/// Keys that no object of a run may have anywhere.
-const NEVER: [&str; 9] = [
+/// Keys that must not appear anywhere in a run's objects.
+const FORBIDDEN_KEYS: [&str; 9] = [
     "hostPath",
     "hostNetwork",
     "hostPID",
@@ -25,8 +25,8 @@ const NEVER: [&str; 9] = [
     "privileged",
     "livenessProbe",
 ];
-/// The kinds that a run consists of.
-const KINDS: [&str; 8] = [
+/// The kinds of object that a run may create.
+const ALLOWED_KINDS: [&str; 8] = [
     "Namespace",
     "LimitRange",
     "PodDisruptionBudget",
@@ -41,23 +41,23 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The shipped scenarios, each with the arguments that choose one of its runs.
+/// Returns each run of the shipped scenarios as its file and the arguments that select it.
 fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
-    let mut found = Vec::new();
-    let mut folders = vec![root().join("scenarios")];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    let mut files = Vec::new();
+    let mut dirs = vec![root().join("scenarios")];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             match path.extension() {
-                None if path.is_dir() => folders.push(path),
-                Some(extension) if extension == "toml" => found.push(path),
+                None if path.is_dir() => dirs.push(path),
+                Some(extension) if extension == "toml" => files.push(path),
                 _ => {}
             }
         }
     }
-    found.sort();
+    files.sort();
     let mut runs = Vec::new();
-    for path in found {
+    for path in files {
         let names = run_names(&std::fs::read_to_string(&path).unwrap());
         if names.is_empty() {
             runs.push((path.clone(), Vec::new()));
@@ -82,15 +82,15 @@ fn render_with_binaries(file: &Path, arguments: &[&str]) -> String {
 fn render_with_path(file: &Path, arguments: &[&str], path: &OsStr) -> String {
     let python = "binary = \"python3\"";
     let text = std::fs::read_to_string(file).unwrap();
-    let place = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut file = file.to_path_buf();
     if text.contains(python) {
-        // On some machines it is a script, of which there can be no image: so it comes from one that a registry has.
+        // On some hosts `python3` is a script, from which no image can be built, so use a published image.
         let image = format!("{python}\nimage = \"python:3-slim\"\nprogram = \"python3\"");
-        file = place.path().join(file.file_name().unwrap());
+        file = dir.path().join(file.file_name().unwrap());
         std::fs::write(&file, text.replace(python, &image)).unwrap();
     }
-    let mut command = support::trialnet(place.path());
+    let mut command = support::trialnet(dir.path());
     command.current_dir(root()).env("PATH", path);
     let output = command.arg("render").arg(&file).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}: {output:?}", file.display());
@@ -101,52 +101,61 @@ fn documents(stream: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(stream).unwrap()
 }
 
-/// What is wrong with a network's objects.
-fn complaints(objects: &[Value]) -> Vec<String> {
-    let mut wrong = Vec::new();
+/// Returns the policy violations in a network's objects.
+fn policy_violations(objects: &[Value]) -> Vec<String> {
+    let mut violations = Vec::new();
     for object in objects {
         let name = format!("{} {}", object["kind"].as_str().unwrap(), object["metadata"]["name"]);
-        let mut ensure = |holds: bool, what: &str| {
+        let mut ensure = |holds: bool, violation: &str| {
             if !holds {
-                wrong.push(format!("{name}: {what}"));
+                violations.push(format!("{name}: {violation}"));
             }
         };
         let labels = &object["metadata"]["labels"];
-        ensure(KINDS.iter().any(|kind| object["kind"] == **kind), "a kind of its own");
+        ensure(
+            ALLOWED_KINDS.iter().any(|kind| object["kind"] == **kind),
+            "unexpected kind",
+        );
         ensure(
             labels["app.kubernetes.io/managed-by"] == "trialnet",
-            "not marked as ours",
+            "missing managed-by label",
         );
-        ensure(labels["trialnet.dev/run"].is_string(), "without the run's id");
-        for key in NEVER {
+        ensure(labels["trialnet.dev/run"].is_string(), "missing run ID label");
+        for key in FORBIDDEN_KEYS {
             ensure(!has_key(object, key), key);
         }
         match object["kind"].as_str().unwrap() {
             "Namespace" => ensure(
                 labels["pod-security.kubernetes.io/enforce"] == "restricted",
-                "a namespace that is not restricted",
+                "namespace is not restricted",
             ),
-            "Service" => ensure(object["spec"]["type"] == "ClusterIP", "a Service that leads out"),
-            "StatefulSet" => pod(&object["spec"]["template"]["spec"], &mut ensure),
+            "Service" => ensure(object["spec"]["type"] == "ClusterIP", "Service is not ClusterIP"),
+            "StatefulSet" => check_pod_spec(&object["spec"]["template"]["spec"], &mut ensure),
             _ => {}
         }
     }
-    wrong.extend(leaks(objects));
-    wrong
+    violations.extend(find_key_leaks(objects));
+    violations
 }
 
-/// Pod Security `restricted`, and what else pods of a run keep to.
-fn pod(pod: &Value, ensure: &mut impl FnMut(bool, &str)) {
+/// Checks a pod spec against Pod Security `restricted` and trialnet's additional rules.
+fn check_pod_spec(pod: &Value, ensure: &mut impl FnMut(bool, &str)) {
     let user = |context: &Value| context["runAsUser"].as_i64();
     let context = &pod["securityContext"];
     ensure(context["runAsNonRoot"] == true && user(context) > Some(0), "root");
-    ensure(context["seccompProfile"]["type"] == "RuntimeDefault", "without seccomp");
-    ensure(pod["automountServiceAccountToken"] == false, "a token for the API");
+    ensure(
+        context["seccompProfile"]["type"] == "RuntimeDefault",
+        "missing seccomp profile",
+    );
+    ensure(
+        pod["automountServiceAccountToken"] == false,
+        "mounts a service account token",
+    );
     for volume in pod["volumes"].as_array().unwrap() {
         let kinds = ["configMap", "secret", "emptyDir"];
         ensure(
             kinds.iter().any(|kind| !volume[kind].is_null()),
-            "a volume of another kind",
+            "unexpected volume type",
         );
     }
     let containers = [&pod["containers"], &pod["initContainers"]];
@@ -159,7 +168,10 @@ fn pod(pod: &Value, ensure: &mut impl FnMut(bool, &str)) {
         ensure(context["capabilities"] == json!({ "drop": ["ALL"] }), "capabilities");
         ensure(user(context).is_none_or(|user| user > 0), "a root container");
         ensure(context["runAsNonRoot"] != false, "a container that may be root");
-        ensure(container["resources"]["requests"]["cpu"].is_string(), "no request");
+        ensure(
+            container["resources"]["requests"]["cpu"].is_string(),
+            "missing CPU request",
+        );
     }
     ensure(count > 0, "no container");
 }
@@ -172,36 +184,36 @@ fn has_key(value: &Value, key: &str) -> bool {
     }
 }
 
-/// Private keys, as the adapters write them into JSON.
-fn private_keys(value: &Value, found: &mut Vec<String>) {
+/// Collects private keys from JSON in the formats that the chain adapters write.
+fn collect_json_keys(value: &Value, keys: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
             for (name, inner) in map {
                 match (name.as_str(), inner) {
-                    ("private_key" | "ciphertext", Value::String(key)) => found.push(key.clone()),
-                    ("priv_key", inner) => found.extend(inner["value"].as_str().map(str::to_owned)),
-                    _ => private_keys(inner, found),
+                    ("private_key" | "ciphertext", Value::String(key)) => keys.push(key.clone()),
+                    ("priv_key", inner) => keys.extend(inner["value"].as_str().map(str::to_owned)),
+                    _ => collect_json_keys(inner, keys),
                 }
             }
         }
-        Value::Array(list) => list.iter().for_each(|inner| private_keys(inner, found)),
+        Value::Array(list) => list.iter().for_each(|inner| collect_json_keys(inner, keys)),
         _ => {}
     }
 }
 
-/// Private keys in a file: in JSON, or 32 bytes in hex.
-fn keys_of(content: &[u8], found: &mut Vec<String>) {
+/// Collects the private keys in a file, which is either JSON or 32 bytes in hex.
+fn collect_file_keys(content: &[u8], keys: &mut Vec<String>) {
     match (serde_json::from_slice(content), str::from_utf8(content)) {
-        (Ok(value), _) => private_keys(&value, found),
+        (Ok(value), _) => collect_json_keys(&value, keys),
         (_, Ok(text)) if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-            found.push(text.to_owned());
+            keys.push(text.to_owned());
         }
         _ => {}
     }
 }
 
-/// Private keys that stand outside Secrets.
-fn leaks(objects: &[Value]) -> Vec<String> {
+/// Returns a violation for each private key that appears outside a Secret.
+fn find_key_leaks(objects: &[Value]) -> Vec<String> {
     let (secrets, others): (Vec<_>, Vec<_>) = objects.iter().partition(|object| object["kind"] == "Secret");
     let mut keys = Vec::new();
     for value in secrets
@@ -210,24 +222,24 @@ fn leaks(objects: &[Value]) -> Vec<String> {
         .flat_map(serde_json::Map::values)
     {
         let content = BASE64.decode(value.as_str().unwrap()).unwrap();
-        keys_of(&content, &mut keys);
+        collect_file_keys(&content, &mut keys);
     }
     let text = serde_json::to_string(&others).unwrap();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for key in keys {
-        // A key of 64 bytes ends with the public one, which may be seen.
+        // A 64-byte key ends with the public key, which is not secret.
         let private = &key[..40];
-        let again = BASE64.encode(private);
-        if text.contains(private) || text.contains(&again[..40]) || text.contains("priv_key") {
-            wrong.push(format!("a key outside a Secret: {private}…"));
+        let encoded = BASE64.encode(private);
+        if text.contains(private) || text.contains(&encoded[..40]) || text.contains("priv_key") {
+            violations.push(format!("a key outside a Secret: {private}…"));
         }
     }
-    wrong
+    violations
 }
 
-/// mintnet's budget kept 2 of 4, with which a drain may stop the chain.
+/// mintnet's PodDisruptionBudget kept only 2 of 4 validators, which lets a drain halt the chain.
 #[test]
-fn the_budget_of_four_validators_keeps_three() {
+fn the_disruption_budget_keeps_three_of_four_validators() {
     let stream = render(&root().join("scenarios/mintnet/kubernetes-evictions.toml"), &[]);
     let objects = documents(&stream);
     let budget = objects
@@ -241,12 +253,12 @@ fn the_budget_of_four_validators_keeps_three() {
 fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[&str]) -> String {
     let stream = render(file, &[arguments, &["--show-secrets"]].concat());
     let objects = documents(&stream);
-    assert_eq!(complaints(&objects), [""; 0], "{}", file.display());
-    assert_eq!(objects[0]["kind"], "Namespace", "what others are in comes first");
+    assert_eq!(policy_violations(&objects), [""; 0], "{}", file.display());
+    assert_eq!(objects[0]["kind"], "Namespace", "the Namespace must come first");
     let mut keys = Vec::new();
     secret_values(&objects)
         .iter()
-        .for_each(|content| keys_of(content, &mut keys));
+        .for_each(|content| collect_file_keys(content, &mut keys));
     let node = |object: &&Value| {
         object["kind"] == "StatefulSet" && object["metadata"]["labels"]["trialnet.dev/node"].is_string()
     };
@@ -255,7 +267,7 @@ fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[
     let known = !std::fs::read_to_string(file).unwrap().contains("chain = \"custom\"");
     assert!(
         !known || keys.len() >= nodes,
-        "a key for each node, in a Secret: {keys:?}"
+        "each node must have a key in a Secret: {keys:?}"
     );
     stream
 }
@@ -263,13 +275,13 @@ fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[
 /// Checks that rendering again gives `stream` again, and that secrets are redacted by default.
 fn check_repeatable_and_redacted(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[&str], stream: &str) {
     let again = render(file, &[arguments, &["--show-secrets"]].concat());
-    assert_eq!(stream, again, "the same text again");
+    assert_eq!(stream, again, "rendering must be deterministic");
     for content in secret_values(&documents(&render(file, arguments))) {
         assert_eq!(content, b"REDACTED");
     }
 }
 
-/// The decoded values of all Secrets.
+/// Returns the decoded values of all Secrets.
 fn secret_values(objects: &[Value]) -> Vec<Vec<u8>> {
     let secrets = objects.iter().filter(|object| object["kind"] == "Secret");
     let values = secrets.flat_map(|secret| secret["data"].as_object().unwrap().values());
@@ -279,7 +291,7 @@ fn secret_values(objects: &[Value]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_quickstart_keeps_to_the_policy() {
+fn the_quickstart_complies_with_the_policy() {
     let file = root().join("scenarios/quickstart.toml");
     let stream = check_policy(render, &file, &[]);
     check_repeatable_and_redacted(render, &file, &[], &stream);
@@ -287,7 +299,7 @@ fn the_quickstart_keeps_to_the_policy() {
 
 #[test]
 #[ignore = "needs chain binaries; slow"]
-fn every_shipped_scenario_keeps_to_the_policy() {
+fn every_shipped_scenario_complies_with_the_policy() {
     for (file, run) in scenarios() {
         let arguments: Vec<&str> = run.iter().map(String::as_str).collect();
         let stream = check_policy(render_with_binaries, &file, &arguments);
@@ -299,56 +311,66 @@ fn every_shipped_scenario_keeps_to_the_policy() {
 }
 
 #[test]
-fn an_observer_in_the_cluster_keeps_to_the_policy_too() {
+fn the_in_cluster_observer_complies_with_the_policy() {
     let file = root().join("scenarios/observer/kubernetes-observer.toml");
     let objects = documents(&render(&file, &["--seed", "1"]));
     let named = |kind: &str| {
         let is = |object: &&Value| object["kind"] == kind && object["metadata"]["name"] == "trialnet-observer";
         objects.iter().find(is).unwrap_or_else(|| panic!("no {kind}"))
     };
-    let told: Value = serde_json::from_str(named("ConfigMap")["data"]["observer.json"].as_str().unwrap()).unwrap();
-    assert_eq!(told["targets"]["validator-0"], "validator-0:26657", "{told}");
+    let config: Value = serde_json::from_str(named("ConfigMap")["data"]["observer.json"].as_str().unwrap()).unwrap();
+    assert_eq!(config["targets"]["validator-0"], "validator-0:26657", "{config}");
     let mut broken = objects.clone();
     let at = objects
         .iter()
         .position(|object| object == named("StatefulSet"))
         .unwrap();
     broken[at]["spec"]["template"]["spec"]["automountServiceAccountToken"] = json!(true);
-    assert_eq!(complaints(&objects), [""; 0]);
+    assert_eq!(policy_violations(&objects), [""; 0]);
     assert!(
-        complaints(&broken).join("; ").contains("a token for the API"),
-        "it is looked at"
+        policy_violations(&broken)
+            .join("; ")
+            .contains("mounts a service account token"),
+        "the policy must cover the observer"
     );
     let quota = objects.iter().find(|object| object["kind"] == "ResourceQuota").unwrap();
     let sets = objects.iter().filter(|object| object["kind"] == "StatefulSet").count();
-    assert_eq!(quota["spec"]["hard"]["pods"], sets.to_string(), "it has room, exactly");
+    assert_eq!(
+        quota["spec"]["hard"]["pods"],
+        sets.to_string(),
+        "the quota must equal the pod count"
+    );
 }
 
 #[test]
-fn the_agents_that_a_scenario_needs_are_shown_apart() {
+fn node_agents_are_rendered_separately() {
     let shown = |file: &str| render(&root().join("scenarios").join(file), &["--agents"]);
     assert_eq!(shown("quickstart.toml").trim(), "");
     let agents = documents(&shown("packets/kubernetes-rain.toml"));
     let kinds: Vec<&str> = agents.iter().map(|object| object["kind"].as_str().unwrap()).collect();
     assert_eq!(kinds, ["Namespace", "Secret", "DaemonSet"]);
-    let wrong = complaints(&agents).join("; ");
-    assert!(wrong.contains("privileged") && !wrong.contains("hostPath"), "{wrong}");
+    let violations = policy_violations(&agents).join("; ");
+    assert!(
+        violations.contains("privileged") && !violations.contains("hostPath"),
+        "{violations}"
+    );
     assert_eq!(agents[1]["stringData"]["key"], "REDACTED");
 }
 
 #[test]
-fn the_policy_finds_what_it_is_for() {
+fn the_policy_check_detects_violations() {
     let file = root().join("scenarios/cometbft/quickstart.toml");
     let good = documents(&render(&file, &["--seed", "1", "--show-secrets"]));
     let at = |kind: &str| good.iter().position(|object| object["kind"] == kind).unwrap();
-    let found = |kind: &str, change: &dyn Fn(&mut Value)| {
+    let violations_after = |kind: &str, change: &dyn Fn(&mut Value)| {
         let mut objects = good.clone();
         change(&mut objects[at(kind)]);
-        complaints(&objects).join("; ")
+        policy_violations(&objects).join("; ")
     };
-    let pod = |change: fn(&mut Value)| found("StatefulSet", &|set| change(&mut set["spec"]["template"]["spec"]));
-    assert!(found("Service", &|it| it["spec"]["type"] = json!("NodePort")).contains("leads out"));
-    assert!(found("Service", &|it| it["spec"]["ports"][0]["nodePort"] = json!(30_000)).contains("nodePort"));
+    let pod =
+        |change: fn(&mut Value)| violations_after("StatefulSet", &|set| change(&mut set["spec"]["template"]["spec"]));
+    assert!(violations_after("Service", &|it| it["spec"]["type"] = json!("NodePort")).contains("not ClusterIP"));
+    assert!(violations_after("Service", &|it| it["spec"]["ports"][0]["nodePort"] = json!(30_000)).contains("nodePort"));
     assert!(pod(|pod| pod["volumes"][0] = json!({ "name": "a", "hostPath": { "path": "/" } })).contains("hostPath"));
     assert!(pod(|pod| pod["securityContext"]["runAsUser"] = json!(0)).contains("root"));
     assert!(pod(|pod| pod["containers"][0]["securityContext"]["runAsUser"] = json!(0)).contains("root container"));
@@ -359,20 +381,20 @@ fn the_policy_finds_what_it_is_for() {
     let secret = &good[at("Secret")]["data"];
     let key = secret.as_object().unwrap().values().next().unwrap();
     let key = String::from_utf8(BASE64.decode(key.as_str().unwrap()).unwrap()).unwrap();
-    assert!(found("ConfigMap", &|it| it["data"]["f0"] = json!(key)).contains("outside a Secret"));
+    assert!(violations_after("ConfigMap", &|it| it["data"]["f0"] = json!(key)).contains("outside a Secret"));
 }
 
-/// Renders a CometBFT network of one node, of which the file says this.
-fn version(says: &str) -> Output {
-    let place = tempfile::tempdir().unwrap();
-    let file = place.path().join("one.toml");
+/// Renders a one-node CometBFT network with the given keys in its version table.
+fn render_version(keys: &str) -> Output {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("one.toml");
     let text = format!(
         "format = 1\nname = \"one\"\n[network]\nchain = \"cometbft\"\nversion = \"0.38.26\"\n\
-         [network.groups.validator]\nrole = \"validator\"\n[versions.\"0.38.26\"]\n{says}\n\
+         [network.groups.validator]\nrole = \"validator\"\n[versions.\"0.38.26\"]\n{keys}\n\
          [[steps]]\nexpect.height = {{ at_least = 2, within = \"30s\" }}\n"
     );
     std::fs::write(&file, text).unwrap();
-    support::trialnet(place.path())
+    support::trialnet(dir.path())
         .env("PATH", "")
         .arg("render")
         .arg(&file)
@@ -381,8 +403,8 @@ fn version(says: &str) -> Output {
 }
 
 #[test]
-fn a_version_is_the_program_or_the_image_that_the_file_names() {
-    let output = version("image = \"mine/comet:1\"");
+fn a_version_uses_the_binary_or_image_set_in_the_scenario() {
+    let output = render_version("image = \"mine/comet:1\"");
     assert!(output.status.success(), "{output:?}");
     let objects = documents(&String::from_utf8(output.stdout).unwrap());
     let set = objects.iter().find(|object| object["kind"] == "StatefulSet").unwrap();
@@ -391,43 +413,46 @@ fn a_version_is_the_program_or_the_image_that_the_file_names() {
         (&container["image"], &container["imagePullPolicy"]),
         (&json!("mine/comet:1"), &json!("IfNotPresent"))
     );
-    // The usual image of that version holds another program.
-    let output = version("binary = \"no-such-program\"");
+    // The version's default image contains a different binary, so it is not a fallback.
+    let output = render_version("binary = \"no-such-program\"");
     assert_eq!(output.status.code(), Some(96), "{output:?}");
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("no-such-program") && said.contains("neither"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        stderr.contains("no-such-program") && stderr.contains("neither"),
+        "{stderr}"
+    );
 }
 
-/// A namespace that goes when the test ends, also when it fails.
-struct Space(String);
+/// A namespace that is deleted on drop, even if the test fails.
+struct TestNamespace(String);
 
-impl Space {
+impl TestNamespace {
     fn new() -> Self {
-        // Fail before there is a `Space`, whose `drop` would panic again.
+        // Fail before constructing the namespace, whose `drop` would panic again.
         test_cluster();
-        let space = Self(format!("render-{:08x}", rand::random::<u32>()));
-        let made = json!({
+        let namespace = Self(format!("render-{:08x}", rand::random::<u32>()));
+        let manifest = json!({
             "apiVersion": "v1",
             "kind": "Namespace",
-            "metadata": { "name": space.0, "labels": {
+            "metadata": { "name": namespace.0, "labels": {
                 "pod-security.kubernetes.io/enforce": "restricted",
-                // Of a StatefulSet, the server only warns.
+                // For a StatefulSet, the API server only warns.
                 "pod-security.kubernetes.io/warn": "restricted",
             } },
         });
-        let output = kubectl(&["apply", "-f", "-"], &made.to_string());
+        let output = kubectl(&["apply", "-f", "-"], &manifest.to_string());
         assert!(output.status.success(), "{output:?}");
-        space
+        namespace
     }
 
-    /// What the server says of a network, without making it: success and its warnings.
+    /// Applies manifests as a server-side dry run. Returns whether they were accepted, and the warnings and errors.
     fn dry_run(&self, stream: &str) -> (bool, String) {
         let output = kubectl(&["apply", "--dry-run=server", "-n", &self.0, "-f", "-"], stream);
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     }
 }
 
-impl Drop for Space {
+impl Drop for TestNamespace {
     fn drop(&mut self) {
         kubectl(&["delete", "namespace", &self.0, "--wait=false"], "");
     }
@@ -444,7 +469,7 @@ fn kubectl(arguments: &[&str], input: &str) -> Output {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_owned();
-    // Beside reading, so that neither waits for the other.
+    // Write on another thread, so that full pipes cannot deadlock.
     let writer = std::thread::spawn(move || stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output().unwrap();
     drop(writer.join().unwrap());
@@ -453,21 +478,22 @@ fn kubectl(arguments: &[&str], input: &str) -> Output {
 
 #[test]
 #[ignore = "needs a cluster and chain binaries"]
-fn a_real_server_takes_every_shipped_scenario() {
-    let (files, space) = (scenarios(), &Space::new());
-    // Many at once: each kubectl begins by reading the server's schemas.
-    for some in files.chunks(16) {
-        let streams = some.iter().map(|(file, run)| {
+fn a_real_api_server_accepts_every_shipped_scenario() {
+    let (files, namespace) = (scenarios(), &TestNamespace::new());
+    // Apply in batches, because each kubectl process first downloads the server's schemas.
+    for batch in files.chunks(16) {
+        let streams = batch.iter().map(|(file, run)| {
             let run = run.iter().map(String::as_str);
-            render_with_binaries(file, &run.chain(["--namespace", &space.0]).collect::<Vec<_>>())
+            render_with_binaries(file, &run.chain(["--namespace", &namespace.0]).collect::<Vec<_>>())
         });
-        let (taken, said) = space.dry_run(&streams.collect::<Vec<_>>().join("---\n"));
-        assert!(taken && !said.contains("Warning"), "{some:?}: {said}");
+        let (accepted, stderr) = namespace.dry_run(&streams.collect::<Vec<_>>().join("---\n"));
+        assert!(accepted && !stderr.contains("Warning"), "{batch:?}: {stderr}");
     }
-    // It would have said so.
-    let stream = render_with_binaries(&files[0].0, &["--namespace", &space.0]);
-    let (_, said) = space.dry_run(&stream.replace("runAsNonRoot: true", "runAsNonRoot: false"));
-    assert!(said.contains("would violate PodSecurity"), "{said}");
-    let (taken, said) = space.dry_run(&stream.replace("podManagementPolicy: Parallel", "podManagementPolicy: None"));
-    assert!(!taken, "{said}");
+    // Negative control: the server does report invalid manifests.
+    let stream = render_with_binaries(&files[0].0, &["--namespace", &namespace.0]);
+    let (_, stderr) = namespace.dry_run(&stream.replace("runAsNonRoot: true", "runAsNonRoot: false"));
+    assert!(stderr.contains("would violate PodSecurity"), "{stderr}");
+    let (accepted, stderr) =
+        namespace.dry_run(&stream.replace("podManagementPolicy: Parallel", "podManagementPolicy: None"));
+    assert!(!accepted, "{stderr}");
 }

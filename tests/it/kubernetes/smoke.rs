@@ -1,19 +1,19 @@
-//! One short run for each basic capability of the Kubernetes backend. Every time limit in here is a hang guard.
+//! One short run for each basic capability of the Kubernetes backend. The timeouts only guard against hangs.
 
 use nix::sys::signal::Signal;
 use trialnet_kubernetes::api::Api;
 use trialnet_model::env;
 use trialnet_model::verdict::Verdict;
 
-use super::agent::{detail, leaves_the_agents};
+use super::harness::{ACTIVE_FAULT_STEPS, ForeignObjects, RUN_TIMEOUT, Run};
+use super::node_agent::{fault_detail, wait_for_deregistration};
 use super::opt_in::cluster;
-use super::runs::{LIMIT, Others, Run, STRUCK};
-use crate::killed::signal;
+use crate::killed::send_signal;
 use crate::support::{assert_verdict, require_binary, with_hang_guards};
 
 const DEVNODE: &str = "chain = \"devnode\"";
 
-/// A scenario with four validators of `chain`, which takes these steps after the first blocks.
+/// Returns a scenario with four validators of `chain` that runs `steps` after the first blocks.
 fn scenario(chain: &str, steps: &str) -> String {
     format!(
         r#"
@@ -36,12 +36,12 @@ fn start(api: &Api, scenario: &str) -> Run {
 }
 
 /// Runs a scenario that must pass and leave nothing behind.
-async fn passes(api: &Api, scenario: &str) -> Run {
+async fn assert_passes(api: &Api, scenario: &str) -> Run {
     let mut run = start(api, scenario);
-    let code = run.ended(LIMIT).await;
-    assert_verdict(&run.verdict(), Verdict::Passed, run.words());
-    assert_eq!(code, Some(0), "{}", run.words());
-    run.leaves_nothing().await;
+    let code = run.wait_for_exit(RUN_TIMEOUT).await;
+    assert_verdict(&run.verdict(), Verdict::Passed, run.output());
+    assert_eq!(code, Some(0), "{}", run.output());
+    run.assert_cleaned_up().await;
     run
 }
 
@@ -49,7 +49,7 @@ async fn passes(api: &Api, scenario: &str) -> Run {
 #[ignore = "needs a cluster"]
 async fn the_quickstart_passes() {
     let quickstart = include_str!("../../../scenarios/quickstart.toml");
-    passes(&cluster().await, &quickstart.replace("\"quickstart\"", "\"NAME\"")).await;
+    assert_passes(&cluster().await, &quickstart.replace("\"quickstart\"", "\"NAME\"")).await;
 }
 
 /// The run also checks that no node's height decreases, so the replacement pod must have kept its volume.
@@ -68,7 +68,7 @@ kill = { nodes = ["validator-2"], down = "platform" }
 [[steps]]
 expect.recovery = { of = "crashed", within = "2m" }
 "#;
-    passes(&cluster().await, &scenario(DEVNODE, steps)).await;
+    assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
 }
 
 #[tokio::test]
@@ -85,9 +85,9 @@ heal = ["split"]
 [[steps]]
 expect.recovery = { of = "split", within = "2m" }
 "#;
-    let run = passes(&cluster().await, &scenario(DEVNODE, steps)).await;
-    let verified = detail(&run, "split", "verified");
-    assert!(verified.contains("no byte on"), "{verified}");
+    let run = assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
+    let verified = fault_detail(&run, "split", "verified");
+    assert!(verified.contains("no bytes on"), "{verified}");
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ expect.version = { nodes = ["validator-0"], is = "0.38.26", within = "2m" }
 [[steps]]
 expect.version = { nodes = ["validator-1"], is = "0.38.17", within = "2m" }
 "#;
-    passes(&api, &scenario("chain = \"cometbft\"\nversion = \"0.38.17\"", steps)).await;
+    assert_passes(&api, &scenario("chain = \"cometbft\"\nversion = \"0.38.17\"", steps)).await;
 }
 
 #[tokio::test]
@@ -120,27 +120,30 @@ heal = ["loss"]
 [[steps]]
 expect.recovery = { of = "loss", within = "2m" }
 "#;
-    let run = passes(&api, &scenario(DEVNODE, steps)).await;
-    let verified = detail(&run, "loss", "verified");
-    assert!(verified.contains("lost in 12 directions (20.0 % asked)"), "{verified}");
-    let reverted = detail(&run, "loss", "revert-verified");
+    let run = assert_passes(&api, &scenario(DEVNODE, steps)).await;
+    let verified = fault_detail(&run, "loss", "verified");
+    assert!(
+        verified.contains("lost in 12 directions (20.0 % requested)"),
+        "{verified}"
+    );
+    let reverted = fault_detail(&run, "loss", "revert-verified");
     assert!(reverted.contains("0.0 % lost in 12 directions"), "{reverted}");
-    leaves_the_agents(&api, &run).await;
+    wait_for_deregistration(&api, &run).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn sigkill_during_a_fault_leaves_nothing_and_spares_foreign_objects() {
     let api = cluster().await;
-    let others = Others::make(&api).await;
-    let mut run = start(&api, &scenario(DEVNODE, STRUCK));
-    run.says("\"verified\"").await;
-    assert_eq!(run.namespaces().await.len(), 1, "{}", run.words());
-    signal(u64::from(run.child.id()), Signal::SIGKILL);
+    let foreign = ForeignObjects::create(&api).await;
+    let mut run = start(&api, &scenario(DEVNODE, ACTIVE_FAULT_STEPS));
+    run.wait_for_record("\"verified\"").await;
+    assert_eq!(run.namespaces().await.len(), 1, "{}", run.output());
+    send_signal(u64::from(run.child.id()), Signal::SIGKILL);
     run.child.wait().unwrap();
-    run.leaves_nothing().await;
-    run.can_be_judged();
-    others.are_as_before().await;
+    run.assert_cleaned_up().await;
+    run.assert_judged_not_passed();
+    foreign.assert_unchanged().await;
 }
 
 #[tokio::test]
@@ -165,8 +168,8 @@ expect.progress = { blocks = 3, within = "2m" }
 link_faults = "packets"
 "#;
     let api = cluster().await;
-    let run = passes(&api, &scenario(DEVNODE, steps)).await;
+    let run = assert_passes(&api, &scenario(DEVNODE, steps)).await;
     // One link for each pair across the partition.
-    let verified = detail(&run, "split", "verified");
-    assert!(verified.contains("no byte on 4 new"), "{verified}");
+    let verified = fault_detail(&run, "split", "verified");
+    assert!(verified.contains("no bytes on 4 new"), "{verified}");
 }

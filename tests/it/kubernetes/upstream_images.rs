@@ -8,8 +8,8 @@ use sha2::{Digest as _, Sha256};
 use trialnet_model::Provider;
 use trialnet_model::verdict::Verdict;
 
+use super::harness::{RUN_TIMEOUT, Run};
 use super::opt_in::{cluster, test_cluster, tool};
-use super::runs::{LIMIT, Run};
 use crate::support::{assert_verdict, require_binary, with_hang_guards};
 
 /// An image without a shell, `/tmp` or `/etc`.
@@ -56,7 +56,7 @@ impl Image<'_> {
     }
 }
 
-/// A tar archive of executable files and, where there is no content, private directories.
+/// Returns a tar archive of executable files. An entry without content becomes a private directory.
 fn archive<'a>(entries: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (path, content) in entries {
@@ -73,7 +73,8 @@ fn archive<'a>(entries: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>) -
     builder.into_inner().unwrap()
 }
 
-/// Runs one validator until it has two blocks. `network` and `version` are further keys of those tables.
+/// Runs one validator until it has two blocks, and returns the records. `network` and `version` are extra keys for
+/// those tables.
 pub(super) async fn run(network: &str, image: &str, version: &str, expected: Verdict) -> String {
     let scenario = format!(
         r#"
@@ -91,12 +92,12 @@ expect.height = {{ at_least = 2, within = "2m" }}
 "#
     );
     let mut run = Run::start(&cluster().await, &with_hang_guards(&scenario));
-    run.ended(LIMIT).await;
-    assert_verdict(&run.verdict(), expected, run.words());
+    run.wait_for_exit(RUN_TIMEOUT).await;
+    assert_verdict(&run.verdict(), expected, run.output());
     run.records()
 }
 
-/// With keys in place, the jobs that create them must not follow `CMTHOME` either.
+/// With `keys = "in-place"`, the key generation jobs must ignore `CMTHOME` too.
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
 async fn cometbft_ignores_the_home_and_user_of_its_official_image() {
@@ -137,10 +138,10 @@ async fn a_cosmos_sdk_chain_runs_in_a_scratch_image() {
     run("chain = \"cosmos-sdk\"", &image.load(), "", Verdict::Passed).await;
 }
 
-/// Cosmos SDK finds out in its genesis job, CometBFT in the node's own pod.
+/// Cosmos SDK detects the missing binary in its genesis job, CometBFT in the node's own pod.
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn a_binary_with_another_name_is_reported_with_the_entry_point_and_the_keys_to_set() {
+async fn a_renamed_binary_is_reported_with_the_entry_point_and_keys_to_set() {
     let image = Image {
         binary: ("cometbft-0.38.17", "app/mychaind"),
         private: &["app"],

@@ -1,4 +1,4 @@
-//! A headless Chromium, asked over its DevTools protocol: only what the tests of the page need of that.
+//! A minimal DevTools protocol client for headless Chromium, used by the report tests.
 
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -9,9 +9,9 @@ use std::{env, fs};
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
 
-/// What Chromium is called on PATH.
+/// Binary names of Chromium on PATH.
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A browser with one page.
 pub(crate) struct Browser {
@@ -25,7 +25,7 @@ pub(crate) struct Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The browser may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -34,15 +34,15 @@ impl Drop for Browser {
 impl Browser {
     /// Starts the first Chromium on PATH. Panics if there is none.
     pub(crate) fn start() -> Self {
-        let folders = env::var_os("PATH").unwrap_or_default();
-        let mut programs = env::split_paths(&folders).flat_map(|folder| NAMES.map(|name| folder.join(name)));
-        let program = programs.find(|program| program.is_file());
-        Self::of(program.unwrap_or_else(|| panic!("this test needs one of {NAMES:?} on PATH; see CONTRIBUTING.md")))
+        let dirs = env::var_os("PATH").unwrap_or_default();
+        let mut binaries = env::split_paths(&dirs).flat_map(|dir| NAMES.map(|name| dir.join(name)));
+        let binary = binaries.find(|binary| binary.is_file());
+        Self::launch(binary.unwrap_or_else(|| panic!("this test needs one of {NAMES:?} on PATH; see CONTRIBUTING.md")))
     }
 
-    fn of(program: PathBuf) -> Self {
+    fn launch(binary: PathBuf) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let mut command = Command::new(program);
+        let mut command = Command::new(binary);
         command.args([
             "--headless",
             "--disable-gpu",
@@ -53,7 +53,7 @@ impl Browser {
             "--disable-sync",
             "--remote-debugging-port=0",
         ]);
-        // Root has no sandbox to be put into.
+        // Chromium's sandbox does not work as root.
         if nix::unistd::getuid().is_root() {
             command.arg("--no-sandbox");
         }
@@ -65,15 +65,15 @@ impl Browser {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // It writes its port and the path of its socket there.
+        // Chromium writes its port and WebSocket path to this file.
         let file = home.path().join("DevToolsActivePort");
-        let (port, path) = until("the browser listens", || {
+        let (port, path) = wait_until("the browser listens", || {
             let text = fs::read_to_string(&file).ok()?;
             let (port, path) = text.trim().split_once('\n')?;
             Some((port.parse::<u16>().ok()?, path.to_owned()))
         });
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.set_read_timeout(Some(LIMIT)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let (socket, _) = tungstenite::client(format!("ws://127.0.0.1:{port}{path}"), stream).unwrap();
         let mut browser = Self {
             socket,
@@ -104,12 +104,12 @@ impl Browser {
             let Message::Text(text) = self.socket.read().unwrap() else {
                 continue;
             };
-            let mut said: Value = serde_json::from_str(&text).unwrap();
-            if said["id"] == self.calls {
-                assert!(said["error"].is_null(), "{method}: {said}");
-                return said["result"].take();
+            let mut message: Value = serde_json::from_str(&text).unwrap();
+            if message["id"] == self.calls {
+                assert!(message["error"].is_null(), "{method}: {message}");
+                return message["result"].take();
             }
-            self.events.push(said);
+            self.events.push(message);
         }
     }
 
@@ -118,14 +118,14 @@ impl Browser {
         assert!(opened["errorText"].is_null(), "{url}: {opened}");
     }
 
-    /// Gives the window this size, in pixels.
+    /// Sets the viewport size in pixels.
     pub(crate) fn resize(&mut self, width: u32, height: u32) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", size);
     }
 
-    /// The value of an expression in the page.
-    pub(crate) fn value(&mut self, expression: &str) -> Value {
+    /// Evaluates a JavaScript expression in the page.
+    pub(crate) fn evaluate(&mut self, expression: &str) -> Value {
         let mut result = self.call(
             "Runtime.evaluate",
             json!({ "expression": expression, "returnByValue": true }),
@@ -133,34 +133,35 @@ impl Browser {
         result["result"]["value"].take()
     }
 
-    /// Waits until an expression is true, and says what another was last if it never is.
+    /// Waits until `expression` is true. On timeout, panics with the value of the second expression.
     #[track_caller]
-    pub(crate) fn await_true(&mut self, expression: &str, seen: &str) {
-        let deadline = Instant::now() + LIMIT;
-        while self.value(expression) != true {
-            assert!(Instant::now() < deadline, "{expression}: {}", self.value(seen));
+    pub(crate) fn wait_for(&mut self, expression: &str, diagnostic: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        while self.evaluate(expression) != true {
+            assert!(Instant::now() < deadline, "{expression}: {}", self.evaluate(diagnostic));
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Presses and releases the mouse in the middle of the first element of a selector.
+    /// Clicks the center of the first element that matches `selector`.
     #[track_caller]
-    pub(crate) fn press(&mut self, selector: &str) {
-        let place = self.value(&format!(
+    pub(crate) fn click(&mut self, selector: &str) {
+        let center = self.evaluate(&format!(
             "(() => {{ const one = document.querySelector({selector:?}); one?.scrollIntoView({{ block: 'center' }}); \
-             const box = one?.getBoundingClientRect(); return box && [box.x + box.width / 2, box.y + box.height / 2]; }})()"
+             const box = one?.getBoundingClientRect(); return box && [box.x + box.width / 2, box.y + box.height / 2]; \
+             }})()"
         ));
-        assert!(place.is_array(), "{selector} is not there");
+        assert!(center.is_array(), "no element matches {selector}");
         for kind in ["mousePressed", "mouseReleased"] {
-            let event = json!({ "type": kind, "x": place[0], "y": place[1], "button": "left", "clickCount": 1 });
+            let event = json!({ "type": kind, "x": center[0], "y": center[1], "button": "left", "clickCount": 1 });
             self.call("Input.dispatchMouseEvent", event);
         }
     }
 
-    /// What stands in the console as an error or a warning, and requests to other places than this one.
-    pub(crate) fn complaints(&mut self, origin: &str) -> Vec<String> {
-        // What was said before the answer has come with it.
-        self.value("0");
+    /// Returns console errors and warnings, and requests to any origin other than `origin`.
+    pub(crate) fn problems(&mut self, origin: &str) -> Vec<String> {
+        // A round trip collects all pending events.
+        self.evaluate("0");
         let wrong = |event: &&Value| {
             let params = &event["params"];
             let kind = params["type"].as_str().unwrap_or_default();
@@ -177,15 +178,15 @@ impl Browser {
     }
 }
 
-/// Looks until there is a value.
+/// Polls until the closure returns a value. Panics on timeout.
 #[track_caller]
-pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
+pub(crate) fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(value) = look() {
+        if let Some(value) = poll() {
             return value;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {LIMIT:?}");
+        assert!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

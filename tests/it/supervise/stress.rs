@@ -1,118 +1,130 @@
-//! What a supervisor uses beside its program.
+//! Stressors that a supervisor runs alongside its node.
 
-use trialnet_model::process::Stressed;
+use trialnet_model::process::StressUsage;
 use trialnet_model::{Fill, Stress};
 
 use super::*;
 
-const MEBI: u64 = 1 << 20;
+const MIB: u64 = 1 << 20;
 
-fn busy(threads: u32) -> Stress {
+fn cpu_stress(threads: u32) -> Stress {
     Stress {
         cpu: threads,
         ..Stress::default()
     }
 }
 
-fn all(stresses: &[(&str, Stress)]) -> Ask {
+fn stress_request(stresses: &[(&str, Stress)]) -> SupervisorRequest {
     let named = stresses.iter().map(|(fault, stress)| ((*fault).to_owned(), *stress));
-    Ask::Stress(named.collect())
+    SupervisorRequest::Stress(named.collect())
 }
 
-async fn seen(client: &mut Client, fault: &str) -> Option<Stressed> {
-    match client.ask(Ask::Stressed(fault.to_owned())).await.unwrap() {
-        Reply::Stressed(seen) => seen,
+async fn stressor_state(client: &mut Client, fault: &str) -> Option<StressUsage> {
+    match client
+        .request(SupervisorRequest::Stressed(fault.to_owned()))
+        .await
+        .unwrap()
+    {
+        Reply::Stressed(state) => state,
         other => panic!("{other:?}"),
     }
 }
 
-/// The processes that use something beside the program.
-fn processes(supervisor: &Supervisor) -> Vec<u32> {
-    let mut all = table::descendants(supervisor.child.id());
+/// Returns the PIDs of the stressor processes.
+fn stressor_pids(supervisor: &Supervisor) -> Vec<u32> {
+    let mut all = process_table::descendants(supervisor.child.id());
     all.retain(|pid| {
-        let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        words.split(|byte| *byte == 0).any(|word| word == b"stress")
+        let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        cmdline.split(|byte| *byte == 0).any(|arg| arg == b"stress")
     });
     all
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn stress_is_beside_the_program_and_adds_up() {
+async fn stressors_combine_and_are_independent_of_the_node_process() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
     let mut client = supervisor.connect(0).await;
-    client.started().await;
+    client.expect_started().await;
     let full = Stress {
-        memory: 64 * MEBI,
+        memory: 64 * MIB,
         ..Stress::default()
     };
-    client.done(all(&[("busy", busy(2)), ("full", full)])).await;
-    until_true("two threads want a processor", async || {
-        let seen = seen(&mut client, "busy").await;
-        seen.is_some_and(|seen| seen.busy == 2 && seen.used > Ms(0))
+    client
+        .request_ok(stress_request(&[("busy", cpu_stress(2)), ("full", full)]))
+        .await;
+    wait_until("two threads are runnable", async || {
+        let state = stressor_state(&mut client, "busy").await;
+        state.is_some_and(|state| state.busy == 2 && state.used > Ms(0))
     })
     .await;
-    until_true("64 MiB are held", async || {
-        let seen = seen(&mut client, "full").await;
-        seen.is_some_and(|seen| seen.busy == 0 && seen.memory >= 63 * MEBI && seen.memory < 96 * MEBI)
+    wait_until("64 MiB are allocated", async || {
+        let state = stressor_state(&mut client, "full").await;
+        state.is_some_and(|state| state.busy == 0 && state.memory >= 63 * MIB && state.memory < 96 * MIB)
     })
     .await;
-    assert_eq!(seen(&mut client, "nothing").await, None);
+    assert_eq!(stressor_state(&mut client, "nothing").await, None);
 
-    // None of the program's: neither halted nor killed with it.
-    client.done(Ask::Pause).await;
-    client.until_state(RunState::Paused).await;
-    assert_eq!(seen(&mut client, "busy").await.unwrap().busy, 2);
-    client.done(Ask::Resume).await;
-    let before = processes(&supervisor);
+    // Stressors are not paused or killed with the node's process.
+    client.request_ok(SupervisorRequest::Pause).await;
+    client.wait_for_state(RunState::Paused).await;
+    assert_eq!(stressor_state(&mut client, "busy").await.unwrap().busy, 2);
+    client.request_ok(SupervisorRequest::Resume).await;
+    let before = stressor_pids(&supervisor);
     assert_eq!(before.len(), 2);
-    client.done(Ask::Kill).await;
-    client.done(Ask::Start).await;
-    assert_eq!(processes(&supervisor), before);
+    client.request_ok(SupervisorRequest::Kill).await;
+    client.request_ok(SupervisorRequest::Start).await;
+    assert_eq!(stressor_pids(&supervisor), before);
 
-    // What stays is not begun anew.
-    client.done(all(&[("busy", busy(2))])).await;
-    until_true("the other one is gone", async || {
-        seen(&mut client, "full").await.is_none()
+    // A stressor that stays in the set is not restarted.
+    client.request_ok(stress_request(&[("busy", cpu_stress(2))])).await;
+    wait_until("the memory stressor has exited", async || {
+        stressor_state(&mut client, "full").await.is_none()
     })
     .await;
-    let left = processes(&supervisor);
+    let left = stressor_pids(&supervisor);
     assert!(left.len() == 1 && before.contains(&left[0]), "{left:?} of {before:?}");
-    client.done(all(&[])).await;
-    until_true("all are gone", async || seen(&mut client, "busy").await.is_none()).await;
-    assert_eq!(processes(&supervisor), [0_u32; 0]);
-    assert!(client.troubles.is_empty(), "{:?}", client.troubles);
+    client.request_ok(stress_request(&[])).await;
+    wait_until("all stressors have exited", async || {
+        stressor_state(&mut client, "busy").await.is_none()
+    })
+    .await;
+    assert_eq!(stressor_pids(&supervisor), [0_u32; 0]);
+    assert!(client.errors.is_empty(), "{:?}", client.errors);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn stress_ends_with_its_lease() {
+async fn lease_expiry_kills_stressors() {
     let dir = tempfile::tempdir().unwrap();
     let mut spec = spec(dir.path(), &[]);
     spec.lease = Ms(500);
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    client.done(all(&[("busy", busy(1))])).await;
-    until_true("it says so", async || {
+    client.request_ok(stress_request(&[("busy", cpu_stress(1))])).await;
+    wait_until("an error is reported", async || {
         client.state().await;
-        !client.troubles.is_empty()
+        !client.errors.is_empty()
     })
     .await;
-    // The connection breaks before anybody has heeded it, so it is said again.
+    // The error was not acknowledged, so a new connection receives it again.
     let mut client = supervisor.connect(0).await;
-    let trouble = client.trouble().await;
-    assert_eq!(trouble.code, "infra/lease-lost");
-    assert!(trouble.seen.contains("1 processes beside it ended"), "{trouble}");
+    let error = client.next_error().await;
+    assert_eq!(error.code, "infra/lease-lost");
+    assert!(error.seen.contains("killed 1 stressors"), "{error}");
     let mut client = supervisor.connect(0).await;
-    until_true("it is gone", async || seen(&mut client, "busy").await.is_none()).await;
-    assert!(client.troubles.is_empty(), "heeded and said again");
-    assert_eq!(processes(&supervisor), [0_u32; 0]);
+    wait_until("the stressor has exited", async || {
+        stressor_state(&mut client, "busy").await.is_none()
+    })
+    .await;
+    assert!(client.errors.is_empty(), "an acknowledged error was reported again");
+    assert_eq!(stressor_pids(&supervisor), [0_u32; 0]);
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_volume_that_is_larger_than_was_said_is_left_alone() {
+async fn a_volume_larger_than_declared_is_not_filled() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["home"]));
     let mut client = supervisor.connect(0).await;
@@ -120,39 +132,44 @@ async fn a_volume_that_is_larger_than_was_said_is_left_alone() {
         fill: Some(Fill { percent: 1, size }),
         ..Stress::default()
     };
-    // Somebody's disk: nothing is written, and it is said that this fault is not on.
-    client.done(all(&[("full", fill(MEBI))])).await;
-    let trouble = client.trouble().await;
-    assert_eq!(trouble.code, "infra/stress-ended");
-    assert_eq!(seen(&mut client, "full").await, None);
-    // As large as was said, and more than one percent of it is used already.
-    client.done(all(&[("full", fill(u64::MAX / 2))])).await;
-    until_true("it is looked at", async || {
-        seen(&mut client, "full").await.is_some_and(|seen| seen.full >= 1)
+    // The volume may be a shared disk, so nothing is written and the fault is reported as failed.
+    client.request_ok(stress_request(&[("full", fill(MIB))])).await;
+    let error = client.next_error().await;
+    assert_eq!(error.code, "infra/stress-ended");
+    assert_eq!(stressor_state(&mut client, "full").await, None);
+    // The volume is within the declared size, and more than one percent of it is already used.
+    client.request_ok(stress_request(&[("full", fill(u64::MAX / 2))])).await;
+    wait_until("disk usage is measured", async || {
+        stressor_state(&mut client, "full")
+            .await
+            .is_some_and(|state| state.full >= 1)
     })
     .await;
-    client.done(all(&[])).await;
-    until_true("it is gone", async || seen(&mut client, "full").await.is_none()).await;
+    client.request_ok(stress_request(&[])).await;
+    wait_until("the stressor has exited", async || {
+        stressor_state(&mut client, "full").await.is_none()
+    })
+    .await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn stress_that_ends_by_itself_is_told() {
+async fn an_unexpected_stressor_exit_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
     let mut client = supervisor.connect(0).await;
-    client.done(all(&[("busy", busy(1))])).await;
+    client.request_ok(stress_request(&[("busy", cpu_stress(1))])).await;
     let mut pids = Vec::new();
-    until_true("it runs", async || {
-        pids = processes(&supervisor);
+    wait_until("the stressor is running", async || {
+        pids = stressor_pids(&supervisor);
         pids.len() == 1
     })
     .await;
-    table::signal(pids[0], Signal::SIGKILL);
-    let trouble = client.trouble().await;
-    assert_eq!(trouble.code, "infra/stress-ended");
-    assert!(trouble.expected.contains("busy"), "{trouble}");
-    assert_eq!(seen(&mut client, "busy").await, None);
+    process_table::signal(pids[0], Signal::SIGKILL);
+    let error = client.next_error().await;
+    assert_eq!(error.code, "infra/stress-ended");
+    assert!(error.expected.contains("busy"), "{error}");
+    assert_eq!(stressor_state(&mut client, "busy").await, None);
 }
 
 #[tokio::test]
@@ -161,17 +178,17 @@ async fn stress_does_not_outlive_its_supervisor() {
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
     let mut client = supervisor.connect(0).await;
-    client.done(all(&[("busy", busy(1))])).await;
+    client.request_ok(stress_request(&[("busy", cpu_stress(1))])).await;
     let mut pids = Vec::new();
-    until_true("it runs", async || {
-        pids = processes(&supervisor);
-        pids.len() == 1 && seen(&mut client, "busy").await.is_some()
+    wait_until("the stressor is running", async || {
+        pids = stressor_pids(&supervisor);
+        pids.len() == 1 && stressor_state(&mut client, "busy").await.is_some()
     })
     .await;
     supervisor.signal(Signal::SIGKILL);
-    supervisor.end().await;
-    until_true("it is gone", async || {
-        table::look(pids[0]).is_none_or(|seen| seen.run == RunState::Gone)
+    supervisor.wait_for_exit().await;
+    wait_until("the stressor has exited", async || {
+        process_table::process_status(pids[0]).is_none_or(|process| process.run == RunState::Gone)
     })
     .await;
 }

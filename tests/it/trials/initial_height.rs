@@ -1,29 +1,29 @@
-//! Trials on a chain that does not start at height 1. The initial height changes no verdict, so the truth of such a
-//! trial is that of its script, with all heights shifted.
+//! Trials on a chain that does not start at height 1. The initial height must not affect the verdict, so the expected
+//! result stays the same, with all heights shifted.
 
-use trialnet_model::{Action, Expect, Plan, What, When};
+use trialnet_model::{Action, Condition, Expect, Plan, StartCondition};
 
-use super::Dice;
+use super::SeededRng;
 
 /// Draws the chain's initial height from the plan's seed, and shifts the heights of the plan to match.
 ///
 /// A third of the trials start above 1. Half of those hide that from the plan, like a custom chain or an attached
 /// network.
 pub(super) fn draw(plan: &mut Plan) -> u64 {
-    let mut dice = Dice::new(!plan.seed);
-    if plan.scenario != "trial" || dice.from(0, 2) > 0 {
+    let mut rng = SeededRng::new(!plan.seed);
+    if plan.scenario != "trial" || rng.range(0, 2) > 0 {
         return 1;
     }
-    let first = dice.one_of(&[2, 17, 1000, 5_200_791, 1 << 40]).unwrap();
-    plan.network.initial_height = (dice.from(0, 1) == 0).then_some(first);
+    let first = rng.one_of(&[2, 17, 1000, 5_200_791, 1 << 40]).unwrap();
+    plan.network.initial_height = (rng.range(0, 1) == 0).then_some(first);
     for step in &mut plan.steps {
         let mut heights = Vec::new();
-        if let Some(When::Height { height, .. }) = &mut step.when {
+        if let Some(StartCondition::Height { height, .. }) = &mut step.when {
             heights.push(height);
         }
         match &mut step.action {
             Action::Expect(Expect {
-                what: What::Height(bounds),
+                what: Condition::Height(bounds),
                 ..
             }) => heights.extend(bounds.at_least.iter_mut().chain(&mut bounds.at_most)),
             Action::Upgrade(upgrade) => heights.extend(&mut upgrade.halt),
@@ -33,7 +33,7 @@ pub(super) fn draw(plan: &mut Plan) -> u64 {
             *height += first - 1;
         }
     }
-    // An upgrade at a height has told the nodes where to halt.
+    // An at-height upgrade also sets the halt height in the nodes' configuration.
     for node in &mut plan.network.nodes {
         if let Some(height) = node.config.get_mut("halt_height") {
             *height = (height.as_u64().unwrap() + first - 1).into();

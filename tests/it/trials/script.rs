@@ -1,10 +1,13 @@
-//! Scenarios made of episodes: something happens, and what must follow is expected.
+//! Generates random scenarios from episodes. An episode is an action followed by the expectations that must hold after
+//! it.
 //!
-//! Not drawn, since all scripts are of devnodes, which the double plays:
-//! - what only other chains have: keys that move (what a devnode has signed is no file of its own), jail, plans of a governance, state sync, balances, components;
-//! - `attach`, and evictions that are refused: the double has no pods of others, and reckons no disruption budget;
-//! - a `fill` below 100 %, of which the double's nodes end too; lies in consensus, of which it has none (`liars.rs` has them);
-//! - other topologies, and a `matrix`: no episode is written for them.
+//! All scenarios use devnodes, simulated by the in-memory backend, so these features are not generated:
+//! - features of other chains: key moves (a devnode has no separate signing state file), jailing, governance upgrade
+//!   plans, state sync, balances, components;
+//! - `attach` and refused evictions: the backend has no attached pods or disruption budgets;
+//! - a `fill` below 100 %, which also makes the simulated nodes exit;
+//! - Byzantine consensus behavior, because consensus is not simulated (see `liars.rs`);
+//! - other topologies and `matrix`, which have no episodes.
 
 mod changes;
 mod fault_scope;
@@ -15,10 +18,10 @@ use std::collections::BTreeMap;
 pub(super) use fault_scope::{RACES_A_FAULT, UNDER_FAULT};
 pub(super) use plants::Planted;
 
-/// Numbers that a seed gives, the same for ever.
-pub(crate) struct Dice(u64);
+/// A seeded random number generator whose sequence never changes.
+pub(crate) struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0xD1B5_4A32_D192_ED03)
     }
@@ -32,12 +35,12 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    /// From `least` to `most`, both included.
-    pub(crate) fn from(&mut self, least: u64, most: u64) -> u64 {
+    /// Returns a number in `least..=most`.
+    pub(crate) fn range(&mut self, least: u64, most: u64) -> u64 {
         least + self.next() % (most - least + 1)
     }
 
-    /// Once in so many times.
+    /// Returns true with probability 1/`times`.
     fn once_in(&mut self, times: u64) -> bool {
         self.next().is_multiple_of(times)
     }
@@ -47,58 +50,60 @@ impl Dice {
         all.get(at).cloned()
     }
 
-    fn word(&mut self, all: &[&'static str]) -> &'static str {
+    fn pick_str(&mut self, all: &[&'static str]) -> &'static str {
         self.one_of(all).unwrap()
     }
 }
 
-/// What is written so far.
-struct Pen<'a> {
-    dice: &'a mut Dice,
+/// A scenario under construction.
+struct ScenarioWriter<'a> {
+    rng: &'a mut SeededRng,
     text: String,
     validators: u64,
-    /// Who validates by now, with which power.
+    /// The current validators and their voting power.
     powers: BTreeMap<String, u64>,
     full: bool,
-    /// Nodes are pods: more can be done to them.
+    /// Whether the nodes are pods, which support more kinds of fault.
     pods: bool,
     block_time: &'static str,
     ids: u64,
-    /// Faults that nobody has ended yet.
-    held: Vec<String>,
-    /// Background steps that nobody has joined yet.
-    beside: Vec<String>,
-    /// Whether a fault that ends by itself may still be on.
-    loose: bool,
-    /// Whether nobody has waited for a pod, which for the plan may be away however long the script waits.
+    /// The faults that have not been healed yet.
+    unhealed: Vec<String>,
+    /// The background steps that have not been joined yet.
+    unjoined: Vec<String>,
+    /// Whether a timed fault may still be active.
+    timed_fault_pending: bool,
+    /// Whether a pod's recovery was never awaited. Validation then assumes that the pod may still be down, however long
+    /// the scenario waits.
     unawaited: bool,
-    /// Whether an upgrade may have left a node out, so that a later one has no one version to go back to.
+    /// Whether an upgrade may have skipped a node, so that a later upgrade has no single version to roll back to.
     mixed: bool,
-    /// A node that has not been started.
+    /// Whether `late-0` has yet to be started.
     late: bool,
-    /// The version that the nodes have, and how many there were.
+    /// The nodes' current version; `versions` counts the versions so far.
     version: String,
     versions: u64,
 }
 
-/// Writes a scenario; with what has to be found where the script itself has something go wrong.
-pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
-    let validators = dice.from(4, 7);
-    let full = dice.from(0, 1);
-    let late = dice.once_in(4);
-    let lies = dice.once_in(4);
-    let powers: Vec<u64> = if dice.once_in(3) {
-        (0..validators).map(|_| dice.from(5, 12)).collect()
+/// Generates a scenario. If it contains a planted failure, also returns the expected finding.
+pub(super) fn generate_scenario(rng: &mut SeededRng, pods: bool) -> (String, Option<Planted>) {
+    let validators = rng.range(4, 7);
+    let full = rng.range(0, 1);
+    let late = rng.once_in(4);
+    let lies = rng.once_in(4);
+    let powers: Vec<u64> = if rng.once_in(3) {
+        (0..validators).map(|_| rng.range(5, 12)).collect()
     } else {
         (0..validators).map(|_| 10).collect()
     };
-    let block_time = dice.word(&["300ms", "500ms", "1s"]);
-    // Only such volumes can be filled; and since they are lost with their pods, little else is done there.
-    let small = pods && dice.once_in(8);
+    let block_time = rng.pick_str(&["300ms", "500ms", "1s"]);
+    // Only in-memory volumes can be filled. They are lost with their pods, so these scenarios use few other faults.
+    let small = pods && rng.once_in(8);
     let persistence = if small { "persistence = \"memory\"\n" } else { "" };
     let mut text = format!(
-        "format = 1\nname = \"trial\"\n[network]\nchain = \"devnode\"\nversion = \"0.1.0\"\nblock_time = \"{block_time}\"\n\
-         {persistence}[network.groups.validator]\nrole = \"validator\"\ncount = {validators}\npower = {powers:?}\n"
+        "format = 1\nname = \"trial\"\n[network]\nchain = \"devnode\"\nversion = \"0.1.0\"\nblock_time = \
+         \"{block_time}\"\n{persistence}[network.groups.validator]\nrole = \"validator\"\ncount = {validators}\npower \
+         = {powers:?}\n"
     );
     if pods {
         text += "resources = { memory_limit = \"512Mi\" }\n";
@@ -115,21 +120,21 @@ pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
     if small {
         text += "[backend.kubernetes]\nstorage = \"16Mi\"\n";
     }
-    if dice.once_in(6) {
+    if rng.once_in(6) {
         text += "[load]\nrate = 1\n";
     }
     text += "[limits]\nsettle = \"20s\"\n[invariants]\nmax_stall = \"6s\"\nmax_lag = 5\n";
-    if !lies && !small && dice.once_in(8) {
-        text += "[chaos]\nduration = \"12s\"\nevery = \"2s\"\nfor = [\"500ms\", \"2s\"]\nmargin = \"2s\"\nrecovery = \"20s\"\n\
-                 kinds = { kill = 2, pause = 1, stop = 1, isolate = 1 }\n";
+    if !lies && !small && rng.once_in(8) {
+        text += "[chaos]\nduration = \"12s\"\nevery = \"2s\"\nfor = [\"500ms\", \"2s\"]\nmargin = \"2s\"\nrecovery = \
+             \"20s\"\nkinds = { kill = 2, pause = 1, stop = 1, isolate = 1 }\n";
         text += "[[steps]]\nexpect.progress = { blocks = 10, within = \"60s\" }\n";
         if late {
             text += "[[steps]]\nstart = { nodes = [\"late-0\"] }\n";
         }
         return (text + "[[steps]]\nwait = \"12s\"\n", None);
     }
-    let mut pen = Pen {
-        dice,
+    let mut writer = ScenarioWriter {
+        rng,
         text,
         validators,
         powers: (0..).map(|at| format!("validator-{at}")).zip(powers).collect(),
@@ -137,31 +142,31 @@ pub(super) fn script(dice: &mut Dice, pods: bool) -> (String, Option<Planted>) {
         pods,
         block_time,
         ids: 0,
-        held: Vec::new(),
-        beside: Vec::new(),
-        loose: false,
+        unhealed: Vec::new(),
+        unjoined: Vec::new(),
+        timed_fault_pending: false,
         unawaited: false,
         mixed: false,
         late,
         version: "0.1.0".to_owned(),
         versions: 1,
     };
-    if !small && pen.dice.once_in(16) {
-        pen.upgrade_at_height();
+    if !small && writer.rng.once_in(16) {
+        writer.upgrade_at_height();
     }
-    for _ in 0..pen.dice.from(2, 5) {
+    for _ in 0..writer.rng.range(2, 5) {
         if small {
-            pen.fill();
+            writer.fill();
         } else {
-            pen.episode();
+            writer.episode();
         }
     }
-    let planted = lies.then(|| pen.plant());
-    pen.end();
-    (pen.text, planted)
+    let planted = lies.then(|| writer.plant());
+    writer.finish();
+    (writer.text, planted)
 }
 
-/// What can be done to pods alone.
+/// Returns a fault that only pods support.
 fn pod_fault(at: u64, victim: &str, time: &str) -> String {
     match at {
         7 => format!("kill = {{ {victim}, how = \"delete\" }}"),
@@ -175,86 +180,88 @@ fn pod_fault(at: u64, victim: &str, time: &str) -> String {
         15 => format!("pause = {{ {victim}, for = \"{time}\", on_restart = \"drop\" }}"),
         16 => format!("isolate = {{ {victim}, for = \"{time}\", on_restart = \"drop\" }}"),
         _ => format!(
-            "partition = {{ sides = [[\"validator-0\"], [\"!validator-0\"]], direction = \"one-way\", for = \"{time}\" }}"
+            "partition = {{ sides = [[\"validator-0\"], [\"!validator-0\"]], direction = \"one-way\", for = \
+             \"{time}\" }}"
         ),
     }
 }
 
-impl Pen<'_> {
-    fn step(&mut self, words: &str) {
+impl ScenarioWriter<'_> {
+    fn step(&mut self, body: &str) {
         self.text += "[[steps]]\n";
-        let outlives_held = words.contains("background = true") && !self.held.is_empty();
-        if words.contains("expect.") && (self.loose || outlives_held) {
+        let outlives_held = body.contains("background = true") && !self.unhealed.is_empty();
+        if body.contains("expect.") && (self.timed_fault_pending || outlives_held) {
             self.text += &["name = \"", RACES_A_FAULT, "\"\n"].concat();
         }
-        self.text += words;
+        self.text += body;
         self.text += "\n";
     }
 
-    fn id(&mut self, word: &str) -> String {
+    fn id(&mut self, prefix: &str) -> String {
         self.ids += 1;
-        format!("{word}-{}", self.ids)
+        format!("{prefix}-{}", self.ids)
     }
 
     fn secs(&mut self, least: u64, most: u64) -> String {
-        format!("{}ms", self.dice.from(least * 10, most * 10) * 100)
+        format!("{}ms", self.rng.range(least * 10, most * 10) * 100)
     }
 
-    /// One validator, in one of the ways in which it can be named.
+    /// Returns a random selector for one validator.
     fn victim(&mut self) -> String {
-        let named = self.named();
-        match self.dice.from(0, 5) {
+        let named = self.named_victim();
+        match self.rng.range(0, 5) {
             0 => "nodes = [\"group:validator\"], pick = \"1\"".to_owned(),
             1 => "nodes = [\"validator\"], pick = \"f\"".to_owned(),
-            // Of all nodes, also of those that may lie later.
+            // This picks among all nodes, so it is used only if no node is reserved for planted misbehavior.
             2 if !self.text.contains("groups.liar") => "pick = \"1\"".to_owned(),
             _ => named,
         }
     }
 
-    /// One validator by its name; where that may be one that is down or halted already, so that the fault would change nothing and be found for it, one that is not.
-    fn named(&mut self) -> String {
-        let node = self.dice.from(0, self.validators - 1);
-        if self.all_free() {
+    /// Returns a selector that names one validator. If a validator may already be down or paused, uses `pick` instead,
+    /// because a fault on that node would be reported as having no effect.
+    fn named_victim(&mut self) -> String {
+        let node = self.rng.range(0, self.validators - 1);
+        if self.has_no_active_faults() {
             format!("nodes = [\"validator-{node}\"]")
         } else {
             "nodes = [\"group:validator\"], pick = \"1\"".to_owned()
         }
     }
 
-    fn all_free(&self) -> bool {
-        self.held.is_empty() && !self.loose
+    fn has_no_active_faults(&self) -> bool {
+        self.unhealed.is_empty() && !self.timed_fault_pending
     }
 
     fn episode(&mut self) {
-        match self.dice.from(0, 25) {
-            0..=3 => self.strike(),
-            4 => self.hold(),
-            5 => self.release(),
+        match self.rng.range(0, 25) {
+            0..=3 => self.timed_fault(),
+            4 => self.untimed_fault(),
+            5 => self.heal_last(),
             6 => self.halt(),
             7 => self.restart(),
-            8 => self.again_and_again(),
+            8 => self.repeated_fault(),
             9 => self.transact(),
-            10 => self.go_on_beside(),
+            10 => self.background_step(),
             11 => self.upgrade(),
-            12 => self.come_late(),
-            13 | 14 => self.lose(),
+            12 => self.start_late_node(),
+            13 | 14 => self.lose_data(),
             15 | 16 => self.membership(),
             17 => self.misbehave(),
             18 => self.delay(),
-            19 => self.strike_leader(),
-            20..=22 if self.pods => self.strike_platform(),
+            19 => self.fault_leader(),
+            20..=22 if self.pods => self.kubernetes_fault(),
             24 | 25 => self.expect_progress_under_fault(),
             _ => {}
         }
-        self.ask();
+        self.passing_step();
     }
 
-    /// A fault that ends by itself.
-    fn strike(&mut self) {
+    /// Adds a timed fault.
+    fn timed_fault(&mut self) {
         let (id, victim, time) = (self.id("strike"), self.victim(), self.secs(1, 5));
         let more = if self.pods { 17 } else { 6 };
-        let fault = match self.dice.from(0, more) {
+        let fault = match self.rng.range(0, more) {
             at @ 7.. => pod_fault(at, &victim, &time),
             0 => format!("kill = {{ {victim}, down = \"{time}\" }}"),
             1 => format!("pause = {{ {victim}, for = \"{time}\" }}"),
@@ -262,98 +269,98 @@ impl Pen<'_> {
             3 => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
             4 => format!("delay = {{ {victim}, latency = \"50ms\", for = \"{time}\" }}"),
             5 => format!("bandwidth = {{ {victim}, rate = \"2mbit\", for = \"{time}\" }}"),
-            _ if !self.all_free() => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
+            _ if !self.has_no_active_faults() => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
             _ => format!("partition = {{ sides = [[\"validator-0\"], [\"!validator-0\"]], for = \"{time}\" }}"),
         };
-        let when = match self.dice.from(0, 5) {
+        let when = match self.rng.range(0, 5) {
             0 => format!("when = {{ after = \"{}\" }}\n", self.secs(1, 2)),
-            1 => format!("when = {{ height = {}, within = \"60s\" }}\n", self.dice.from(2, 12)),
+            1 => format!("when = {{ height = {}, within = \"60s\" }}\n", self.rng.range(2, 12)),
             _ => String::new(),
         };
         self.step(&format!("{when}id = \"{id}\"\n{fault}"));
-        if self.dice.once_in(3) {
-            self.loose = true;
+        if self.rng.once_in(3) {
+            self.timed_fault_pending = true;
             self.unawaited |= self.pods;
         } else {
-            self.recover(&id);
+            self.expect_recovery(&id);
         }
     }
 
-    /// A fault, given by its word and keys, that lasts a while; and the recovery from it.
-    fn suffer(&mut self, word: &str, keys: &str) {
+    /// Adds a timed fault of the given kind and keys, and expects recovery from it.
+    fn inject_and_recover(&mut self, kind: &str, keys: &str) {
         let (id, time) = (self.id("suffer"), self.secs(1, 5));
-        self.step(&format!("id = \"{id}\"\n{word} = {{ {keys}, for = \"{time}\" }}"));
-        self.recover(&id);
+        self.step(&format!("id = \"{id}\"\n{kind} = {{ {keys}, for = \"{time}\" }}"));
+        self.expect_recovery(&id);
     }
 
     fn fill(&mut self) {
-        let victim = self.named();
-        self.suffer("fill", &format!("{victim}, percent = 100"));
-        self.ask();
+        let victim = self.named_victim();
+        self.inject_and_recover("fill", &format!("{victim}, percent = 100"));
+        self.passing_step();
     }
 
-    /// Links are slow, and not all alike.
+    /// Adds a delay that differs between links.
     fn delay(&mut self) {
-        self.calm();
-        let keys = self.dice.word(&[
+        self.settle();
+        let keys = self.rng.pick_str(&[
             "between = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]], latency = \"60ms\"",
             "nodes = [\"group:validator\"], latency = \"50ms\", jitter = \"10ms\"",
             "regions = { eu = [\"validator-0\", \"validator-1\"], us = [\"validator-2\"], ap = [\"validator-3\"] }, \
              latency = { eu-us = \"30ms\", eu-ap = \"70ms\", us-ap = \"50ms\" }",
         ]);
-        self.suffer("delay", keys);
+        self.inject_and_recover("delay", keys);
     }
 
-    fn strike_leader(&mut self) {
-        self.calm();
-        let word = self.dice.word(&["pause", "stop", "isolate"]);
-        self.suffer(word, "nodes = [\"group:validator\"], pick = \"leader\"");
+    fn fault_leader(&mut self) {
+        self.settle();
+        let kind = self.rng.pick_str(&["pause", "stop", "isolate"]);
+        self.inject_and_recover(kind, "nodes = [\"group:validator\"], pick = \"leader\"");
     }
 
-    /// Something happens to the machine of a pod, or to its memory.
-    fn strike_platform(&mut self) {
-        self.calm();
-        let ways = [
+    /// Adds a cluster node fault or memory stress.
+    fn kubernetes_fault(&mut self) {
+        self.settle();
+        let faults = [
             ("cordon", ""),
             ("machine", ", how = \"stop\""),
             ("machine", ", how = \"pause\""),
             ("stress", ", memory = \"32Mi\""),
         ];
-        let (victim, (word, more)) = (self.named(), self.dice.one_of(&ways).unwrap());
-        self.suffer(word, &format!("{victim}{more}"));
+        let (victim, (kind, more)) = (self.named_victim(), self.rng.one_of(&faults).unwrap());
+        self.inject_and_recover(kind, &format!("{victim}{more}"));
     }
 
-    fn recover(&mut self, id: &str) {
+    fn expect_recovery(&mut self, id: &str) {
         self.step(&format!("expect.recovery = {{ of = \"{id}\", within = \"60s\" }}"));
     }
 
-    /// A fault that lasts until somebody ends it.
-    fn hold(&mut self) {
+    /// Adds a fault that lasts until it is healed.
+    fn untimed_fault(&mut self) {
         let (id, victim) = (self.id("hold"), self.victim());
-        let word = self.dice.word(&["kill", "pause", "stop", "isolate"]);
-        self.step(&format!("id = \"{id}\"\n{word} = {{ {victim} }}"));
-        self.held.push(id);
+        let kind = self.rng.pick_str(&["kill", "pause", "stop", "isolate"]);
+        self.step(&format!("id = \"{id}\"\n{kind} = {{ {victim} }}"));
+        self.unhealed.push(id);
     }
 
-    fn release_all(&mut self) {
-        while !self.held.is_empty() {
-            self.release();
+    fn heal_all(&mut self) {
+        while !self.unhealed.is_empty() {
+            self.heal_last();
         }
     }
 
-    /// Until nothing that was done before has any effect.
-    fn calm(&mut self) {
-        self.release_all();
-        // What came before may still be on its way back, and then nobody can say what this does.
+    /// Heals all faults and waits until their effects are gone.
+    fn settle(&mut self) {
+        self.heal_all();
+        // A node that is still recovering would make the result of the next episode unpredictable.
         let quiet = self.secs(5, 8);
         self.step(&format!("wait = \"{quiet}\""));
-        self.loose = false;
+        self.timed_fault_pending = false;
     }
 
-    /// A validator misbehaves for a while in a way that its chain bears, or that its order excuses.
+    /// Adds timed misbehavior that the chain tolerates or that the declared fault explains.
     fn misbehave(&mut self) {
-        let (id, victim, time) = (self.id("odd"), self.named(), self.secs(1, 5));
-        let ways = [
+        let (id, victim, time) = (self.id("odd"), self.named_victim(), self.secs(1, 5));
+        let behaviors = [
             "hang",
             "freeze",
             "lag",
@@ -362,65 +369,67 @@ impl Pen<'_> {
             "bad-block",
             "crash",
         ];
-        let how = self.dice.word(&ways);
+        let how = self.rng.pick_str(&behaviors);
         self.step(&format!(
             "id = \"{id}\"\nmisbehave = {{ {victim}, how = \"{how}\", for = \"{time}\" }}"
         ));
-        self.recover(&id);
+        self.expect_recovery(&id);
     }
 
-    fn release(&mut self) {
-        if let Some(id) = self.held.pop() {
+    fn heal_last(&mut self) {
+        if let Some(id) = self.unhealed.pop() {
             self.step(&format!("heal = [\"{id}\"]"));
-            self.recover(&id);
+            self.expect_recovery(&id);
         }
     }
 
-    /// More than the chain bears.
+    /// Adds a fault that halts the chain.
     fn halt(&mut self) {
-        self.calm();
-        // At least three blocks, or it is no evidence.
+        self.settle();
+        // A halt shorter than three block times proves nothing.
         let (id, time) = (self.id("halt"), self.secs(3, 5));
-        let fault = match self.dice.from(0, 3) {
+        let fault = match self.rng.range(0, 3) {
             0 => "kill = { nodes = [\"group:validator\"], pick = \"f+1\" }".to_owned(),
             1 => "pause = { nodes = [\"group:validator\"], pick = \"f+1\" }".to_owned(),
             2 => "isolate = { nodes = [\"group:validator\"], pick = \"f+1\" }".to_owned(),
-            _ => "partition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \"validator-3\"]], others = \"alone\" }".to_owned(),
+            _ => "partition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \"validator-3\"]], \
+                 others = \"alone\" }"
+                .to_owned(),
         };
         self.step(&format!("id = \"{id}\"\n{fault}"));
         self.step(&format!("expect.halt = {{ of = \"{id}\", for = \"{time}\" }}"));
         self.step(&format!("heal = [\"{id}\"]"));
-        self.recover(&id);
+        self.expect_recovery(&id);
     }
 
     fn restart(&mut self) {
-        let (id, victim) = (self.id("restart"), self.named());
+        let (id, victim) = (self.id("restart"), self.named_victim());
         self.step(&format!("id = \"{id}\"\nrestart = {{ {victim} }}"));
-        self.recover(&id);
+        self.expect_recovery(&id);
     }
 
-    fn again_and_again(&mut self) {
-        let (id, victim) = (self.id("again"), self.named());
-        let word = self.dice.word(&["pause", "isolate", "stop"]);
-        let times = self.dice.from(2, 3);
+    fn repeated_fault(&mut self) {
+        let (id, victim) = (self.id("again"), self.named_victim());
+        let kind = self.rng.pick_str(&["pause", "isolate", "stop"]);
+        let times = self.rng.range(2, 3);
         self.step(&format!(
-            "id = \"{id}\"\n{word} = {{ {victim}, for = \"1s\", every = \"6s\", times = {times} }}"
+            "id = \"{id}\"\n{kind} = {{ {victim}, for = \"1s\", every = \"6s\", times = {times} }}"
         ));
-        self.recover(&id);
+        self.expect_recovery(&id);
     }
 
     fn transact(&mut self) {
         let id = self.id("tx");
         self.step(&format!("id = \"{id}\"\ntx = {{ value = \"key={}\" }}", self.ids));
-        if self.held.is_empty() {
+        if self.unhealed.is_empty() {
             self.step(&format!("expect.tx = {{ of = \"{id}\", within = \"60s\" }}"));
         }
     }
 
-    fn go_on_beside(&mut self) {
+    fn background_step(&mut self) {
         let id = self.id("beside");
         let time = self.secs(1, 4);
-        let what = match self.dice.from(0, 2) {
+        let what = match self.rng.range(0, 2) {
             0 => format!(
                 "load = {{ rate = 2, for = \"{time}\", nodes = [\"validator-0\", \"validator-1\", \"validator-2\"] }}"
             ),
@@ -428,15 +437,15 @@ impl Pen<'_> {
             _ => "expect.progress = { blocks = 2, within = \"90s\" }".to_owned(),
         };
         self.step(&format!("id = \"{id}\"\nbackground = true\n{what}"));
-        self.beside.push(id);
+        self.unjoined.push(id);
     }
 
-    /// A question to which the answer is known.
-    fn ask(&mut self) {
-        let question = match self.dice.from(0, 13) {
+    /// Adds a step that is known to succeed.
+    fn passing_step(&mut self) {
+        let step = match self.rng.range(0, 13) {
             0 => "expect.progress = { blocks = 3, within = \"60s\" }",
             1 => "expect.height = { at_least = 3, within = \"60s\" }",
-            // No run is that long.
+            // No run lasts long enough to reach these heights.
             2 => match self.block_time {
                 "300ms" => "expect.height = { at_most = 1990 }",
                 "500ms" => "expect.height = { at_most = 1190 }",
@@ -445,35 +454,33 @@ impl Pen<'_> {
             3 => "expect.restarts = { nodes = [\"all\"], at_most = 0 }",
             4 => "expect.restarts = { at_least = 1, never = true }",
             5 => "expect.height = { at_least = 1000000, never = true }",
-            6 if self.held.is_empty() => {
+            6 if self.unhealed.is_empty() => {
                 "expect.height = { nodes = [\"group:validator\"], at_least = 3, within = \"90s\" }"
             }
             7 => "wait = \"700ms\"",
-            8 if self.all_free() => "expect.peers = { nodes = [\"group:validator\"], at_least = 3, within = \"60s\" }",
+            8 if self.has_no_active_faults() => {
+                "expect.peers = { nodes = [\"group:validator\"], at_least = 3, within = \"60s\" }"
+            }
             9 => "expect.log = { nodes = [\"group:validator\"], contains = \"what nobody says\", never = true }",
             10 => "expect.validators = { count = 1, never = true }",
             _ => return,
         };
-        let first = if question.contains("all") && self.late {
-            ""
-        } else {
-            question
-        };
+        let first = if step.contains("all") && self.late { "" } else { step };
         if !first.is_empty() {
             self.step(first);
         }
     }
 
-    fn end(&mut self) {
-        for id in std::mem::take(&mut self.beside) {
+    fn finish(&mut self) {
+        for id in std::mem::take(&mut self.unjoined) {
             self.step(&format!("join = {{ id = \"{id}\", within = \"120s\" }}"));
         }
-        // Some faults are left to the end of the run.
-        if self.dice.once_in(2) {
-            self.release_all();
+        // Sometimes leave faults active until the end of the run.
+        if self.rng.once_in(2) {
+            self.heal_all();
         }
-        self.come_late();
-        // Time enough for whatever is wrong to show.
+        self.start_late_node();
+        // Leave enough time for any defect to be detected.
         self.step("wait = \"12s\"");
     }
 }

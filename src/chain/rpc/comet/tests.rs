@@ -11,7 +11,7 @@ use trialnet_testutil::{HANG_GUARD, reserve_port};
 use super::super::*;
 use super::*;
 
-/// What the programs of these versions answered (one validator, one transaction `a=b`).
+/// The versions with recorded responses (one validator, one transaction `a=b`).
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
 const TX: &str = "42144F3939C3FFBBF0BF8B1F12AFFB5C23A4C5BD41E0FF672D54A5754F062058";
 
@@ -23,9 +23,9 @@ fn fixture(version: &str, name: &str) -> Vec<u8> {
     .unwrap()
 }
 
-/// A server that gives every request to `answer`: path and query in, status and body out.
-async fn serve(answer: impl Fn(String) -> Response + Clone + Send + Sync + 'static) -> SocketAddr {
-    crate::rpc::serve(move |uri: Uri| async move { answer(uri.to_string()) }).await
+/// Starts a server that passes the path and query of every request to `answer`.
+async fn serve(respond: impl Fn(String) -> Response + Clone + Send + Sync + 'static) -> SocketAddr {
+    crate::rpc::serve(move |uri: Uri| async move { respond(uri.to_string()) }).await
 }
 
 fn body(status: u16, body: impl Into<Body>) -> Response {
@@ -38,14 +38,14 @@ fn rpc(address: SocketAddr, limit: Ms) -> Rpc {
     Client::new().unwrap().node(address, Dialect::Comet, limit)
 }
 
-/// A client of a server that always answers this.
+/// Returns a client of a server that always sends this response.
 async fn always(status: u16, text: &'static str) -> Rpc {
     rpc(serve(move |_| body(status, text)).await, HANG_GUARD)
 }
 
-/// A client of a server that answers as a program did, with HTTP status 500 for errors as the programs do.
+/// Returns a client of a server that replays recorded responses, with HTTP status 500 for errors like CometBFT.
 async fn recorded(version: &'static str, names: &'static [(&'static str, &'static str)]) -> Rpc {
-    let answer = move |uri: String| {
+    let respond = move |uri: String| {
         let known = names.iter().find(|(prefix, _)| uri.starts_with(prefix));
         let Some((_, name)) = known else {
             return body(404, format!("404 page not found: {uri}"));
@@ -54,18 +54,18 @@ async fn recorded(version: &'static str, names: &'static [(&'static str, &'stati
         let failed = String::from_utf8_lossy(&bytes).contains("\"error\"");
         body(if failed { 500 } else { 200 }, bytes)
     };
-    rpc(serve(answer).await, HANG_GUARD)
+    rpc(serve(respond).await, HANG_GUARD)
 }
 
-fn cause<T: fmt::Debug>(result: Result<T, RpcError>) -> Silence {
+fn cause<T: fmt::Debug>(result: Result<T, RpcError>) -> RpcFailure {
     match result.unwrap_err() {
-        RpcError::Silent { cause, .. } => cause,
+        RpcError::Failed { cause, .. } => cause,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn what_cometbft_answers() {
+async fn parses_recorded_cometbft_responses() {
     for version in VERSIONS {
         let rpc = recorded(
             version,
@@ -102,7 +102,7 @@ async fn what_cometbft_answers() {
         assert_eq!(headers[1].parent, headers[0].hash);
         assert_eq!(headers[2].parent, headers[1].hash);
         assert!(
-            matches!(rpc.headers(99_990, 99_999).await, Err(RpcError::Refused { words, .. }) if words.contains("max height"))
+            matches!(rpc.headers(99_990, 99_999).await, Err(RpcError::Refused { message, .. }) if message.contains("max height"))
         );
 
         let state = rpc.app_state(3).await.unwrap();
@@ -133,7 +133,7 @@ async fn what_cometbft_answers() {
 }
 
 #[tokio::test]
-async fn transactions() {
+async fn sends_transactions_and_reports_rejections() {
     for version in VERSIONS {
         let rpc = recorded(version, &[("/", "broadcast_tx_sync")]).await;
         assert_eq!(rpc.send_tx(b"a=b").await.unwrap(), TX);
@@ -148,7 +148,7 @@ async fn transactions() {
         error,
         RpcError::Refused {
             code: 2,
-            words: "no".into()
+            message: "no".into()
         }
     );
 }
@@ -175,7 +175,7 @@ async fn validators_come_in_pages_of_one_height() {
 }
 
 #[tokio::test]
-async fn what_is_no_answer_is_garbage() {
+async fn malformed_responses_are_invalid() {
     for text in [
         "",
         "404 page not found",
@@ -192,7 +192,7 @@ async fn what_is_no_answer_is_garbage() {
     ] {
         assert_eq!(
             cause(always(200, text).await.status().await),
-            Silence::Garbage,
+            RpcFailure::Garbage,
             "{text}"
         );
     }
@@ -200,13 +200,13 @@ async fn what_is_no_answer_is_garbage() {
     let status = always(200, number).await.status().await.unwrap();
     assert_eq!((status.height, status.catching_up, status.earliest), (5, true, 0));
     let other = r#"{"result":{"block_metas":[{"block_id":{"hash":"AA"},"header":{"height":"9","time":"","last_block_id":{"hash":""}}}]}}"#;
-    assert_eq!(cause(always(200, other).await.headers(1, 3).await), Silence::Garbage);
+    assert_eq!(cause(always(200, other).await.headers(1, 3).await), RpcFailure::Garbage);
     assert_eq!(
         cause(always(200, r#"{"result":{"height":"4"}}"#).await.app_state(3).await),
-        Silence::Garbage
+        RpcFailure::Garbage
     );
     let state = r#"{"result":{"round_state":{"height/round/step":"5","proposer":{"address":"AB"}}}}"#;
-    assert_eq!(cause(always(200, state).await.leader().await), Silence::Garbage);
+    assert_eq!(cause(always(200, state).await.leader().await), RpcFailure::Garbage);
 }
 
 #[tokio::test]
@@ -222,12 +222,12 @@ async fn redirects_are_not_followed() {
         response
     })
     .await;
-    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), Silence::Garbage);
+    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), RpcFailure::Garbage);
     assert_eq!(hits.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
-async fn endless_answers_end() {
+async fn endless_response_is_rejected() {
     let endless = |_| {
         let chunk = Bytes::from(vec![b' '; 64 * 1024]);
         let stream = futures::stream::repeat_with(move || Ok::<_, io::Error>(chunk.clone()));
@@ -235,27 +235,27 @@ async fn endless_answers_end() {
     };
     assert_eq!(
         cause(rpc(serve(endless).await, HANG_GUARD).status().await),
-        Silence::Garbage
+        RpcFailure::Garbage
     );
 }
 
 #[tokio::test]
-async fn silence_has_a_cause() {
+async fn connection_failures_are_classified() {
     let (_reserved, closed) = reserve_port();
-    assert_eq!(cause(rpc(closed, HANG_GUARD).status().await), Silence::Refused);
+    assert_eq!(cause(rpc(closed, HANG_GUARD).status().await), RpcFailure::Refused);
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute = listener.local_addr().unwrap();
-    assert_eq!(cause(rpc(mute, Ms(50)).status().await), Silence::Timeout);
+    assert_eq!(cause(rpc(mute, Ms(50)).status().await), RpcFailure::Timeout);
 
     let closing = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = closing.local_addr().unwrap();
     tokio::spawn(async move { while closing.accept().await.is_ok() {} });
-    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), Silence::Broken);
+    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), RpcFailure::Broken);
 }
 
 #[tokio::test]
-async fn a_tunnel_says_whose_fault_silence_is() {
+async fn port_forward_failure_overrides_connection_error() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let closing = listener.local_addr().unwrap();
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
@@ -263,27 +263,27 @@ async fn a_tunnel_says_whose_fault_silence_is() {
     let mute = listener.local_addr().unwrap();
     let garbage = serve(|_| body(200, "{")).await;
     for (address, limit, own) in [
-        (closing, HANG_GUARD, Silence::Broken),
-        (mute, Ms(50), Silence::Timeout),
-        (garbage, HANG_GUARD, Silence::Garbage),
+        (closing, HANG_GUARD, RpcFailure::Broken),
+        (mute, Ms(50), RpcFailure::Timeout),
+        (garbage, HANG_GUARD, RpcFailure::Garbage),
     ] {
         let tunnel = Tunnel::default();
         let endpoint = Endpoint {
             address,
             tunnel: Some(tunnel.clone()),
-            inside: None,
+            in_process: None,
         };
         let rpc = Client::new().unwrap().node(endpoint, Dialect::Comet, limit);
         assert_eq!(cause(rpc.status().await), own);
-        for known in [Silence::Refused, Silence::Tunnel] {
-            tunnel.failed(known, "the pod is gone");
-            let (seen, detail) = rpc.status().await.unwrap_err().silence();
-            // An answer came from the node, whatever was before.
-            let expected = if own == Silence::Garbage { own } else { known };
-            assert_eq!(seen, expected);
-            assert_eq!(detail == "the pod is gone", own != Silence::Garbage, "{detail}");
+        for known in [RpcFailure::Refused, RpcFailure::Tunnel] {
+            tunnel.record_failure(known, "the pod is gone");
+            let (observed, detail) = rpc.status().await.unwrap_err().to_failure();
+            // An invalid response came from the node itself, so earlier port-forward failures do not matter.
+            let expected = if own == RpcFailure::Garbage { own } else { known };
+            assert_eq!(observed, expected);
+            assert_eq!(detail == "the pod is gone", own != RpcFailure::Garbage, "{detail}");
         }
-        tunnel.carries();
+        tunnel.record_success();
         assert_eq!(cause(rpc.status().await), own);
     }
 }
@@ -299,18 +299,18 @@ fn app_hashes_in_base64_or_hex() {
 
 proptest! {
     #[test]
-    fn no_body_makes_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_body_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         prop_assert!(parse::<StatusResult>(&bytes).is_err());
         prop_assert!(parse::<BlockchainResult>(&bytes).is_err());
     }
 
     #[test]
-    fn no_change_of_an_answer_makes_it_panic(at in 0_usize..2_000, byte in any::<u8>()) {
+    fn mutated_response_does_not_panic(at in 0_usize..2_000, byte in any::<u8>()) {
         for name in ["status", "blockchain", "validators", "tx", "abci_info"] {
             let mut bytes = fixture("0.38.17", name);
             let at = at % bytes.len();
             bytes[at] = byte;
-            // Either is fine; it must only not panic.
+            // Any result is fine as long as parsing does not panic.
             drop(parse::<StatusResult>(&bytes));
             drop(parse::<BlockchainResult>(&bytes));
             drop(parse::<ValidatorsResult>(&bytes));

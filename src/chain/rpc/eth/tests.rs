@@ -8,21 +8,22 @@ use super::*;
 use crate::Dialect;
 use crate::rpc::Client;
 
-/// A server that answers each request of a batch, or the only one, by its method and parameters; `None`: nothing at all.
-async fn serve(answer: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> SocketAddr {
+/// Starts a server that responds to each request, single or batched, by its method and parameters. `None` omits the
+/// response.
+async fn serve(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> SocketAddr {
     let one = move |request: &Value| {
-        let mut said = answer(request["method"].as_str()?, &request["params"])?;
-        said["id"] = request["id"].clone();
-        Some(said)
+        let mut response = respond(request["method"].as_str()?, &request["params"])?;
+        response["id"] = request["id"].clone();
+        Some(response)
     };
     let handler = move |body: Bytes| {
-        let asked: Value = serde_json::from_slice(&body).unwrap();
-        let said = match &asked {
-            // From the last to the first: the order is nobody's promise.
+        let received: Value = serde_json::from_slice(&body).unwrap();
+        let response = match &received {
+            // Respond in reverse order, because JSON-RPC guarantees no order.
             Value::Array(list) => list.iter().rev().filter_map(&one).collect(),
             single => one(single).unwrap_or_default(),
         };
-        async move { said.to_string() }
+        async move { response.to_string() }
     };
     crate::rpc::serve(handler).await
 }
@@ -52,7 +53,7 @@ const SEALERS: [&str; 3] = [
     "0xc2aa6271409c10dee630e79df90c968989ccf2b7",
 ];
 
-/// A geth at height 6, as 1.13.15 answers.
+/// Responds like geth 1.13.15 at height 6.
 fn geth(method: &str, params: &Value) -> Option<Value> {
     let result = match method {
         "eth_blockNumber" => json!("0x6"),
@@ -86,7 +87,7 @@ fn geth(method: &str, params: &Value) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn what_geth_says() {
+async fn parses_geth_responses() {
     let rpc = rpc(serve(geth).await);
     let status = rpc.status().await.unwrap();
     assert_eq!((status.height, status.earliest, status.catching_up), (6, 1, false));
@@ -94,13 +95,13 @@ async fn what_geth_says() {
     assert_eq!((&*status.version, &*status.moniker), ("1.13.15", "sealer-0"));
     assert_eq!(status.chain, "4242-00000000");
     let headers = rpc.headers(5, 9).await.unwrap();
-    assert_eq!(headers.len(), 2, "only those that it has");
+    assert_eq!(headers.len(), 2, "only the headers that the node has");
     assert_eq!((headers[1].height, &*headers[1].parent), (6, &*format!("{:064X}", 5)));
     assert_eq!(headers[1].time, "2024-11-27T22:41:04Z");
     assert_eq!(
         rpc.headers(1, 60).await.unwrap(),
         [],
-        "the highest of them, which it does not have"
+        "only the highest headers are requested, and the node lacks them"
     );
     assert_eq!(rpc.app_state(3).await.unwrap(), Some(format!("{:064X}", 0xab03)));
     let peers = rpc.peers().await.unwrap();
@@ -113,7 +114,7 @@ async fn what_geth_says() {
     assert_eq!(set.validators[0].address, "883D01EAE6EAAC077E126DDB32CD53550966ED76");
     assert_eq!(rpc.validators(Some(2)).await.unwrap().height, 2);
     let leader = rpc.leader().await.unwrap();
-    // 7 mod 3 is 1: the second in the order of the addresses.
+    // 7 mod 3 is 1, which selects the second sealer in address order.
     assert_eq!(
         (leader.height, &*leader.address),
         (7, "883D01EAE6EAAC077E126DDB32CD53550966ED76")
@@ -122,15 +123,15 @@ async fn what_geth_says() {
 }
 
 #[tokio::test]
-async fn transactions() {
+async fn sends_and_looks_up_transactions() {
     let rpc = rpc(serve(geth).await);
     assert_eq!(rpc.send_tx(&[1]).await.unwrap(), format!("{:064X}", 0xcd));
     let refused = rpc.send_tx(&[2]).await.unwrap_err();
     assert!(matches!(refused, RpcError::Refused { code: -32000, .. }), "{refused}");
     let found = rpc.tx("AA").await.unwrap().unwrap();
-    assert_eq!((found.height, found.code, found.above), (4, 0, 2));
+    assert_eq!((found.height, found.code, found.confirmations), (4, 0, 2));
     let failed = rpc.tx("BB").await.unwrap().unwrap();
-    assert_eq!((failed.height, failed.code, failed.above), (6, 1, 0));
+    assert_eq!((failed.height, failed.code, failed.confirmations), (6, 1, 0));
     assert_eq!(rpc.tx("CC").await.unwrap(), None);
     assert_eq!(rpc.tx("DD").await.unwrap(), None, "its block was replaced");
     assert!(
@@ -140,7 +141,7 @@ async fn transactions() {
 }
 
 #[tokio::test]
-async fn before_the_first_block() {
+async fn status_before_the_first_block_is_empty() {
     let address = serve(|method, params| match method {
         "eth_getBlockByNumber" => Some(json!({ "result": block(0) })),
         "eth_syncing" => Some(json!({ "result": { "currentBlock": "0x0" } })),
@@ -155,7 +156,7 @@ async fn before_the_first_block() {
 }
 
 #[tokio::test]
-async fn answers_that_are_none() {
+async fn malformed_responses_are_errors() {
     for text in [
         "",
         "{}",
@@ -174,7 +175,7 @@ async fn answers_that_are_none() {
             rpc.tx("AA").await.unwrap_err(),
         ];
         for error in errors {
-            assert!(matches!(error, RpcError::Silent { .. }), "{text}: {error}");
+            assert!(matches!(error, RpcError::Failed { .. }), "{text}: {error}");
         }
     }
     let rpc = always("{\"id\":0,\"error\":{\"code\":-32005,\"message\":\"batch too large\"}}").await;
@@ -182,7 +183,7 @@ async fn answers_that_are_none() {
         rpc.status().await,
         Err(RpcError::Refused { code: -32005, .. })
     ));
-    // Another block than the one that was asked for.
+    // The node returns a different block than the requested one.
     let other = rpc_of(|_, _| Some(json!({ "result": block(3) }))).await;
     assert!(
         other
@@ -190,7 +191,7 @@ async fn answers_that_are_none() {
             .await
             .unwrap_err()
             .to_string()
-            .contains("got that of 3")
+            .contains("received block 3")
     );
     assert!(
         other
@@ -198,7 +199,7 @@ async fn answers_that_are_none() {
             .await
             .unwrap_err()
             .to_string()
-            .contains("got that of 3")
+            .contains("received block 3")
     );
     let empty = rpc_of(|method, params| match method {
         "clique_getSigners" => Some(json!({ "result": [] })),
@@ -208,12 +209,12 @@ async fn answers_that_are_none() {
     assert!(empty.leader().await.unwrap_err().to_string().contains("no sealers"));
 }
 
-async fn rpc_of(answer: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> Rpc {
-    rpc(serve(answer).await)
+async fn rpc_of(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> Rpc {
+    rpc(serve(respond).await)
 }
 
 #[tokio::test]
-async fn what_the_chain_does_not_have_is_refused() {
+async fn unsupported_requests_are_refused() {
     let rpc = always("{}").await;
     for error in [
         rpc.abci_info().await.unwrap_err(),
@@ -228,13 +229,13 @@ proptest! {
     #[test]
     fn numbers_and_names_never_panic(text in "\\PC*") {
         let _number = quantity(&text);
-        let _hash = bare(text.clone());
+        let _hash = parse_hash(text.clone());
         let (name, version) = name_and_version(&text);
         prop_assert!(name.chars().count() <= 400 && version.chars().count() <= 400);
     }
 
     #[test]
-    fn numbers_come_back(number in 0..=MAX_NUMBER) {
+    fn numbers_round_trip(number in 0..=MAX_NUMBER) {
         prop_assert_eq!(quantity(&hex(number)), Ok(number));
     }
 }

@@ -1,15 +1,15 @@
-//! Episodes in which the network becomes another: other validators, versions, data, and more or fewer nodes.
+//! Episodes that change the network: its validators, versions, data or number of nodes.
 
-use super::Pen;
+use super::ScenarioWriter;
 
-impl Pen<'_> {
-    /// Validators come, go, or get another power.
+impl ScenarioWriter<'_> {
+    /// Adds a validator, removes one, or changes a voting power.
     pub(super) fn membership(&mut self) {
-        self.calm();
+        self.settle();
         let last = format!("validator-{}", self.powers.len() - 1);
-        let what = match self.dice.from(0, 2) {
+        let what = match self.rng.range(0, 2) {
             0 if self.full && !self.powers.contains_key("full-0") => {
-                let power = self.dice.from(1, 8);
+                let power = self.rng.range(1, 8);
                 self.powers.insert("full-0".to_owned(), power);
                 format!("add = [\"full-0\"], power = {power}")
             }
@@ -17,12 +17,12 @@ impl Pen<'_> {
                 format!("remove = [\"{last}\"]")
             }
             _ => {
-                let power = self.powers["validator-0"] + self.dice.from(1, 3);
+                let power = self.powers["validator-0"] + self.rng.range(1, 3);
                 self.powers.insert("validator-0".to_owned(), power);
                 format!("powers = {{ validator-0 = {power} }}")
             }
         };
-        if what.starts_with("powers") && self.dice.once_in(3) {
+        if what.starts_with("powers") && self.rng.once_in(3) {
             let (id, power) = (self.id("power"), self.powers["validator-0"]);
             self.step(&format!(
                 "id = \"{id}\"\ntx = {{ power = {{ validator = \"validator-0\", to = {power} }} }}"
@@ -37,9 +37,9 @@ impl Pen<'_> {
         ));
     }
 
-    /// Only as the first episode: later nobody knows which height is still to come.
+    /// Adds an at-height upgrade. This must be the first episode, because the chain's height is unknown later.
     pub(super) fn upgrade_at_height(&mut self) {
-        let height = self.dice.from(15, 25);
+        let height = self.rng.range(15, 25);
         self.upgrade_together(&format!("strategy = \"at-height\", height = {height}"));
     }
 
@@ -54,15 +54,15 @@ impl Pen<'_> {
     }
 
     pub(super) fn upgrade(&mut self) {
-        if self.dice.once_in(4) {
-            self.calm();
+        if self.rng.once_in(4) {
+            self.settle();
             return self.upgrade_together("strategy = \"all-at-once\"");
         }
-        self.release_all();
+        self.heal_all();
         let (id, before) = (self.id("upgrade"), self.version.clone());
         self.versions += 1;
         self.version = format!("0.{}.0", self.versions);
-        let strategy = match self.dice.from(0, 4) {
+        let strategy = match self.rng.range(0, 4) {
             0 => "strategy = \"canary\", batch = 2",
             1 => "strategy = \"batch\", batch = 1, on_failure = \"rollback\"",
             2 => "strategy = \"rolling\", max_unavailable = 1",
@@ -73,10 +73,11 @@ impl Pen<'_> {
             "upgrade = {{ to = \"{}\", {strategy}, pause = \"500ms\", gate = {{ grow = 2, within = \"60s\" }} }}",
             self.version
         );
-        if self.dice.once_in(4) {
+        if self.rng.once_in(4) {
             self.step(&format!("id = \"{id}\"\nbackground = true\n{upgrade}"));
             self.step(&format!(
-                "when = {{ progress_of = \"{id}\", nodes_done = 2, within = \"120s\" }}\nexpect.progress = {{ blocks = 1, within = \"60s\" }}"
+                "when = {{ progress_of = \"{id}\", nodes_done = 2, within = \"120s\" }}\nexpect.progress = {{ blocks \
+                 = 1, within = \"60s\" }}"
             ));
             self.step(&format!("join = {{ id = \"{id}\", within = \"300s\" }}"));
         } else {
@@ -84,7 +85,7 @@ impl Pen<'_> {
         }
         let mixed = self.mixed;
         self.expect_version();
-        if self.dice.once_in(3) && !mixed {
+        if self.rng.once_in(3) && !mixed {
             self.step(&format!("rollback = {{ of = \"{id}\" }}"));
             self.version = before;
             self.expect_version();
@@ -92,8 +93,8 @@ impl Pen<'_> {
     }
 
     fn expect_version(&mut self) {
-        // Who may have been down is left out.
-        let left_out = self.loose || self.unawaited;
+        // An upgrade skips nodes that may be down.
+        let left_out = self.timed_fault_pending || self.unawaited;
         self.mixed |= left_out || self.late;
         if left_out {
             return;
@@ -104,31 +105,31 @@ impl Pen<'_> {
         ));
     }
 
-    pub(super) fn come_late(&mut self) {
+    pub(super) fn start_late_node(&mut self) {
         if std::mem::take(&mut self.late) {
-            let words = [
+            let steps = [
                 "start = { nodes = [\"late-0\"] }",
                 "scale = { group = \"late\", to = 1 }",
             ];
-            let word = self.dice.word(&words);
-            self.step(word);
+            let step = self.rng.pick_str(&steps);
+            self.step(step);
             self.step("expect.lag = { nodes = [\"late-0\"], at_most = 3, within = \"60s\" }");
-            if self.dice.once_in(3) {
+            if self.rng.once_in(3) {
                 self.step("scale = { group = \"late\", to = 0 }");
             }
         }
     }
 
-    /// A node is down and loses its data, has them damaged, or gets older ones.
-    pub(super) fn lose(&mut self) {
-        self.calm();
-        let node = format!("nodes = [\"validator-{}\"]", self.dice.from(0, self.validators - 1));
+    /// Takes a node down and wipes its data, corrupts it, or restores an older snapshot.
+    pub(super) fn lose_data(&mut self) {
+        self.settle();
+        let node = format!("nodes = [\"validator-{}\"]", self.rng.range(0, self.validators - 1));
         let id = self.id("down");
-        match self.dice.from(0, 2) {
+        match self.rng.range(0, 2) {
             0 => {
-                let word = self.dice.word(&["kill", "stop"]);
+                let kind = self.rng.pick_str(&["kill", "stop"]);
                 self.step(&format!(
-                    "id = \"{id}\"\n{word} = {{ {node}, wipe = true, unsafe_double_sign = true }}"
+                    "id = \"{id}\"\n{kind} = {{ {node}, wipe = true, unsafe_double_sign = true }}"
                 ));
             }
             1 => {
@@ -140,13 +141,13 @@ impl Pen<'_> {
                 self.step(&format!("id = \"{id}-first\"\nstop = {{ {node} }}"));
                 self.step(&format!("id = \"{copy}\"\nsnapshot = {{ {node} }}"));
                 self.step(&format!("heal = [\"{id}-first\"]"));
-                self.recover(&format!("{id}-first"));
+                self.expect_recovery(&format!("{id}-first"));
                 self.step("expect.progress = { blocks = 4, within = \"60s\" }");
                 self.step(&format!("id = \"{id}\"\nkill = {{ {node} }}"));
                 self.step(&format!("restore = {{ of = \"{copy}\", unsafe_double_sign = true }}"));
             }
         }
         self.step(&format!("heal = [\"{id}\"]"));
-        self.recover(&id);
+        self.expect_recovery(&id);
     }
 }

@@ -1,22 +1,23 @@
-//! What the script itself has go wrong: a node is told to lie, or an expectation cannot be met. So it is known what has to be found.
+//! Failures planted in the scenario itself: a misbehaving node or an unsatisfiable expectation. The expected finding is
+//! therefore known.
 
 use trialnet_model::verdict::Class;
 
-use super::Pen;
+use super::ScenarioWriter;
 
-/// What has to be found, on whom, and as what.
+/// The finding that a planted failure must produce.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Planted {
-    /// One of these: one lie may break several promises.
+    /// The accepted codes; one misbehavior may violate several invariants.
     pub(crate) codes: &'static [&'static str],
     pub(crate) class: Class,
     pub(crate) node: Option<&'static str>,
 }
 
-/// The node that lies; nothing else ever happens to it.
+/// The misbehaving node. No other fault targets it.
 const LIAR: &str = "liar-0";
 
-const fn lie(codes: &'static [&'static str]) -> Planted {
+const fn safety_violation(codes: &'static [&'static str]) -> Planted {
     Planted {
         codes,
         class: Class::SafetyViolated,
@@ -32,32 +33,32 @@ const fn unmet(codes: &'static [&'static str], node: Option<&'static str>) -> Pl
     }
 }
 
-impl Pen<'_> {
-    /// Ends the scenario with something that is wrong.
+impl ScenarioWriter<'_> {
+    /// Adds a planted failure at the end of the scenario.
     pub(super) fn plant(&mut self) -> Planted {
-        self.calm();
+        self.settle();
         self.step("expect.progress = { blocks = 3, within = \"60s\" }");
-        match self.dice.from(0, 8) {
-            0 => self.liar(
+        match self.rng.range(0, 8) {
+            0 => self.plant_misbehavior(
                 "wrong-hash",
-                lie(&["safety/fork", "safety/hash-change", "safety/parent-link"]),
+                safety_violation(&["safety/fork", "safety/hash-change", "safety/parent-link"]),
             ),
-            1 => self.liar("app-hash", lie(&["safety/app-state"])),
-            2 => self.liar("go-back=4", lie(&["safety/height-back", "safety/tx-lost"])),
+            1 => self.plant_misbehavior("app-hash", safety_violation(&["safety/app-state"])),
+            2 => self.plant_misbehavior("go-back=4", safety_violation(&["safety/height-back", "safety/tx-lost"])),
             3 => {
                 self.step("id = \"kept\"\ntx = { value = \"kept=1\" }");
                 self.step("expect.tx = { of = \"kept\", within = \"60s\" }");
-                self.liar("forget-txs", lie(&["safety/tx-lost"]))
+                self.plant_misbehavior("forget-txs", safety_violation(&["safety/tx-lost"]))
             }
-            4 => self.unmet(
+            4 => self.plant_unmet(
                 "expect.height = { at_least = 100000, within = \"2s\" }",
                 unmet(&["expect/height"], None),
             ),
-            5 => self.unmet(
+            5 => self.plant_unmet(
                 "expect.peers = { nodes = [\"liar-0\"], at_most = 1, for = \"2s\" }",
                 unmet(&["expect/peers"], Some(LIAR)),
             ),
-            6 => self.unmet(
+            6 => self.plant_unmet(
                 "expect.log = { nodes = [\"liar-0\"], contains = \"what nobody says\", within = \"2s\" }",
                 unmet(&["expect/log"], Some(LIAR)),
             ),
@@ -67,19 +68,19 @@ impl Pen<'_> {
                 self.step("heal = [\"deaf\"]");
                 unmet(&["expect/load"], None)
             }
-            _ => self.unmet(
+            _ => self.plant_unmet(
                 "expect.height = { nodes = [\"liar-0\"], at_most = 2, for = \"2s\" }",
                 unmet(&["expect/height"], Some(LIAR)),
             ),
         }
     }
 
-    fn liar(&mut self, how: &str, planted: Planted) -> Planted {
+    fn plant_misbehavior(&mut self, how: &str, planted: Planted) -> Planted {
         self.step(&format!("misbehave = {{ nodes = [\"{LIAR}\"], how = \"{how}\" }}"));
         planted
     }
 
-    fn unmet(&mut self, expect: &str, planted: Planted) -> Planted {
+    fn plant_unmet(&mut self, expect: &str, planted: Planted) -> Planted {
         self.step(&format!("continue = true\n{expect}"));
         planted
     }

@@ -1,0 +1,204 @@
+//! Corrupts a node's files: matches them by pattern, hashes them, and flips bytes. Runs where the volume is mounted.
+
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::Path;
+
+use sha2::{Digest as _, Sha256};
+use trialnet_model::Corrupt;
+use trialnet_model::error::{InfraError, node_infra_error};
+use trialnet_model::volume::{Damage, Digest};
+
+use super::snapshots::NOT_DATA;
+
+/// Returns the size and SHA-256 of each file under `root` that matches `pattern`.
+///
+/// # Errors
+/// `infra/home`, with the pattern and the OS error.
+pub fn digests(node: &str, root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+    let read = || -> io::Result<Vec<Digest>> {
+        let mut found = Vec::new();
+        for file in matching_files(root, pattern)? {
+            let (size, sha256) = digest(&root.join(&file))?;
+            found.push(Digest { file, size, sha256 });
+        }
+        Ok(found)
+    };
+    read().map_err(|error| {
+        node_infra_error(
+            "infra/home",
+            node,
+            format!("{pattern} to be readable"),
+            error.to_string(),
+        )
+    })
+}
+
+/// Inverts the bytes at the given offsets. Skips files whose hash no longer matches, so that a retry is harmless.
+///
+/// # Errors
+/// `infra/home`, with the file and the OS error.
+pub(crate) fn corrupt_files(node: &str, root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
+    damages.iter().try_for_each(|damage| {
+        flip_bytes(root, damage).map_err(|error| {
+            node_infra_error(
+                "infra/home",
+                node,
+                format!("{} to be corrupted", damage.file),
+                error.to_string(),
+            )
+        })
+    })
+}
+
+fn flip_bytes(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Result<()> {
+    // The path comes from a request: match it like a pattern, so that it cannot escape the root.
+    if !matching_files(root, file)?.contains(file) {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let path = root.join(file);
+    if digest(&path)?.1 != *sha256 {
+        return Ok(());
+    }
+    let mut file = fs_err::OpenOptions::new().read(true).write(true).open(path)?;
+    for offset in offsets {
+        let mut byte = [0];
+        file.seek(SeekFrom::Start(*offset))?;
+        file.read_exact(&mut byte)?;
+        file.seek(SeekFrom::Start(*offset))?;
+        file.write_all(&[!byte[0]])?;
+    }
+    file.sync_all()
+}
+
+/// Returns the sorted relative paths of the regular files that match `pattern`. Skips symlinks and snapshots.
+fn matching_files(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
+    if !Corrupt::is_path(pattern) {
+        return Ok(Vec::new());
+    }
+    let mut found = vec![String::new()];
+    let mut parts = pattern.split('/').peekable();
+    while let Some(part) = parts.next() {
+        let last = parts.peek().is_none();
+        let mut next = Vec::new();
+        for folder in found {
+            for entry in entries(&root.join(&folder))? {
+                let (Ok(name), kind) = (entry.file_name().into_string(), entry.file_type()?) else {
+                    continue;
+                };
+                let fits = if last { kind.is_file() } else { kind.is_dir() };
+                let data = !(folder.is_empty() && NOT_DATA.contains(&name.as_str()));
+                if fits && data && matches_glob(part, &name) {
+                    next.push(if folder.is_empty() {
+                        name
+                    } else {
+                        format!("{folder}/{name}")
+                    });
+                }
+            }
+        }
+        found = next;
+    }
+    found.sort();
+    Ok(found)
+}
+
+fn entries(dir: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
+    match fs_err::read_dir(dir) {
+        Ok(entries) => entries.collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether `name` matches `pattern`, in which `*` matches any substring.
+fn matches_glob(pattern: &str, name: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
+    name.strip_prefix(head).is_some_and(|name| {
+        let ends = name.char_indices().map(|(at, _)| at).chain([name.len()]);
+        ends.into_iter().any(|at| matches_glob(rest, &name[at..]))
+    })
+}
+
+fn digest(path: &Path) -> io::Result<(u64, String)> {
+    let mut sha256 = Sha256::new();
+    let size = io::copy(&mut fs_err::File::open(path)?, &mut sha256)?;
+    Ok((size, hex::encode(sha256.finalize())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (file, content) in [
+            ("data/a.ldb", "one"),
+            ("data/b.ldb", "two"),
+            ("data/b.log", "three"),
+            ("top", ""),
+        ] {
+            let path = dir.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+        }
+        std::fs::create_dir(dir.path().join("data/c.ldb")).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", dir.path().join("data/d.ldb")).unwrap();
+        dir
+    }
+
+    #[test]
+    fn pattern_matches_only_regular_files_under_the_root() {
+        let dir = files();
+        let named = |pattern: &str| matching_files(dir.path(), pattern).unwrap();
+        assert_eq!(named("data/*.ldb"), ["data/a.ldb", "data/b.ldb"]);
+        assert_eq!(named("data/b.*"), ["data/b.ldb", "data/b.log"]);
+        assert_eq!(named("*/*.l*g"), ["data/b.log"]);
+        assert_eq!(named("*"), ["top"]);
+        for nothing in [
+            "",
+            "/etc/passwd",
+            "../*",
+            "data/../top",
+            "data",
+            "none/*",
+            "data//a.ldb",
+            "data/a.ldb/x",
+        ] {
+            assert_eq!(named(nothing), [""; 0], "{nothing}");
+        }
+    }
+
+    #[test]
+    fn corruption_is_idempotent() {
+        let dir = files();
+        let current = || digests("n", dir.path(), "data/*.ldb").unwrap();
+        let before = current();
+        assert_eq!(before[0].size, 3);
+        assert_eq!(
+            before[0].sha256, "7692c3ad3540bb803c020b3aee66cd8887123234ea0c6e7143c0add73ff431ed",
+            "must match sha256sum"
+        );
+        let damages = [Damage {
+            file: "data/a.ldb".to_owned(),
+            sha256: before[0].sha256.clone(),
+            offsets: vec![0, 2],
+        }];
+        for _ in 0..2 {
+            corrupt_files("n", dir.path(), &damages).unwrap();
+            assert_eq!(
+                std::fs::read(dir.path().join("data/a.ldb")).unwrap(),
+                [!b'o', b'n', !b'e']
+            );
+        }
+        assert_ne!(current()[0].sha256, before[0].sha256);
+        assert_eq!(current()[1], before[1]);
+        let elsewhere = [Damage {
+            file: "data/d.ldb".to_owned(),
+            ..damages[0].clone()
+        }];
+        let error = corrupt_files("n", dir.path(), &elsewhere).unwrap_err();
+        assert_eq!(error.code, "infra/home");
+    }
+}

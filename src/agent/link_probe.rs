@@ -1,0 +1,197 @@
+//! Probes links independently of the fault injector, using trialnet's own connections and the kernel's byte counters
+//! for the nodes' connections.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use futures::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::link::{LinkEvidence, LinkId};
+use trialnet_model::traffic::Socket;
+
+use super::proxy::connect;
+
+/// The maximum number of links probed concurrently, which limits file descriptor use.
+const MAX_CONCURRENT_PROBES: usize = 200;
+
+/// Maps a destination to the source address for probes, which distinguishes them from the nodes' connections. `None`
+/// lets the OS choose.
+pub(crate) type Source = fn(SocketAddr) -> Option<IpAddr>;
+
+/// A link to probe.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkProbe {
+    /// The link ID.
+    pub link: LinkId,
+    /// The address that the dialing node connects to.
+    pub address: SocketAddr,
+    /// The dialed node's own `host:port`, to also probe the path that bypasses the injector.
+    pub past: Option<String>,
+    /// The handshake bytes that make the dialed node respond.
+    pub knock: Vec<u8>,
+    /// The dialed node's listen address and the source address that it sees, if its end of the connections is visible
+    /// too.
+    pub accepts: Option<(SocketAddr, IpAddr)>,
+}
+
+/// Probes links. The kernel counters are read first, so that two consecutive samples of a cut link are at least `limit`
+/// apart.
+///
+/// # Errors
+/// Only on an internal failure; an unresponsive link is a valid result.
+pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, limit: Ms) -> Result<Vec<LinkEvidence>, InfraError> {
+    let connections = tokio::task::spawn_blocking(move || connections(source))
+        .await
+        .map_err(|error| infra_error("infra/internal", "the connections to be listed", error.to_string()))?;
+    let attempts = probes.into_iter().map(|probe| {
+        let (open, accepted) = match &connections {
+            Some(all) => (
+                Some(received_by_dialer(all, probe.address)),
+                probe.accepts.map(|ends| received_by_listener(all, ends)),
+            ),
+            None => (None, None),
+        };
+        let LinkProbe {
+            link,
+            address,
+            past,
+            knock,
+            ..
+        } = probe;
+        async move {
+            let past = async {
+                let past = tokio::net::lookup_host(past?).await.ok()?.next()?;
+                time_to_first_byte(past, source(past), &knock, limit).await
+            };
+            let (first_byte, past) = tokio::join!(time_to_first_byte(address, source(address), &knock, limit), past);
+            LinkEvidence {
+                link,
+                first_byte,
+                past,
+                open,
+                accepted,
+            }
+        }
+    });
+    Ok(stream::iter(attempts).buffered(MAX_CONCURRENT_PROBES).collect().await)
+}
+
+/// Returns the bytes received by each connection dialed to `address`, by local port.
+fn received_by_dialer(all: &[Socket], address: SocketAddr) -> BTreeMap<u16, u64> {
+    let here = all.iter().filter(|one| one.remote == address);
+    here.map(|one| (one.local.port(), one.received)).collect()
+}
+
+/// Returns the bytes received by each connection that `listener` accepted from `from`, by remote port.
+fn received_by_listener(all: &[Socket], (listener, from): (SocketAddr, IpAddr)) -> BTreeMap<u16, u64> {
+    let here = all
+        .iter()
+        .filter(|one| one.local == listener && one.remote.ip() == from);
+    here.map(|one| (one.remote.port(), one.received)).collect()
+}
+
+/// Connects, sends the handshake, and returns the time to the first response byte; `None` if none arrives in time.
+async fn time_to_first_byte(address: SocketAddr, source: Option<IpAddr>, handshake: &[u8], timeout: Ms) -> Option<Ms> {
+    let began = Instant::now();
+    let wait = async {
+        let mut stream = connect(address, source).await?;
+        stream.write_all(handshake).await?;
+        stream.read_u8().await
+    };
+    // Refused, closed and timed out all mean that no data crosses the link.
+    let result = tokio::time::timeout(timeout.duration(), wait).await;
+    matches!(result, Ok(Ok(_))).then(|| began.elapsed().into())
+}
+
+/// Returns all established connections except probes; `None` if they cannot be listed.
+fn connections(source: Source) -> Option<Vec<Socket>> {
+    #[cfg(target_os = "linux")]
+    {
+        let mut all = super::sockets::established().ok()?;
+        all.retain(|one| source(one.remote).is_none_or(|probe| one.local.ip() != probe));
+        Some(all)
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _: Source = source;
+        None
+    }
+}
+
+// Open connections can be listed on Linux only.
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use tokio::net::TcpSocket;
+    use trialnet_testutil::HANG_GUARD;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn probe_reports_first_byte_time_and_byte_counters() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let link = LinkId {
+            from: "a".to_owned(),
+            to: "b".to_owned(),
+            port: "p2p".to_owned(),
+        };
+        let probe = LinkProbe {
+            link,
+            address,
+            past: Some(address.to_string()),
+            knock: b"?".to_vec(),
+            accepts: Some((address, address.ip())),
+        };
+        let run_probe = async |limit| probe_links(vec![probe.clone()], |_| None, limit).await.unwrap();
+        let mut client = tokio::net::TcpStream::connect(address).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_all(b"12345").await.unwrap();
+        client.read_exact(&mut [0; 5]).await.unwrap();
+        client.write_all(b"123").await.unwrap();
+        server.read_exact(&mut [0; 3]).await.unwrap();
+
+        let unanswered = run_probe(Ms(50)).await;
+        assert_eq!((unanswered[0].first_byte, unanswered[0].past), (None, None));
+        let port = client.local_addr().unwrap().port();
+        let open = unanswered[0]
+            .open
+            .as_ref()
+            .expect("this test needs a kernel with sock_diag");
+        assert_eq!(open.get(&port), Some(&5));
+        assert_eq!(unanswered[0].accepted.as_ref().unwrap().get(&port), Some(&3));
+        let greeter = tokio::spawn(async move {
+            // The backlog still holds the earlier probe's closed connections, so keep accepting.
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                tokio::spawn(async move {
+                    // Respond only after the handshake.
+                    if matches!(stream.read_u8().await, Ok(b'?')) {
+                        drop(stream.write_all(b"x").await);
+                    }
+                    stream.read_u8().await
+                });
+            }
+        });
+        let answered = run_probe(HANG_GUARD).await;
+        assert!(answered[0].first_byte.is_some() && answered[0].past.is_some());
+        greeter.abort();
+    }
+
+    #[tokio::test]
+    async fn probe_connections_are_not_counted_as_node_connections() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let source: Source = |_| Some(IpAddr::from([127, 77, 255, 255]));
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.77.255.255:0".parse().unwrap()).unwrap();
+        let _open = socket.connect(address).await.unwrap();
+        let all = connections(source).expect("this test needs a kernel with sock_diag");
+        assert_eq!(received_by_dialer(&all, address), BTreeMap::new());
+        assert_eq!(received_by_dialer(&connections(|_| None).unwrap(), address).len(), 1);
+    }
+}

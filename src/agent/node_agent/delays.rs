@@ -1,0 +1,388 @@
+//! Delays packets into a pod with NFQUEUE (`linux/netfilter/nfnetlink_queue.h`), over netlink (Linux).
+//!
+//! While the lease lasts, `nft` sends the selected senders' packets to the queue, and bypasses it if it has no
+//! listener. So a delay ends when the agent dies or the lease expires; packets queued when the agent dies are lost. One
+//! thread in each pod's network namespace delays the packets, preserving each sender's order. The `nfq` crate does not
+//! expose its socket, so it cannot be polled.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{MsgFlags, NetlinkAddr, SockFlag, SockProtocol, recv, sendto, setsockopt, sockopt};
+use trialnet_model::Ms;
+use trialnet_model::sync::lock;
+
+use super::netlink::{self, Attributes, NLM_F_ACK};
+use super::nft;
+use super::protocol::Rules;
+
+/// The queue number, chosen to avoid conflicts. Queue numbers are per network namespace.
+pub(super) const QUEUE: u16 = 20_900;
+/// The maximum number of queued packets; further ones are dropped.
+const MAX_QUEUED: u32 = 10_000;
+/// The receive buffer size of the netlink socket, in bytes.
+const BUFFER: usize = 8 << 20;
+/// The length of an IP header, and the offset of the source address in it.
+const HEADER: u32 = 20;
+const SENDER: usize = 12;
+/// The interval between checks whether a delay is still needed.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// `NFNL_SUBSYS_QUEUE` and its messages.
+const SUBSYSTEM: u16 = 3;
+const PACKET: u16 = 0;
+const VERDICT: u16 = 1;
+const CONFIG: u16 = 2;
+/// `NFQNL_CFG_CMD_BIND`, `NFQNL_COPY_PACKET`, and `NFQA_CFG_F_GSO`, which queues GSO packets without segmenting them.
+const BIND: u8 = 1;
+const COPY: u8 = 2;
+const GSO: u32 = 4;
+const ACCEPT: u32 = 1;
+
+/// The configuration of each running queue thread, by pod and network namespace.
+#[derive(Clone, Default)]
+pub(super) struct Delays(Arc<Mutex<BTreeMap<String, DelayConfig>>>);
+
+/// The configuration of a queue thread.
+#[derive(Clone, Debug)]
+struct DelayConfig {
+    by_sender: BTreeMap<Ipv4Addr, (Ms, Ms)>,
+    until: Instant,
+    /// Whether the pod has no packet rules, so that the thread must remove the table when it exits.
+    no_rules: bool,
+}
+
+impl Delays {
+    /// Applies a pod's rules and starts a queue thread if they include a delay. The calling thread must be in the pod's
+    /// network namespace.
+    ///
+    /// # Errors
+    /// See [`nft::set`]. Also fails if the kernel lacks NFQUEUE.
+    pub(super) fn set(&self, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
+        let slow = rules.slowed.iter();
+        let by = slow.flat_map(|slow| slow.from.iter().map(|from| (*from, (slow.latency, slow.jitter))));
+        let config = DelayConfig {
+            by_sender: by.collect(),
+            until: Instant::now() + lease.duration(),
+            no_rules: rules.has_no_packet_rules(),
+        };
+        // A pod can get a new network namespace, which needs its own queue thread.
+        let pod = &format!("{pod} {}", std::fs::read_link("/proc/thread-self/ns/net")?.display());
+        // Threads start and exit under this lock, so each queue has exactly one.
+        let mut all = lock(&self.0);
+        if let Some(known) = all.get_mut(pod) {
+            *known = config;
+        } else if !rules.slowed.is_empty() {
+            let queue = Queue::open()?;
+            let (pod, delays) = (pod.to_owned(), self.clone());
+            all.insert(pod.clone(), config);
+            std::thread::spawn(move || delays.serve(&pod, queue));
+        }
+        nft::set(rules, lease, all.contains_key(pod))
+    }
+
+    /// Delays a pod's packets until the queue is empty and the delay is removed or expired.
+    fn serve(&self, pod: &str, queue: Queue) {
+        let mut delayed = DelayedPackets::default();
+        loop {
+            let wait = delayed.due().map_or(POLL_INTERVAL, |due| {
+                due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)
+            });
+            // Ignore errors: the next iteration retries, and the loop ends with the lease.
+            drop(queue.wait(wait));
+            let mut all = lock(&self.0);
+            // The lock prevents rule changes, so no packet queued under earlier rules is missed.
+            let mut arrived = Vec::new();
+            drop(queue.drain(&mut arrived));
+            let Some(config) = all.get(pod) else { return };
+            let now = Instant::now();
+            for (packet, from) in arrived {
+                let (latency, jitter) = config.by_sender.get(&from).copied().unwrap_or_default();
+                delayed.push(packet, from, now + sample_delay(latency, jitter));
+            }
+            if delayed.is_empty() && (config.by_sender.is_empty() || config.until < now) {
+                drop(queue);
+                if config.no_rules {
+                    // A failure only leaves an empty table.
+                    drop(nft::set(&Rules::default(), Ms(0), false));
+                }
+                all.remove(pod);
+                return;
+            }
+            drop(all);
+            while let Some(packet) = delayed.pop_due(now) {
+                drop(queue.release(packet));
+            }
+        }
+    }
+}
+
+/// Returns a random delay, uniform within `latency` ± `jitter`.
+fn sample_delay(latency: Ms, jitter: Ms) -> Duration {
+    let share = rand::random::<f64>().mul_add(2.0, -1.0);
+    let jitter = jitter.duration().mul_f64(share.abs());
+    if share < 0.0 {
+        latency.duration().saturating_sub(jitter)
+    } else {
+        latency.duration() + jitter
+    }
+}
+
+/// Delayed packets, ordered by release time. Each sender's packets stay in order.
+#[derive(Default)]
+struct DelayedPackets {
+    waiting: BinaryHeap<Reverse<(Instant, u64, u32)>>,
+    last: BTreeMap<Ipv4Addr, Instant>,
+    sequence: u64,
+}
+
+impl DelayedPackets {
+    fn push(&mut self, packet: u32, from: Ipv4Addr, due: Instant) {
+        let last = self.last.entry(from).or_insert(due);
+        *last = due.max(*last);
+        self.sequence += 1;
+        self.waiting.push(Reverse((*last, self.sequence, packet)));
+    }
+
+    fn due(&self) -> Option<Instant> {
+        self.waiting.peek().map(|Reverse((due, ..))| *due)
+    }
+
+    /// Removes and returns the next packet that is due.
+    fn pop_due(&mut self, now: Instant) -> Option<u32> {
+        self.due().filter(|due| *due <= now)?;
+        self.waiting.pop().map(|Reverse((.., packet))| packet)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+/// The netlink socket that receives queued packets.
+struct Queue(OwnedFd);
+
+impl Queue {
+    /// Binds the queue in this thread's network namespace.
+    fn open() -> io::Result<Self> {
+        let fd = netlink::open(SockProtocol::NetlinkNetFilter, SockFlag::SOCK_NONBLOCK)?;
+        // Best effort: the default size also works.
+        let _refused = setsockopt(&fd, sockopt::RcvBufForce, &BUFFER);
+        let queue = Self(fd);
+        queue.configure(|body| body.bytes(1, &[BIND, 0, 0, 0]))?;
+        queue.configure(|body| {
+            body.bytes(2, &[&HEADER.to_be_bytes()[..], &[COPY]].concat());
+            body.number(3, MAX_QUEUED);
+            body.number(4, GSO);
+            body.number(5, GSO);
+        })?;
+        Ok(queue)
+    }
+
+    /// Sends a configuration message and waits for the acknowledgment.
+    fn configure(&self, body: impl FnOnce(&mut Attributes)) -> io::Result<()> {
+        self.send(CONFIG, NLM_F_ACK, body)?;
+        let mut buffer = vec![0; 16 << 10];
+        loop {
+            self.wait(POLL_INTERVAL)?;
+            match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
+                Ok(count) if netlink::acknowledged(&buffer[..count], 1)? => return Ok(()),
+                // A packet that arrives meanwhile stays queued until the queue is closed, so it is effectively lost.
+                Ok(_) => {}
+                Err(Errno::EAGAIN) => return Err(io::ErrorKind::TimedOut.into()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn send(&self, kind: u16, flags: u16, body: impl FnOnce(&mut Attributes)) -> io::Result<()> {
+        let mut attributes = Attributes::default();
+        body(&mut attributes);
+        // `struct nfgenmsg`: no family, and the queue's number.
+        let head = [&[0, 0][..], &QUEUE.to_be_bytes(), &attributes.0].concat();
+        let message = netlink::message(SUBSYSTEM << 8 | kind, flags, 1, &head);
+        sendto(self.0.as_raw_fd(), &message, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+        Ok(())
+    }
+
+    /// Waits up to `limit` for a packet.
+    fn wait(&self, limit: Duration) -> io::Result<()> {
+        // Round up, to avoid a busy loop.
+        let limit = limit.as_micros().div_ceil(1000);
+        let limit = PollTimeout::try_from(limit).map_err(io::Error::other)?;
+        match poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], limit) {
+            Ok(_) | Err(Errno::EINTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Appends the ID and source address of every pending packet to `into`.
+    fn drain(&self, into: &mut Vec<(u32, Ipv4Addr)>) -> io::Result<()> {
+        let mut buffer = [0; 4096];
+        loop {
+            match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
+                Ok(count) => into.extend(parse_packet(&buffer[..count])),
+                Err(Errno::EAGAIN) => return Ok(()),
+                // `ENOBUFS`: the receive buffer overflowed, and those packets are lost.
+                Err(Errno::ENOBUFS | Errno::EINTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn release(&self, packet: u32) -> io::Result<()> {
+        let verdict = [ACCEPT.to_be_bytes(), packet.to_be_bytes()].concat();
+        self.send(VERDICT, 0, |body| body.bytes(2, &verdict))
+    }
+}
+
+/// Parses a packet's ID and source address; `None` for any other message.
+fn parse_packet(message: &[u8]) -> Option<(u32, Ipv4Addr)> {
+    let kind = u16::from_ne_bytes(message.get(4..6)?.try_into().ok()?);
+    // Skip `struct nlmsghdr` and `struct nfgenmsg`.
+    let mut rest = message.get(20..).filter(|_| kind == SUBSYSTEM << 8 | PACKET)?;
+    let (mut number, mut sender) = (None, None);
+    while let Some(head) = rest.get(..4) {
+        let word = |at: usize| u16::from_ne_bytes([head[at], head[at + 1]]);
+        let (length, kind) = (usize::from(word(0)), word(2) & 0x3fff);
+        let value = rest.get(4..length)?;
+        match kind {
+            // `NFQA_PACKET_HDR`, `NFQA_PAYLOAD`
+            1 => number = Some(u32::from_be_bytes(value.get(..4)?.try_into().ok()?)),
+            10 => {
+                sender = value
+                    .get(SENDER..SENDER + 4)
+                    .and_then(|four| <[u8; 4]>::try_from(four).ok())
+            }
+            _ => {}
+        }
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+    }
+    Some((number?, sender.map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from)))
+}
+
+/// Checks that NFQUEUE works in this thread's network namespace, leaving nothing behind.
+///
+/// # Errors
+/// If the kernel lacks NFQUEUE.
+pub(super) fn probe() -> io::Result<()> {
+    Queue::open().map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_agent::pods;
+    use crate::node_agent::protocol::DelayRule;
+
+    #[test]
+    fn packets_of_one_sender_do_not_overtake_each_other() {
+        let (begun, at) = (Instant::now(), |ms| Duration::from_millis(ms));
+        let (one, other) = (Ipv4Addr::LOCALHOST, Ipv4Addr::BROADCAST);
+        let mut line = DelayedPackets::default();
+        line.push(1, one, begun + at(30));
+        line.push(2, one, begun + at(10));
+        line.push(3, other, begun + at(20));
+        assert_eq!(line.pop_due(begun + at(19)), None);
+        assert_eq!(line.pop_due(begun + at(20)), Some(3));
+        assert_eq!(line.pop_due(begun + at(20)), None);
+        let rest: Vec<u32> = std::iter::from_fn(|| line.pop_due(begun + at(30))).collect();
+        assert_eq!((rest, line.is_empty()), (vec![1, 2], true));
+    }
+
+    #[test]
+    #[ignore = "needs root and depends on the wall clock"]
+    fn packets_are_delayed_until_the_lease_expires() {
+        use std::net::UdpSocket;
+        let done = pods::in_new_netns(|| {
+            let up = std::process::Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .status();
+            assert!(up.expect("this test needs `ip` on PATH").success());
+            let receiver = UdpSocket::bind("127.0.0.1:0")?;
+            receiver.set_read_timeout(Some(Duration::from_secs(20)))?;
+            let (one, other) = (UdpSocket::bind("127.0.0.2:0")?, UdpSocket::bind("127.0.0.3:0")?);
+            // Take the minimum of several samples, because load only makes them slower.
+            let takes = |sender: &UdpSocket| {
+                let times = (0..5).map(|_| {
+                    let begun = Instant::now();
+                    sender.send_to(b"x", receiver.local_addr()?)?;
+                    receiver.recv(&mut [0; 8]).map(|_| begun.elapsed())
+                });
+                times.collect::<io::Result<Vec<_>>>().map(|all| all.into_iter().min())
+            };
+            let delays = Delays::default();
+            let slow = |latency| DelayRule {
+                from: vec![Ipv4Addr::new(127, 0, 0, 2)],
+                latency: Ms(latency),
+                jitter: Ms(0),
+            };
+            let set = |latency, lease| {
+                let rules = Rules {
+                    slowed: vec![slow(latency)],
+                    ..Rules::default()
+                };
+                delays.set("pod", &rules, Ms(lease))
+            };
+            set(80, 60_000)?;
+            let (slowed, spared) = (takes(&one)?, takes(&other)?);
+            // Queued packets are delivered even if the rules are replaced and then removed.
+            for number in 0..100 {
+                one.send_to(b"x", receiver.local_addr()?)?;
+                if number % 20 == 10 {
+                    set(80, 60_000)?;
+                }
+            }
+            delays.set("pod", &Rules::default(), Ms(1))?;
+            for _ in 0..100 {
+                receiver.recv(&mut [0; 8])?;
+            }
+            set(40, 100)?;
+            std::thread::sleep(Duration::from_millis(200));
+            let after = takes(&one)?;
+            let begun = Instant::now();
+            while !lock(&delays.0).is_empty() && begun.elapsed() < Duration::from_secs(20) {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            Ok((slowed, spared, after, lock(&delays.0).len()))
+        });
+        let (slowed, spared, after, left) = done.expect("this test needs root to create a network namespace");
+        assert!(slowed >= Some(Ms(80).duration()), "{slowed:?}");
+        assert!(spared < Some(Ms(40).duration()), "{spared:?}");
+        assert!(after < Some(Ms(40).duration()), "{after:?}");
+        assert_eq!(left, 0, "the queue thread is still running");
+    }
+
+    #[test]
+    fn jitter_is_around_the_latency() {
+        let all: Vec<Duration> = (0..200).map(|_| sample_delay(Ms(100), Ms(20))).collect();
+        let (least, most) = (all.iter().min().unwrap(), all.iter().max().unwrap());
+        assert!(
+            *least >= Ms(80).duration() && *most <= Ms(120).duration(),
+            "{least:?} {most:?}"
+        );
+        // Fails by chance with a probability below 1e-20.
+        assert!(
+            *least < Ms(95).duration() && *most > Ms(105).duration(),
+            "{least:?} {most:?}"
+        );
+        assert_eq!(sample_delay(Ms(0), Ms(0)), Duration::ZERO);
+    }
+
+    #[test]
+    fn malformed_messages_do_not_panic() {
+        assert_eq!(parse_packet(&[0; 3]), None);
+        let mut message = [0; 40];
+        message[4..6].copy_from_slice(&(SUBSYSTEM << 8).to_ne_bytes());
+        assert_eq!(parse_packet(&message), None);
+        message[20..22].copy_from_slice(&100_u16.to_ne_bytes());
+        assert_eq!(parse_packet(&message), None);
+    }
+}

@@ -1,0 +1,461 @@
+//! Drops, queues and classifies the packets of a network namespace with nf_tables, over netlink (Linux).
+//!
+//! All rules are in one table and are replaced atomically. Each rule matches addresses in a set whose elements have a
+//! timeout, so the kernel expires rules that are not renewed, with no process involved. The messages follow
+//! `linux/netlink.h`, `linux/netfilter/nfnetlink.h` and `linux/netfilter/nf_tables.h`; no user-space tools are needed.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use nix::sys::socket::SockProtocol;
+use trialnet_model::Ms;
+
+use super::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
+use super::protocol::{DelayRule, EgressLimit, LossRule, Rules};
+use super::{delays, tc};
+
+/// The names of the table and its chains.
+const TABLE: &str = "trialnet";
+const IN: &str = "in";
+const OUT: &str = "out";
+/// Runs before connection tracking, so that established connections are affected too.
+const PRIORITY: i32 = -300;
+/// The denominator of loss probabilities.
+const PARTS: u32 = 1_000_000;
+const BATCH_BEGIN: u16 = 0x10;
+const BATCH_END: u16 = 0x11;
+/// `NFNL_SUBSYS_NFTABLES`.
+const SUBSYSTEM: u16 = 10;
+const NEW_TABLE: u16 = 0;
+const DELETE_TABLE: u16 = 2;
+const NEW_CHAIN: u16 = 3;
+const NEW_RULE: u16 = 6;
+const DELETE_RULES: u16 = 8;
+const NEW_SET: u16 = 9;
+const DELETE_SET: u16 = 11;
+const NEW_SET_ELEMENTS: u16 = 12;
+/// `NFPROTO_IPV4`.
+const IPV4: u8 = 2;
+/// `NF_INET_LOCAL_IN` with the offset of the source address in the IP header; `NF_INET_LOCAL_OUT` with that of the
+/// destination address.
+const LOCAL_IN: (u32, u32) = (1, 12);
+const LOCAL_OUT: (u32, u32) = (3, 16);
+/// `NFT_META_PRIORITY`.
+const META_PRIORITY: u32 = 2;
+/// `NFT_REG_1`, and the verdict register.
+const REGISTER: u32 = 1;
+const VERDICT: u32 = 0;
+const NF_DROP: u32 = 0;
+/// `NFT_QUEUE_FLAG_BYPASS` and `NFQ_FLAG_BYPASS`: accept packets if the queue has no listener.
+const BYPASS: u16 = 1;
+/// `NFT_SET_TIMEOUT`.
+const SET_TIMEOUT: u32 = 0x10;
+/// The `nft` tool's ID for the type `ipv4_addr`; opaque to the kernel.
+const TYPE_IPV4: u32 = 7;
+
+/// Replaces trialnet's rules in this thread's network namespace for the duration of `lease`. Empty rules remove the
+/// table.
+///
+/// Set `waiting` if packets may be queued: deleting a chain drops them, so the chains are then kept even without rules.
+///
+/// # Errors
+/// If the kernel lacks an nf_tables feature or the agent lacks the privilege. The old rules then remain.
+pub(super) fn set(rules: &Rules, lease: Ms, waiting: bool) -> io::Result<()> {
+    let commit = |by| {
+        let batch = batch(rules, lease, waiting, by);
+        netlink::send_and_wait(SockProtocol::NetlinkNetFilter, &batch.bytes, batch.acknowledged)
+    };
+    match commit(Queueing::Native) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !rules.slowed.is_empty() => commit(Queueing::Iptables),
+        done => done,
+    }
+}
+
+/// The mechanism for sending a packet to a queue. A kernel supports one or both.
+#[derive(Clone, Copy)]
+enum Queueing {
+    /// The native nf_tables `queue` expression.
+    Native,
+    /// The iptables `NFQUEUE` target, as used by `iptables-nft`.
+    Iptables,
+}
+
+/// Builds one transaction. Only its last message is acknowledged.
+fn batch(rules: &Rules, lease: Ms, waiting: bool, by: Queueing) -> Batch {
+    let mut batch = Batch {
+        lease,
+        ..Batch::default()
+    };
+    batch.delimiter(BATCH_BEGIN);
+    // Create the table first, because deleting a missing one is an error.
+    batch.message(NEW_TABLE, NLM_F_CREATE, |table| table.text(1, TABLE));
+    if waiting {
+        batch.message(DELETE_RULES, 0, |all| all.text(1, TABLE));
+    } else {
+        let ack = if rules.has_no_packet_rules() { NLM_F_ACK } else { 0 };
+        batch.message(DELETE_TABLE, ack, |table| table.text(1, TABLE));
+    }
+    if waiting || !rules.has_no_packet_rules() {
+        batch.rules(rules, by);
+    }
+    batch.delimiter(BATCH_END);
+    batch
+}
+
+/// `ip saddr @set` or `ip daddr @set`, as `nft --debug=netlink` shows it.
+fn match_set(list: &mut Attributes, offset: u32, (name, id): &(String, u32)) {
+    expression(list, "payload", |payload| {
+        payload.number(1, REGISTER);
+        // The base (network header), then the address's offset and length.
+        payload.number(2, 1);
+        payload.number(3, offset);
+        payload.number(4, 4);
+    });
+    expression(list, "lookup", |lookup| {
+        lookup.text(1, name);
+        lookup.number(2, REGISTER);
+        lookup.number(5, 0);
+        lookup.number(4, *id);
+    });
+}
+
+/// `queue num N bypass`.
+fn add_queue(list: &mut Attributes, by: Queueing) {
+    match by {
+        Queueing::Native => expression(list, "queue", |queue| {
+            queue.bytes(1, &delays::QUEUE.to_be_bytes());
+            queue.bytes(2, &1_u16.to_be_bytes());
+            queue.bytes(3, &BYPASS.to_be_bytes());
+        }),
+        Queueing::Iptables => expression(list, "target", |target| {
+            target.text(1, "NFQUEUE");
+            target.number(2, 3);
+            // `struct xt_NFQ_info_v3` in host byte order: first queue, queue count, flags.
+            let info = [delays::QUEUE, 1, BYPASS, 0].map(u16::to_ne_bytes).concat();
+            target.bytes(3, &info);
+        }),
+    }
+}
+
+/// `meta priority set class`: sends the packet through that HTB class.
+fn set_class(list: &mut Attributes, class: u32) {
+    expression(list, "immediate", |value| {
+        value.number(1, REGISTER);
+        // In host byte order, unlike the other attributes.
+        value.nest(2, |data| data.bytes(1, &class.to_ne_bytes()));
+    });
+    expression(list, "meta", |meta| {
+        meta.number(2, META_PRIORITY);
+        meta.number(3, REGISTER);
+    });
+}
+
+/// Appends an expression with its name and attributes.
+fn expression(list: &mut Attributes, name: &str, body: impl FnOnce(&mut Attributes)) {
+    list.nest(1, |expression| {
+        expression.text(1, name);
+        expression.nest(2, body);
+    });
+}
+
+/// `[numgen random mod PARTS < n] drop`.
+fn add_drop(list: &mut Attributes, rule: &LossRule) {
+    let lost = parts(rule.loss);
+    if lost < PARTS {
+        expression(list, "numgen", |numgen| {
+            numgen.number(1, REGISTER);
+            numgen.number(2, PARTS);
+            // `NFT_NG_RANDOM`.
+            numgen.number(3, 1);
+        });
+        // Comparisons are bytewise, so convert to network byte order.
+        expression(list, "byteorder", |order| {
+            order.number(1, REGISTER);
+            order.number(2, REGISTER);
+            order.number(3, 1);
+            order.number(4, 4);
+            order.number(5, 4);
+        });
+        expression(list, "cmp", |compare| {
+            compare.number(1, REGISTER);
+            // `NFT_CMP_LT`.
+            compare.number(2, 2);
+            compare.nest(3, |data| data.number(1, lost));
+        });
+    }
+    expression(list, "immediate", |drop| {
+        drop.number(1, VERDICT);
+        drop.nest(2, |data| data.nest(2, |verdict| verdict.number(1, NF_DROP)));
+    });
+}
+
+/// Converts a fraction to parts of [`PARTS`].
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the value is between 0 and one million"
+)]
+fn parts(share: f64) -> u32 {
+    (share.clamp(0.0, 1.0) * f64::from(PARTS)).round() as u32
+}
+
+/// The messages of a transaction.
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    next: u32,
+    sets: u32,
+    lease: Ms,
+    /// The sequence number whose acknowledgment completes the transaction.
+    acknowledged: u32,
+}
+
+impl Batch {
+    fn rules(
+        &mut self,
+        Rules {
+            lost, slowed, bounds, ..
+        }: &Rules,
+        by: Queueing,
+    ) {
+        self.message(NEW_TABLE, NLM_F_CREATE, |table| table.text(1, TABLE));
+        self.chain(IN, LOCAL_IN.0);
+        self.chain(OUT, LOCAL_OUT.0);
+        for rule in lost {
+            let set = self.set(&rule.from);
+            self.rule(IN, |list| {
+                match_set(list, LOCAL_IN.1, &set);
+                add_drop(list, rule);
+            });
+        }
+        if !slowed.is_empty() {
+            // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's delay.
+            let senders: Vec<Ipv4Addr> = slowed.iter().flat_map(|slow| slow.from.clone()).collect();
+            let set = self.set(&senders);
+            self.rule(IN, |list| {
+                match_set(list, LOCAL_IN.1, &set);
+                add_queue(list, by);
+            });
+        }
+        for (index, bound) in (0..).zip(bounds) {
+            let set = self.set(&bound.to);
+            self.rule(OUT, |list| {
+                match_set(list, LOCAL_OUT.1, &set);
+                set_class(list, tc::class(index));
+            });
+        }
+        // The table exists, so this only requests an acknowledgment.
+        self.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, |table| table.text(1, TABLE));
+    }
+
+    /// Appends a batch begin or end marker.
+    fn delimiter(&mut self, kind: u16) {
+        self.put(kind, 0, 0, SUBSYSTEM.to_be_bytes(), &[]);
+    }
+
+    fn message(&mut self, kind: u16, flags: u16, body: impl FnOnce(&mut Attributes)) {
+        let mut attributes = Attributes::default();
+        body(&mut attributes);
+        if flags & NLM_F_ACK != 0 {
+            self.acknowledged = self.next;
+        }
+        self.put(SUBSYSTEM << 8 | kind, flags, IPV4, [0; 2], &attributes.0);
+    }
+
+    /// Adds a chain at this hook.
+    fn chain(&mut self, name: &str, hook: u32) {
+        self.message(NEW_CHAIN, NLM_F_CREATE, |chain| {
+            chain.text(1, TABLE);
+            chain.text(3, name);
+            chain.nest(4, |at| {
+                at.number(1, hook);
+                at.bytes(2, &PRIORITY.to_be_bytes());
+            });
+            chain.text(7, "filter");
+        });
+    }
+
+    /// Adds a set of addresses that expire with the lease. Returns its name and ID.
+    fn set(&mut self, addresses: &[Ipv4Addr]) -> (String, u32) {
+        let name = format!("set{}", self.sets);
+        self.sets += 1;
+        // Delete any earlier set of this name, which may hold other addresses.
+        self.new_set(&name);
+        self.message(DELETE_SET, 0, |set| {
+            set.text(1, TABLE);
+            set.text(2, &name);
+        });
+        let id = self.new_set(&name);
+        let lease = self.lease;
+        self.message(NEW_SET_ELEMENTS, NLM_F_CREATE, |elements| {
+            elements.text(1, TABLE);
+            elements.text(2, &name);
+            elements.number(4, id);
+            elements.nest(3, |list| {
+                for address in addresses {
+                    list.nest(1, |element| {
+                        element.nest(1, |key| key.bytes(1, &address.octets()));
+                        element.bytes(4, &lease.0.to_be_bytes());
+                    });
+                }
+            });
+        });
+        (name, id)
+    }
+
+    fn new_set(&mut self, name: &str) -> u32 {
+        // The sequence number serves as a unique set ID.
+        let id = self.next;
+        self.message(NEW_SET, NLM_F_CREATE, |set| {
+            set.text(1, TABLE);
+            set.text(2, name);
+            set.number(3, SET_TIMEOUT);
+            set.number(4, TYPE_IPV4);
+            set.number(5, 4);
+            set.number(10, id);
+        });
+        id
+    }
+
+    fn rule(&mut self, chain: &str, body: impl FnOnce(&mut Attributes)) {
+        self.message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |message| {
+            message.text(1, TABLE);
+            message.text(2, chain);
+            message.nest(4, body);
+        });
+    }
+
+    /// Appends a message with `struct nlmsghdr` and `struct nfgenmsg`.
+    fn put(&mut self, kind: u16, flags: u16, family: u8, resource: [u8; 2], body: &[u8]) {
+        let header = [&[family, 0], &resource[..], body].concat();
+        self.bytes.extend(netlink::message(kind, flags, self.next, &header));
+        self.next += 1;
+    }
+}
+
+/// Checks that drop rules work in this thread's network namespace, leaving nothing behind.
+///
+/// # Errors
+/// See [`set`].
+pub(super) fn probe() -> io::Result<()> {
+    let rule = |loss| LossRule {
+        from: vec![UNUSED_ADDRESS],
+        loss,
+    };
+    try_rules(&Rules {
+        lost: [0.5, 1.0].map(rule).to_vec(),
+        ..Rules::default()
+    })
+}
+
+/// Checks that queue rules work.
+///
+/// # Errors
+/// See [`set`].
+pub(super) fn probe_queue() -> io::Result<()> {
+    let slow = DelayRule {
+        from: vec![UNUSED_ADDRESS],
+        latency: Ms(1),
+        jitter: Ms(0),
+    };
+    try_rules(&Rules {
+        slowed: vec![slow],
+        ..Rules::default()
+    })
+}
+
+/// Checks that classification rules work.
+///
+/// # Errors
+/// See [`set`].
+pub(super) fn probe_classes() -> io::Result<()> {
+    let bound = EgressLimit {
+        to: vec![UNUSED_ADDRESS],
+        rate: 1_000_000,
+    };
+    try_rules(&Rules {
+        bounds: vec![bound],
+        ..Rules::default()
+    })
+}
+
+fn try_rules(rules: &Rules) -> io::Result<()> {
+    set(rules, Ms::secs(1), false)?;
+    set(&Rules::default(), Ms::secs(1), false)
+}
+
+/// An address reserved for documentation (RFC 5737).
+const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs `act` in a new network namespace.
+    fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> T {
+        let thread = std::thread::spawn(|| {
+            let unshared = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET);
+            unshared.expect("this test needs root to create a network namespace");
+            act()
+        });
+        thread.join().unwrap()
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn kernel_accepts_and_removes_the_rules() {
+        let taken = in_new_netns(|| (probe(), set(&Rules::default(), Ms(1), false)));
+        taken.0.unwrap();
+        taken.1.unwrap();
+    }
+
+    #[test]
+    #[ignore = "needs root and depends on the wall clock"]
+    fn packets_are_dropped_until_the_lease_expires() {
+        use std::net::UdpSocket;
+        use std::time::Duration;
+        // Loopback is down in a new namespace and must be brought up first.
+        let (clear, cut, half, leased, after) = in_new_netns(|| {
+            let up = std::process::Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .status();
+            assert!(up.expect("this test needs `ip` on PATH").success());
+            let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
+            receiver.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
+            let to = receiver.local_addr().unwrap();
+            let sender = UdpSocket::bind("127.0.0.2:0").unwrap();
+            let received = |count: usize| {
+                (0..count)
+                    .filter(|_| {
+                        sender.send_to(b"x", to).unwrap();
+                        receiver.recv(&mut [0; 8]).is_ok()
+                    })
+                    .count()
+            };
+            let rules = |loss| Rules {
+                lost: vec![LossRule {
+                    from: vec!["127.0.0.2".parse().unwrap()],
+                    loss,
+                }],
+                ..Rules::default()
+            };
+            let clear = received(3);
+            set(&rules(1.0), Ms(60_000), false).unwrap();
+            let cut = received(3);
+            set(&rules(0.5), Ms(60_000), false).unwrap();
+            let half = received(60);
+            set(&rules(1.0), Ms(300), false).unwrap();
+            let leased = received(2);
+            std::thread::sleep(Duration::from_millis(400));
+            (clear, cut, half, leased, received(3))
+        });
+        assert_eq!((clear, cut, leased, after), (3, 0, 0, 3));
+        // Fails by chance with a probability below 1e-8.
+        assert!((8..=52).contains(&half), "{half} of 60");
+    }
+
+    #[test]
+    fn fractions_convert_to_parts_per_million() {
+        assert_eq!([0.0, 0.3, 1.0, 7.0].map(parts), [0, 300_000, PARTS, PARTS]);
+    }
+}

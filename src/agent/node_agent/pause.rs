@@ -1,0 +1,243 @@
+//! Pauses the processes of containers while a lease is renewed (Linux).
+//!
+//! A tracer thread of the node agent stops each of their threads with ptrace(2). The kernel resumes all tracees when
+//! their tracer exits, so nothing stays paused if the agent dies. SIGSTOP would outlive it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use nix::errno::Errno;
+use nix::sys::ptrace::{self, Options};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::{Pid, getppid};
+use trialnet_model::process::RunState;
+use trialnet_model::sync::lock;
+
+use super::pods;
+use crate::process_table;
+
+/// How long to wait for all threads to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between checks whether they have stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The interval for reaping tracees. A parent is not notified of a tracee's exit until the tracer has reaped it.
+const REAP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The tracers of pods with paused containers, by pod UID.
+#[derive(Default)]
+pub(super) struct Pauses(Mutex<BTreeMap<String, Tracer>>);
+
+/// A thread that keeps processes paused until it exits.
+struct Tracer {
+    containers: Vec<String>,
+    /// Sends lease renewals. Dropping it stops the tracer.
+    renew: Sender<Duration>,
+    thread: JoinHandle<()>,
+}
+
+impl Pauses {
+    /// Pauses exactly these containers of a pod for the duration of the lease.
+    ///
+    /// # Errors
+    /// If a thread cannot be stopped. Nothing is paused in that case.
+    pub(super) fn set(&self, pod: &str, containers: &[String], lease: Duration) -> io::Result<()> {
+        let mut all = lock(&self.0);
+        if let Some(tracer) = all.get(pod) {
+            let same = tracer.containers == containers;
+            if same && !containers.is_empty() && tracer.renew.send(lease).is_ok() {
+                return Ok(());
+            }
+        }
+        if let Some(Tracer { renew, thread, .. }) = all.remove(pod) {
+            drop(renew);
+            // The tracees resume when the thread exits.
+            drop(thread.join());
+        }
+        if containers.is_empty() {
+            return Ok(());
+        }
+        let (renew, renewals) = channel();
+        let (result_tx, result_rx) = channel();
+        let of = containers.to_vec();
+        let thread = std::thread::Builder::new()
+            .name("halts".to_owned())
+            .spawn(move || trace(&of, lease, &result_tx, &renewals))?;
+        result_rx
+            .recv()
+            .unwrap_or_else(|_| Err(io::Error::other("the tracer thread panicked")))?;
+        let containers = containers.to_vec();
+        let tracer = Tracer {
+            containers,
+            renew,
+            thread,
+        };
+        all.insert(pod.to_owned(), tracer);
+        Ok(())
+    }
+}
+
+/// Pauses the containers, reports the result, and returns when the lease expires.
+fn trace(containers: &[String], lease: Duration, result_tx: &Sender<io::Result<()>>, renewals: &Receiver<Duration>) {
+    let mut paused = BTreeSet::new();
+    let done = pause_threads(containers, &mut paused);
+    let failed = done.is_err();
+    if result_tx.send(done).is_err() || failed {
+        return;
+    }
+    let mut until = Instant::now() + lease;
+    while Instant::now() < until {
+        match renewals.recv_timeout(REAP_INTERVAL) {
+            Ok(lease) => {
+                until = Instant::now() + lease;
+                // The kubelet may have started new processes in the container.
+                drop(pause_threads(containers, &mut paused));
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+        reap();
+    }
+}
+
+/// Stops every thread in the containers, including any that start meanwhile.
+fn pause_threads(containers: &[String], paused: &mut BTreeSet<i32>) -> io::Result<()> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    loop {
+        let mut all_stopped = true;
+        for thread in threads(containers)? {
+            let pid = Pid::from_raw(thread);
+            if paused.insert(thread) {
+                all_stopped = false;
+                match ptrace::seize(pid, Options::empty()).and_then(|()| ptrace::interrupt(pid)) {
+                    // `ESRCH`: the thread has exited.
+                    Ok(()) | Err(Errno::ESRCH) => {}
+                    Err(Errno::EPERM) if is_gone(thread) => {}
+                    Err(error) => return Err(io::Error::other(format!("cannot pause thread {thread}: {error}"))),
+                }
+            } else {
+                let state = u32::try_from(thread).ok().and_then(process_table::process_status);
+                all_stopped &= state.is_none_or(|status| status.run != RunState::Running);
+            }
+        }
+        if all_stopped {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(io::Error::other(format!(
+                "not all threads stopped within {STOP_TIMEOUT:?}"
+            )));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns whether a thread has exited or is a zombie.
+fn is_gone(thread: i32) -> bool {
+    let state = u32::try_from(thread).ok().and_then(process_table::process_status);
+    state.is_none_or(|status| status.run == RunState::Gone)
+}
+
+/// Lists the threads of all processes in the containers.
+fn threads(containers: &[String]) -> io::Result<Vec<i32>> {
+    let mut threads = Vec::new();
+    for container in containers {
+        for pid in pods::container_pids(container)? {
+            // A process that has exited has no threads.
+            let tasks = fs::read_dir(format!("/proc/{pid}/task"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            threads.extend(tasks.filter_map(|task| task.file_name().to_str()?.parse::<i32>().ok()));
+        }
+    }
+    Ok(threads)
+}
+
+/// Reaps tracees, so that their parents are notified of their exits.
+fn reap() {
+    let all = WaitPidFlag::WNOHANG | WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD;
+    loop {
+        match waitpid(None, Some(all)) {
+            Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return,
+            // `EINVAL` means an event with a signal that `nix` does not know.
+            Ok(_) | Err(Errno::EINTR | Errno::EINVAL) => {}
+            Err(_) => return,
+        }
+    }
+}
+
+/// Checks that ptrace is permitted, by attaching to the parent process without stopping it.
+///
+/// # Errors
+/// If the kernel refuses.
+pub(super) fn probe() -> io::Result<()> {
+    pods::on_own_thread(|| Ok(ptrace::seize(getppid(), Options::empty())?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Child, Command};
+
+    use trialnet_testutil::HANG_GUARD;
+
+    use super::*;
+
+    /// A child process that is killed on drop.
+    struct Running(Child);
+
+    impl Drop for Running {
+        fn drop(&mut self) {
+            drop(self.0.kill());
+            drop(self.0.wait());
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn tracee_resumes_when_its_tracer_exits() {
+        let child = Running(Command::new("sleep").arg("60").spawn().unwrap());
+        let pid = child.0.id();
+        let state = || process_table::process_status(pid).unwrap().run;
+        let (go, wait) = channel::<()>();
+        let (result_tx, result_rx) = channel();
+        let raw = i32::try_from(pid).unwrap();
+        let tracer = std::thread::spawn(move || {
+            let seized = ptrace::seize(Pid::from_raw(raw), Options::empty());
+            let paused = seized.and_then(|()| ptrace::interrupt(Pid::from_raw(raw)));
+            result_tx.send(paused).unwrap();
+            let _ = wait.recv();
+        });
+        result_rx
+            .recv()
+            .unwrap()
+            .expect("this test needs permission to use ptrace");
+        let wait_for = |expected| {
+            let begun = Instant::now();
+            while state() != expected {
+                assert!(begun.elapsed() < HANG_GUARD.duration(), "{:?}", state());
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        };
+        wait_for(RunState::Paused);
+        drop(go);
+        tracer.join().unwrap();
+        wait_for(RunState::Running);
+    }
+
+    #[test]
+    fn pausing_a_missing_container_does_nothing() {
+        let pauses = Pauses::default();
+        let lease = HANG_GUARD.duration();
+        pauses.set("pod", &["0".repeat(64)], lease).unwrap();
+        pauses.set("pod", &["0".repeat(64)], lease).unwrap();
+        pauses.set("pod", &[], lease).unwrap();
+        assert!(
+            pauses.set("pod", &[String::new()], lease).is_err(),
+            "an empty ID would match every process"
+        );
+    }
+}

@@ -1,0 +1,207 @@
+//! Finds a pod's processes and network namespace by its UID, in the cluster node's process table (Linux).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use nix::sched::{CloneFlags, setns, unshare};
+
+use crate::process_table;
+
+/// Returns the PIDs of each pod, by UID. A process's cgroup path contains its pod's UID, with `_` for `-` under the
+/// systemd driver. Skips processes that exit during the scan.
+pub(super) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {
+    let names: Vec<(&str, [String; 2])> = uids.iter().map(|uid| (*uid, cgroup_names(uid))).collect();
+    let mut found: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+    for (pid, groups) in other_processes()? {
+        for (uid, names) in &names {
+            if names.iter().any(|name| cgroups_contain(&groups, name)) {
+                found.entry(uid).or_default().push(pid);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Lists all processes with their cgroups, except the node agent's descendants, which may have joined a pod's cgroups.
+fn other_processes() -> io::Result<Vec<(u32, String)>> {
+    let own = process_table::descendants(std::process::id());
+    let process = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let groups = fs::read_to_string(entry.path().join("cgroup")).ok()?;
+        (!own.contains(&pid)).then_some((pid, groups))
+    };
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(process).collect())
+}
+
+/// Returns the two possible cgroup names of a pod.
+fn cgroup_names(uid: &str) -> [String; 2] {
+    [format!("pod{uid}"), format!("pod{}", uid.replace('-', "_"))]
+}
+
+/// Returns whether any of these cgroup paths contains `name`. Excludes CRI-O's conmon, whose cgroup matches too but
+/// which runs in the host's namespaces.
+fn cgroups_contain(groups: &str, name: &str) -> bool {
+    let of_it = |group: &str| group.contains(name) && !group.contains("conmon-");
+    groups.lines().any(of_it)
+}
+
+/// Returns whether the process with this `/proc` directory belongs to the pod.
+pub(super) fn is_in_pod(uid: &str, process: &Path) -> bool {
+    let groups = fs::read_to_string(process.join("cgroup")).unwrap_or_default();
+    cgroup_names(uid).iter().any(|name| cgroups_contain(&groups, name))
+}
+
+/// Runs `act` on a temporary thread in a pod's network namespace. Returns `None` if none of `pids` still exists.
+///
+/// # Errors
+/// If the namespace cannot be entered or `act` fails.
+pub(super) fn in_netns_of_pids<T: Send + 'static>(
+    uid: &str,
+    pids: &[u32],
+    act: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<Option<T>> {
+    for pid in pids {
+        let process = Path::new("/proc").join(pid.to_string());
+        let Ok(namespace) = File::open(process.join("ns/net")) else {
+            continue;
+        };
+        // The PID may have been reused before the namespace was opened.
+        if !is_in_pod(uid, &process) {
+            continue;
+        }
+        let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
+        if network(&process).is_some_and(|own| network(Path::new("/proc/1")) == Some(own)) {
+            let reason = "it uses the host network, so a rule would affect the whole cluster node";
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("pod {uid}: {reason}"),
+            ));
+        }
+        return on_own_thread(move || {
+            setns(&namespace, CloneFlags::CLONE_NEWNET)?;
+            act()
+        })
+        .map(Some);
+    }
+    Ok(None)
+}
+
+/// Finds the pod's processes and runs `act` in their network namespace.
+///
+/// # Errors
+/// See [`in_netns_of_pids`]. Also fails if the pod is not found.
+pub(super) fn in_pod_netns<T: Send + 'static>(
+    uid: &str,
+    act: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let found = processes(&[uid])?.remove(uid).unwrap_or_default();
+    let gone = || {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("pod {uid} has no process on this cluster node"),
+        )
+    };
+    in_netns_of_pids(uid, &found, act)?.ok_or_else(gone)
+}
+
+/// Returns the PIDs in a container, oldest first, excluding processes that the node agent started.
+pub(super) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
+    // An empty ID would match every process.
+    if container.len() < MIN_ID_LEN {
+        return Err(io::Error::other(format!("{container:?} is not a container ID")));
+    }
+    let mut found = Vec::new();
+    for (pid, groups) in other_processes()? {
+        if cgroups_contain(&groups, container)
+            && let Some(status) = process_table::process_status(pid)
+        {
+            found.push((status.start, pid));
+        }
+    }
+    found.sort_unstable();
+    Ok(found.into_iter().map(|(_, pid)| pid).collect())
+}
+
+/// One of `containers` that is not a container ID, or that has a process outside the pods with these UIDs.
+pub(super) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[String]) -> io::Result<Option<String>> {
+    let cgroups: Vec<String> = other_processes()?.into_iter().map(|(_, cgroups)| cgroups).collect();
+    Ok(containers.iter().find(|id| is_foreign(id, uids, &cgroups)).cloned())
+}
+
+/// `processes` has the content of `/proc/PID/cgroup` for each process.
+fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) -> bool {
+    // IDs are matched as substrings of cgroup paths, so any other text could select the processes of many pods.
+    let is_id = container.len() >= MIN_ID_LEN && container.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_allowed = |cgroups: &String| {
+        uids.iter()
+            .flat_map(|uid| cgroup_names(uid))
+            .any(|name| cgroups_contain(cgroups, &name))
+    };
+    !is_id || (processes.iter()).any(|cgroups| cgroups_contain(cgroups, container) && !is_allowed(cgroups))
+}
+
+/// Container IDs have 64 hex digits; fewer than this many could be ambiguous.
+const MIN_ID_LEN: usize = 32;
+
+/// Runs `act` in a temporary network namespace.
+///
+/// # Errors
+/// If the namespace cannot be created or `act` fails.
+pub(super) fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    on_own_thread(move || {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        act()
+    })
+}
+
+/// Runs `act` on a temporary thread, so that the namespaces it enters do not affect the caller.
+pub(super) fn on_own_thread<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    let ended = std::thread::Builder::new().name("apart".to_owned()).spawn(act)?.join();
+    ended.unwrap_or_else(|_| Err(io::Error::other("the thread in another namespace panicked")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cgroupfs_and_systemd_cgroup_names_match() {
+        let uid = "0d6e-11";
+        let v1 = format!("4:memory:/kubepods/besteffort/pod{uid}/cafe");
+        let systemd = "0::/../kubepods-besteffort-pod0d6e_11.slice/cri-containerd-cafe.scope";
+        for groups in [v1.as_str(), systemd] {
+            assert!(cgroup_names(uid).iter().any(|name| groups.contains(name)), "{groups}");
+        }
+        assert!(!cgroup_names("0d6e-1f").iter().any(|name| systemd.contains(name)));
+        let monitor = "0::/kubepods-besteffort-pod0d6e_11.slice/crio-conmon-cafe.scope";
+        assert!(cgroups_contain(systemd, "cafe") && !cgroups_contain(monitor, "cafe"));
+    }
+
+    #[test]
+    fn a_container_is_foreign_unless_its_processes_are_in_an_allowed_pod() {
+        let [own, other, exited] = ["a", "b", "c"].map(|digit| digit.repeat(64));
+        let processes = [
+            format!("0::/kubepods-besteffort.slice/kubepods-besteffort-pod1_1.slice/cri-containerd-{own}.scope"),
+            format!("4:memory:/kubepods/besteffort/pod2-2/{other}"),
+        ];
+        let is_foreign = |container: &str| is_foreign(container, &["1-1".to_owned()].into(), &processes);
+        assert!(!is_foreign(&own) && !is_foreign(&exited));
+        assert!(is_foreign(&other) && is_foreign("") && is_foreign("kubepods-besteffort.slice/kubepods-besteffort-"));
+    }
+
+    #[test]
+    fn missing_pod_has_no_processes() {
+        assert_eq!(processes(&["no-such-pod"]).unwrap(), BTreeMap::new());
+        let never = || -> io::Result<()> { unreachable!("there is no such process") };
+        assert!(
+            in_netns_of_pids("no-such-pod", &[std::process::id()], never)
+                .unwrap()
+                .is_none()
+        );
+        assert!(in_pod_netns("no-such-pod", never).is_err());
+        assert!(container_pids("").is_err());
+        assert_eq!(container_pids(&"0".repeat(64)).unwrap(), [0; 0]);
+    }
+}

@@ -1,0 +1,327 @@
+//! The protocol between trialnet and the node agent: newline-delimited JSON, one request at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use trialnet_model::Ms;
+use trialnet_model::error::InfraError;
+use trialnet_model::link::ProbeBurst;
+use trialnet_model::process::{RunState, StressUsage};
+
+use crate::tamper::Tamper;
+
+/// The protocol version.
+pub const PROTOCOL: u32 = 7;
+/// The node agent's port. It serves on its pod's 127.0.0.1, which a port-forward can reach but other pods cannot, and
+/// refuses connections to the pod IP.
+pub const PORT: u16 = 20_900;
+
+/// A request to the node agent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum AgentRequest {
+    /// Authenticates. Must be the first request, and is repeated when the run's pods change. Returns [`Reply::Hello`].
+    Hello {
+        /// [`PROTOCOL`].
+        protocol: u32,
+        /// The run ID.
+        run: String,
+        /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
+        #[serde(default)]
+        pods: BTreeSet<String>,
+        /// The [`token`] for this run and these pods.
+        token: String,
+    },
+    /// Applies packet and process rules to pods for the duration of the lease. Returns [`Reply::Held`].
+    Hold {
+        /// The time after which the rules expire and paused processes resume.
+        lease: Ms,
+        /// The run's pods on this cluster node, each with its complete rules.
+        pods: Vec<PodRules>,
+        /// A deliberate malfunction, for tests.
+        #[serde(default)]
+        tamper: Option<Tamper>,
+    },
+    /// Sends SIGKILL to all processes in the containers. Returns [`Reply::Held`].
+    Kill {
+        /// The pod UID.
+        pod: String,
+        /// The container IDs, without the runtime prefix.
+        containers: Vec<String>,
+        /// A deliberate malfunction, for tests.
+        #[serde(default)]
+        tamper: Option<Tamper>,
+    },
+    /// Reads the process state of a pod's containers. Returns [`Reply::Processes`].
+    Processes {
+        /// The pod UID.
+        pod: String,
+        /// The container IDs.
+        containers: Vec<String>,
+    },
+    /// Measures the resource usage of a fault's stressors. Returns [`Reply::Stressed`].
+    Stressed {
+        /// The container IDs.
+        containers: Vec<String>,
+        /// The fault ID.
+        fault: String,
+    },
+    /// Opens a UDP probe listener and a TCP listener in a pod for a short time. Returns [`Reply::Listens`].
+    Listen {
+        /// The pod UID.
+        pod: String,
+    },
+    /// Sends a probe burst from a pod. Returns [`Reply::Sent`] when it is complete.
+    Send {
+        /// The pod UID.
+        pod: String,
+        /// The destinations.
+        to: Vec<SocketAddr>,
+        /// The sender ID in each datagram.
+        sender: u16,
+        /// The burst sent to each destination.
+        volley: ProbeBurst,
+    },
+    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Heard`].
+    Heard {
+        /// The pod UID.
+        pod: String,
+        /// The listener's port.
+        port: u16,
+    },
+    /// Reads the byte counters of a pod's connections, then connects from the pod to each address. Returns
+    /// [`Reply::Reached`].
+    Reach {
+        /// The pod UID.
+        pod: String,
+        /// The destinations.
+        to: Vec<SocketAddr>,
+        /// The connect timeout.
+        limit: Ms,
+    },
+    /// Remounts a volume read-only or read-write in a pod's containers. Fails if a file on it is open for writing. Has
+    /// no lease of its own: the mount disappears with the container. Returns [`Reply::Held`].
+    Mount {
+        /// The pod UID.
+        pod: String,
+        /// The mount point inside the containers.
+        path: PathBuf,
+        /// Whether to make it read-only.
+        read_only: bool,
+        /// A deliberate malfunction, for tests.
+        #[serde(default)]
+        tamper: Option<Tamper>,
+    },
+}
+
+impl AgentRequest {
+    /// The UIDs of the pods and the IDs of the containers that this request acts on or inspects.
+    #[must_use]
+    pub fn targets(&self) -> (Vec<&String>, Vec<&String>) {
+        match self {
+            Self::Hello { .. } => (Vec::new(), Vec::new()),
+            Self::Hold { pods, .. } => {
+                let containers = pods.iter().flat_map(|PodRules { rules, .. }| {
+                    (rules.halted.iter()).chain(rules.busy.iter().map(|busy| &busy.container))
+                });
+                (pods.iter().map(|rules| &rules.pod).collect(), containers.collect())
+            }
+            Self::Kill { pod, containers, .. } | Self::Processes { pod, containers } => {
+                (vec![pod], containers.iter().collect())
+            }
+            Self::Stressed { containers, .. } => (Vec::new(), containers.iter().collect()),
+            Self::Listen { pod }
+            | Self::Send { pod, .. }
+            | Self::Heard { pod, .. }
+            | Self::Reach { pod, .. }
+            | Self::Mount { pod, .. } => (vec![pod], Vec::new()),
+        }
+    }
+}
+
+/// The rules for one pod.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PodRules {
+    /// The pod UID.
+    pub pod: String,
+    /// Its complete rules.
+    pub rules: Rules,
+}
+
+/// The packet and process rules of a pod. The default has no effect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Rules {
+    /// Loss rules for incoming packets, applied in order.
+    pub lost: Vec<LossRule>,
+    /// Delay rules for incoming packets that were not dropped.
+    #[serde(default)]
+    pub slowed: Vec<DelayRule>,
+    /// Rate limits for outgoing packets.
+    pub bounds: Vec<EgressLimit>,
+    /// The IDs of the paused containers. A replacement container is not paused.
+    #[serde(default)]
+    pub halted: Vec<String>,
+    /// The CPU stressors in its containers.
+    #[serde(default)]
+    pub busy: Vec<CpuStressor>,
+}
+
+impl Rules {
+    /// Returns whether any rule ends when the node agent exits. Only loss and rate limits live entirely in the kernel.
+    #[must_use]
+    pub const fn ends_with_agent(&self) -> bool {
+        !self.slowed.is_empty() || !self.halted.is_empty() || !self.busy.is_empty()
+    }
+
+    /// Returns whether there are no packet rules.
+    #[must_use]
+    pub const fn has_no_packet_rules(&self) -> bool {
+        self.lost.is_empty() && self.slowed.is_empty() && self.bounds.is_empty()
+    }
+
+    /// Returns whether there are no rules at all.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.has_no_packet_rules() && self.halted.is_empty() && self.busy.is_empty()
+    }
+}
+
+/// An established connection of a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenConnection {
+    /// The local port.
+    pub port: u16,
+    /// The remote address.
+    pub peer: SocketAddr,
+    /// How many bytes the pod has received so far.
+    pub received: u64,
+}
+
+/// A CPU stressor: busy threads in a container, subject to its limits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CpuStressor {
+    /// The container ID.
+    pub container: String,
+    /// The fault ID.
+    pub fault: String,
+    /// The number of threads.
+    pub cpu: u32,
+}
+
+/// Drops packets from a sender.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LossRule {
+    /// All source addresses of the sender.
+    pub from: Vec<Ipv4Addr>,
+    /// The probability of dropping each packet, from 0 to 1.
+    pub loss: f64,
+}
+
+/// Delays packets from a sender, preserving their order.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DelayRule {
+    /// All source addresses of the sender.
+    pub from: Vec<Ipv4Addr>,
+    /// The mean delay.
+    pub latency: Ms,
+    /// The maximum deviation from the latency, uniformly distributed.
+    pub jitter: Ms,
+}
+
+/// Limits the combined rate of packets to a receiver. Excess packets are queued, and dropped when the queue is full.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EgressLimit {
+    /// All addresses of the receiver.
+    pub to: Vec<Ipv4Addr>,
+    /// The rate in bits per second, including IP headers.
+    pub rate: u64,
+}
+
+/// The node agent's response to a request.
+pub type AgentResponse = Result<Reply, InfraError>;
+
+/// A successful response from the node agent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The node agent's identity and capabilities.
+    Hello {
+        /// [`PROTOCOL`].
+        protocol: u32,
+        /// A random value chosen at startup, used to detect restarts.
+        #[serde(default)]
+        incarnation: u64,
+        /// The reason why packet loss is unsupported on this cluster node, if its startup probe failed.
+        cannot: Option<String>,
+        /// The reason why packet delays are unsupported, if they are.
+        undelayed: Option<String>,
+        /// The reason why rate limits are unsupported, if they are.
+        unbound: Option<String>,
+        /// The reason why pausing processes is unsupported, if it is.
+        unhalted: Option<String>,
+        /// The reason why CPU stress is unsupported, if it is.
+        unstressed: Option<String>,
+    },
+    /// The request was applied.
+    Held {
+        /// The pods for which no process was found, because they have not started or have exited.
+        absent: Vec<String>,
+    },
+    /// The oldest PID and the state of each container, in request order; `None` for a container without processes.
+    Processes(Vec<Option<(u32, RunState)>>),
+    /// The usage of each stressor, in request order; `None` if it is not running.
+    Stressed(Vec<Option<StressUsage>>),
+    /// The ports of the new listeners.
+    Listens {
+        /// The UDP port that counts probe datagrams.
+        datagrams: u16,
+        /// The TCP port that accepts connections.
+        connections: u16,
+    },
+    /// The probe burst was sent.
+    Sent {
+        /// The time taken to send it.
+        took: Ms,
+    },
+    /// The counts of a UDP probe listener.
+    Heard {
+        /// The number of datagrams, by sender ID.
+        counts: BTreeMap<u16, u32>,
+        /// The number of datagrams dropped because the receive buffer was full.
+        overrun: u64,
+    },
+    /// The results of connection probes from a pod.
+    Reached {
+        /// The connect time to each destination, in request order; `None` on failure or timeout.
+        answers: Vec<Option<Ms>>,
+        /// The loopback connect time, a baseline for the cluster node's load.
+        itself: Option<Ms>,
+        /// The pod's established connections; `None` if the kernel does not list them.
+        open: Option<Vec<OpenConnection>>,
+    },
+}
+
+/// The token that authorizes `run` to act on the pods with these UIDs, derived from the key of the cluster's agents.
+#[must_use]
+pub fn token(key: &[u8], run: &str, pods: &BTreeSet<String>) -> String {
+    // JSON keeps the fields apart, and the second hash prevents length extension.
+    let scope = serde_json::json!([run, pods]).to_string();
+    let inner = Sha256::new().chain_update(key).chain_update(scope).finalize();
+    hex::encode(Sha256::new().chain_update(key).chain_update(inner).finalize())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_depends_on_key_run_and_pods() {
+        let (one, two) = (["p".to_owned()].into(), ["p".to_owned(), "q".to_owned()].into());
+        let own = token(b"key", "a", &one);
+        assert_eq!(own, token(b"key", "a", &one));
+        assert_ne!(own, token(b"key", "b", &one));
+        assert_ne!(own, token(b"other", "a", &one));
+        assert_ne!(own, token(b"key", "a", &two));
+    }
+}

@@ -1,0 +1,255 @@
+//! Runs CPU stressors in containers without a supervisor, while a lease is renewed (Linux).
+//!
+//! Each stressor joins the container's cgroups, so that its usage counts against the container. It spawns a worker in
+//! the container's PID namespace, which the kernel kills with the container. Both are also killed when the node agent
+//! exits.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::Signal;
+use trialnet_model::process::StressUsage;
+use trialnet_model::sync::lock;
+
+use super::pods;
+use super::protocol::CpuStressor;
+use crate::process_table::ProcessId;
+use crate::supervise::usage;
+use crate::{STRESS, nodes, process_table};
+
+/// The cluster node's cgroup root, accessed through PID 1 because a container may see only its own cgroups.
+const CGROUP_ROOT: &str = "/proc/1/root/sys/fs/cgroup";
+
+/// The running stressors, by container ID and fault ID.
+#[derive(Default)]
+pub(super) struct Stressors(Mutex<BTreeMap<(String, String), Stressor>>);
+
+struct Stressor {
+    pod: String,
+    cpu: u32,
+    child: Child,
+    until: Instant,
+}
+
+impl Stressor {
+    fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+}
+
+impl Drop for Stressor {
+    fn drop(&mut self) {
+        // The worker is in the same process group.
+        process_table::signal_group(self.child.id(), Signal::SIGKILL);
+        drop(self.child.wait());
+    }
+}
+
+impl Stressors {
+    /// Runs exactly these stressors in a pod for the duration of the lease. Call it on the main thread, because a
+    /// stressor is killed when its spawning thread exits.
+    ///
+    /// # Errors
+    /// If a process cannot be started.
+    pub(super) fn set(&self, pod: &str, desired: &[CpuStressor], lease: Duration) -> io::Result<()> {
+        let mut all = lock(&self.0);
+        all.retain(|(container, fault), stressor| {
+            let same =
+                |busy: &CpuStressor| busy.container == *container && busy.fault == *fault && busy.cpu == stressor.cpu;
+            stressor.pod != pod || desired.iter().any(same) && stressor.is_running()
+        });
+        let until = Instant::now() + lease;
+        for CpuStressor { container, fault, cpu } in desired {
+            let key = (container.clone(), fault.clone());
+            if let Some(stressor) = all.get_mut(&key) {
+                stressor.until = until;
+                continue;
+            }
+            let stressor = Stressor {
+                pod: pod.to_owned(),
+                cpu: *cpu,
+                child: start(container, *cpu)?,
+                until,
+            };
+            all.insert(key, stressor);
+        }
+        Ok(())
+    }
+
+    /// Kills the stressors whose lease has expired.
+    pub(super) fn expire(&self) {
+        lock(&self.0).retain(|_, stressor| stressor.until > Instant::now());
+    }
+
+    /// Measures the resource usage of a fault's stressor in each container.
+    ///
+    /// # Errors
+    /// If a stressor has not started its worker yet.
+    pub(super) async fn measure(&self, containers: &[String], fault: &str) -> io::Result<Vec<Option<StressUsage>>> {
+        let mut usages = Vec::new();
+        for container in containers {
+            let key = (container.clone(), fault.to_owned());
+            let first = lock(&self.0)
+                .get_mut(&key)
+                .and_then(|stressor| stressor.is_running().then(|| stressor.child.id()));
+            // The first process only waits for the worker, so measure the worker.
+            let worker = first.and_then(|first| ProcessId::from_pid(*process_table::descendants(first).last()?));
+            usages.push(match worker {
+                Some(worker) => usage::measure(worker).await,
+                None if first.is_some() => {
+                    return Err(io::Error::other("the stressor has not entered the container yet"));
+                }
+                None => None,
+            });
+        }
+        Ok(usages)
+    }
+}
+
+/// Returns this process's command line up to the subcommand.
+fn own_command() -> io::Result<Vec<String>> {
+    let line = fs::read_to_string("/proc/self/cmdline")?;
+    let words = line.split('\0').take_while(|arg| !["agent", STRESS[0]].contains(arg));
+    Ok(words.map(str::to_owned).collect())
+}
+
+fn start(container: &str, cpu: u32) -> io::Result<Child> {
+    let own = own_command()?;
+    let (exe, first) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let [arg, threads, bytes] = STRESS.map(str::to_owned);
+    let stress_args = [arg, threads, cpu.to_string(), bytes, "0".to_owned()];
+    let within = ["--within".to_owned(), container.to_owned()];
+    let args = [first, &stress_args, &within].concat();
+    nodes::shim_command(Path::new(exe), first, Path::new(exe), &args).spawn()
+}
+
+/// Runs `cpu` busy threads in the container with this ID, and returns when they exit.
+///
+/// # Errors
+/// If the container does not exist or cannot be entered.
+pub(crate) fn run_in_container(container: &str, cpu: u32) -> io::Result<ExitCode> {
+    let gone = || {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            "the container is not running on this cluster node",
+        )
+    };
+    let pid = *pods::container_pids(container)?.first().ok_or_else(gone)?;
+    join_cgroups(pid)?;
+    setns(File::open(format!("/proc/{pid}/ns/pid"))?, CloneFlags::CLONE_NEWPID)?;
+    let own = own_command()?;
+    let (exe, first) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let status = (Command::new(exe).args(first))
+        .args(["shim", "--guard", &std::process::id().to_string(), "--"])
+        .args(&own)
+        .args([STRESS[0], STRESS[1], &cpu.to_string(), STRESS[2], "0"])
+        .stdin(Stdio::null())
+        .status()?;
+    let ended = status.code().and_then(|code| u8::try_from(code).ok());
+    Ok(ExitCode::from(ended.or(status.signal().map(|_| 1)).unwrap_or_default()))
+}
+
+/// Moves this process into the cgroups of process `pid`.
+///
+/// # Errors
+/// If the move is not permitted or the CPU cgroup was not joined.
+fn join_cgroups(pid: u32) -> io::Result<()> {
+    let theirs = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+    let own = std::process::id().to_string();
+    for dir in cgroup_dirs(&theirs, Path::new(CGROUP_ROOT)) {
+        match fs::write(dir.join("cgroup.procs"), &own) {
+            // Not every hierarchy is mounted.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            done => done?,
+        }
+    }
+    let now = fs::read_to_string("/proc/self/cgroup")?;
+    if cpu_cgroup(&theirs) == cpu_cgroup(&now) {
+        return Ok(());
+    }
+    let (there, here) = (
+        cpu_cgroup(&theirs).unwrap_or_default(),
+        cpu_cgroup(&now).unwrap_or_default(),
+    );
+    Err(io::Error::other(format!(
+        "cannot join cgroup {there}; the process is in {here}"
+    )))
+}
+
+/// Parses `/proc/<pid>/cgroup` (cgroups(7)) into the controllers (empty in v2) and the path of each cgroup.
+fn parse_cgroups(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
+}
+
+/// Returns the directories of these cgroups under `root`.
+fn cgroup_dirs(text: &str, root: &Path) -> Vec<PathBuf> {
+    let only_one = parse_cgroups(text).count() == 1;
+    let dir = |(controllers, path): (&str, &str)| {
+        let hierarchy = match controllers {
+            "" if only_one => "",
+            "" => "unified",
+            some => some.strip_prefix("name=").unwrap_or(some),
+        };
+        root.join(hierarchy).join(path.trim_start_matches('/'))
+    };
+    parse_cgroups(text).map(dir).collect()
+}
+
+/// Returns the path of the cgroup that has the CPU controller.
+fn cpu_cgroup(text: &str) -> Option<&str> {
+    let of = |is: fn(&str) -> bool| parse_cgroups(text).find(|(controllers, _)| is(controllers));
+    let shares = of(|controllers| controllers.split(',').any(|one| one == "cpu")).or_else(|| of(str::is_empty));
+    shares.map(|(_, path)| path)
+}
+
+/// Checks that this process may join cgroups, by rejoining its own.
+///
+/// # Errors
+/// If the kernel refuses.
+pub(super) fn probe() -> io::Result<()> {
+    join_cgroups(std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cgroup_v1_and_v2_paths_are_resolved() {
+        let root = Path::new("/groups");
+        let shown = |groups: &str| -> Vec<String> {
+            let all = cgroup_dirs(groups, root);
+            all.iter().map(|dir| dir.display().to_string()).collect()
+        };
+        let old = "3:cpu,cpuacct:/pods/a\n2:name=systemd:/pods/b\n0::/pods/c\n";
+        assert_eq!(
+            shown(old),
+            [
+                "/groups/cpu,cpuacct/pods/a",
+                "/groups/systemd/pods/b",
+                "/groups/unified/pods/c"
+            ]
+        );
+        assert_eq!(cpu_cgroup(old), Some("/pods/a"));
+        assert_eq!(shown("0::/pods/c\n"), ["/groups/pods/c"]);
+        assert_eq!(cpu_cgroup("0::/pods/c\n"), Some("/pods/c"));
+        assert_eq!(cpu_cgroup("4:cpuset:/x\n"), None);
+    }
+
+    #[test]
+    fn entering_a_missing_container_fails() {
+        let none = run_in_container(&"0".repeat(64), 1).unwrap_err();
+        assert_eq!(none.kind(), io::ErrorKind::NotFound, "{none}");
+        assert!(
+            run_in_container("", 1).is_err(),
+            "an empty ID would match every container"
+        );
+    }
+}

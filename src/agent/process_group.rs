@@ -1,0 +1,52 @@
+//! Starts the local supervisor or the reaper in its own process group, out of reach of the terminal's Ctrl-C.
+//!
+//! A child joins its new group shortly after the fork. A signal sent to the old group in between would terminate it, so
+//! such signals stay blocked until the child can discard them.
+
+use std::io;
+use std::process::ExitCode;
+
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use tokio::process::{Child, Command};
+
+/// Returns the signals that terminals and job runners send to a whole process group.
+fn termination_signals() -> SigSet {
+    [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT]
+        .into_iter()
+        .collect()
+}
+
+/// Spawns `command` in a new process group. The child must call [`reset_signals`] first.
+///
+/// # Errors
+/// If the signal mask cannot be set or the process cannot be spawned.
+pub fn spawn(command: &mut Command) -> io::Result<Child> {
+    // A child inherits the signal mask of the spawning thread.
+    let before = termination_signals().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let child = command.process_group(0).spawn();
+    before.thread_set_mask()?;
+    child
+}
+
+/// Runs `life`, the main future of a process started by [`spawn`], on a single-threaded runtime.
+pub fn run(life: impl Future<Output = io::Result<()>>) -> ExitCode {
+    let outcome = reset_signals().and_then(|()| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let result = runtime.block_on(life);
+        runtime.shutdown_background();
+        result
+    });
+    outcome.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// Discards signals that arrived before this process had its own group, then unblocks them.
+pub(crate) fn reset_signals() -> io::Result<()> {
+    let signals = termination_signals();
+    #[cfg(target_os = "linux")]
+    {
+        use nix::sys::signalfd::{SfdFlags, SignalFd};
+        let pending = SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+        while pending.read_signal()?.is_some() {}
+    }
+    Ok(signals.thread_unblock()?)
+}

@@ -1,0 +1,321 @@
+//! Reads the OS process table: process states, and the processes that belong to a run.
+
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use trialnet_model::process::RunState;
+
+use super::{NODE_VARIABLE, RUN_VARIABLE};
+
+/// The status of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProcessStatus {
+    /// The run state.
+    pub run: RunState,
+    /// The start time in an OS-specific unit. Distinguishes the process from a later one with the same PID.
+    pub start: u64,
+}
+
+/// A PID and a start time, which together identify a process even if the PID is reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ProcessId {
+    /// The PID.
+    pub pid: u32,
+    /// See [`ProcessStatus::start`].
+    pub start: u64,
+}
+
+impl ProcessId {
+    /// Identifies the process that currently has this PID; `None` if there is none.
+    #[must_use]
+    pub fn from_pid(pid: u32) -> Option<Self> {
+        process_status(pid).map(|status| Self {
+            pid,
+            start: status.start,
+        })
+    }
+
+    /// Returns whether this process is still running or paused.
+    #[must_use]
+    pub fn is_alive(self) -> bool {
+        self.state() != RunState::Gone
+    }
+
+    /// Returns the state of this process; [`RunState::Gone`] if its PID was reused.
+    #[must_use]
+    pub fn state(self) -> RunState {
+        match process_status(self.pid) {
+            Some(status) if status.start == self.start => status.run,
+            _ => RunState::Gone,
+        }
+    }
+}
+
+/// Returns the status of a process. A zombie is [`RunState::Gone`].
+#[cfg(target_os = "linux")]
+#[must_use]
+pub fn process_status(pid: u32) -> Option<ProcessStatus> {
+    parse_stat(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+}
+
+/// Parses `/proc/<pid>/stat`. Per proc_pid_stat(5), the state is field 3 and the start time is field 22.
+#[cfg(target_os = "linux")]
+fn parse_stat(stat: &str) -> Option<ProcessStatus> {
+    let mut fields = stat_fields(stat)?;
+    let run = run_state(fields.next()?);
+    let start = fields.nth(18)?.parse().ok()?;
+    Some(ProcessStatus { run, start })
+}
+
+/// Returns the fields of a process or thread `stat` file, starting at the third (the state). The second, the name, may
+/// contain spaces and parentheses, so splitting starts after the last `)`.
+pub(super) fn stat_fields(stat: &str) -> Option<std::str::Split<'_, char>> {
+    Some(stat.rsplit_once(") ")?.1.split(' '))
+}
+
+/// Returns all live descendants of `root`. Empty on a system without `/proc`.
+///
+/// An orphan is reparented to the nearest subreaper or to PID 1 of its namespace, so no process escapes the tree of
+/// either.
+#[must_use]
+pub fn descendants(root: u32) -> Vec<u32> {
+    let Ok(entries) = std::fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+    let parents: Vec<(u32, u32)> = entries
+        .filter_map(|entry| {
+            let pid = entry.ok()?.file_name().to_str()?.parse().ok()?;
+            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+            // The parent PID follows the state.
+            let mut fields = stat_fields(&stat)?;
+            let alive = run_state(fields.next()?) != RunState::Gone;
+            alive.then_some((pid, fields.next()?.parse().ok()?))
+        })
+        .collect();
+    collect_descendants(root, &parents)
+}
+
+/// Returns the descendants of `root`, given (PID, parent PID) pairs.
+fn collect_descendants(root: u32, parents: &[(u32, u32)]) -> Vec<u32> {
+    let mut found = Vec::new();
+    let mut next = vec![root];
+    while let Some(of) = next.pop() {
+        for &(pid, _) in parents.iter().filter(|&&(_, parent)| parent == of) {
+            found.push(pid);
+            next.push(pid);
+        }
+    }
+    found
+}
+
+/// Returns the status of a process using `ps`, which is portable across Unix systems.
+#[cfg(not(target_os = "linux"))]
+#[must_use]
+pub fn process_status(pid: u32) -> Option<ProcessStatus> {
+    let output = std::process::Command::new("ps")
+        .args(["-o", "stat=", "-o", "lstart=", "-p", &pid.to_string()])
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    let (state, started) = text.trim().split_once(' ')?;
+    // Only ever compared for equality.
+    let start = started
+        .bytes()
+        .fold(0, |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+    Some(ProcessStatus {
+        run: run_state(state),
+        start,
+    })
+}
+
+fn run_state(state: &str) -> RunState {
+    match state.as_bytes().first() {
+        Some(b'T' | b't') => RunState::Paused,
+        Some(b'Z' | b'X' | b'x') | None => RunState::Gone,
+        Some(_) => RunState::Running,
+    }
+}
+
+/// Returns the PIDs of all other live processes that have the run ID in their environment. Empty on a system without
+/// `/proc`.
+#[must_use]
+pub fn pids_of_run(run: &str) -> Vec<u32> {
+    pids_with_env(&[format!("{RUN_VARIABLE}={run}")])
+}
+
+/// A live process of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// The process ID.
+    pub pid: u32,
+    /// Its process group ID.
+    pub group: u32,
+    /// The node that its environment names; `None` if the process has cleared its environment.
+    pub node: Option<String>,
+}
+
+/// Lists the live processes that are in one of the process `groups`, or whose environment names a node of the run.
+/// Empty on a system without `/proc`.
+#[must_use]
+pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
+    let (of_run, of_node) = (format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}="));
+    let member = |pid: u32| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // The state is followed by the parent's ID and the group's.
+        let mut fields = stat_fields(&stat)?;
+        let alive = run_state(fields.next()?) != RunState::Gone;
+        let group = fields.nth(1)?.parse().ok()?;
+        let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let environ = String::from_utf8_lossy(&environ);
+        let node = (environ.split('\0').any(|variable| variable == of_run))
+            .then(|| environ.split('\0').find_map(|variable| variable.strip_prefix(&of_node)));
+        let node = node.flatten().map(str::to_owned);
+        (alive && (node.is_some() || groups.contains(&group))).then_some(Member { pid, group, node })
+    };
+    let entries = std::fs::read_dir("/proc").into_iter().flatten();
+    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    pids.filter_map(member).collect()
+}
+
+/// The process group ID of a process; `None` if the process does not exist.
+#[must_use]
+pub fn group_of(pid: u32) -> Option<u32> {
+    let group = nix::unistd::getpgid(Some(checked_pid(pid)?)).ok()?;
+    Some(group.as_raw().cast_unsigned())
+}
+
+/// Kills all processes of a run and blocks for up to `limit` until they have exited. Returns the survivors.
+#[must_use]
+pub fn kill_run(run: &str, limit: Duration) -> Vec<u32> {
+    kill_with_env(&[format!("{RUN_VARIABLE}={run}")], limit)
+}
+
+/// Like [`kill_run`], but for one node of the run.
+#[must_use]
+pub fn kill_node(run: &str, node: &str, limit: Duration) -> Vec<u32> {
+    kill_with_env(
+        &[format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}={node}")],
+        limit,
+    )
+}
+
+fn kill_with_env(variables: &[String], limit: Duration) -> Vec<u32> {
+    let deadline = Instant::now() + limit;
+    loop {
+        let left = pids_with_env(variables);
+        if left.is_empty() || Instant::now() >= deadline {
+            return left;
+        }
+        for &pid in &left {
+            signal(pid, Signal::SIGKILL);
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn pids_with_env(variables: &[String]) -> Vec<u32> {
+    let Ok(entries) = std::fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+    entries
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .filter(|&pid| pid != std::process::id() && has_env(pid, variables))
+        .collect()
+}
+
+fn has_env(pid: u32, variables: &[String]) -> bool {
+    // The environment of an exited process, a zombie or another user's process is unreadable or empty.
+    std::fs::read(format!("/proc/{pid}/environ")).is_ok_and(|environ| {
+        let has = |wanted: &String| {
+            environ
+                .split(|&byte| byte == 0)
+                .any(|variable| variable == wanted.as_bytes())
+        };
+        variables.iter().all(has)
+    })
+}
+
+/// Sends a signal to a process, ignoring errors.
+pub fn signal(pid: u32, signal: Signal) {
+    if let Some(pid) = checked_pid(pid) {
+        // It fails only if the process has exited or belongs to another user; the process table shows both.
+        let _: Result<(), nix::Error> = kill(pid, signal);
+    }
+}
+
+/// Sends a signal to a process group, ignoring errors.
+pub fn signal_group(leader: u32, signal: Signal) {
+    if let Some(pid) = checked_pid(leader) {
+        let _: Result<(), nix::Error> = nix::sys::signal::killpg(pid, signal);
+    }
+}
+
+/// Rejects PIDs 0 and 1, with which a signal would reach this process group or every process.
+fn checked_pid(pid: u32) -> Option<Pid> {
+    i32::try_from(pid).ok().filter(|&pid| pid > 1).map(Pid::from_raw)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn stat_lines_with_odd_names_are_read() {
+        let line = "42 (a) b (c) T 1 42 42 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 777 9 9";
+        assert_eq!(
+            parse_stat(line),
+            Some(ProcessStatus {
+                run: RunState::Paused,
+                start: 777
+            })
+        );
+        assert_eq!(parse_stat("42 (a"), None);
+    }
+
+    #[test]
+    fn liveness_requires_a_matching_start_time() {
+        let me = ProcessId::from_pid(std::process::id()).unwrap();
+        assert!(me.is_alive());
+        assert!(
+            !ProcessId {
+                start: me.start.wrapping_add(1),
+                ..me
+            }
+            .is_alive()
+        );
+    }
+
+    #[test]
+    fn descendants_include_all_depths_and_no_other_processes() {
+        let mut found = collect_descendants(7, &[(8, 7), (9, 8), (10, 9), (11, 1), (7, 1), (12, 11)]);
+        found.sort_unstable();
+        assert_eq!(found, [8, 9, 10]);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_child_of_a_child_descends_from_this_process() {
+        let mut child = std::process::Command::new("sh")
+            .args(["-c", "sleep 60 & echo $!; wait"])
+            .stdout(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut line = String::new();
+        std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut line).unwrap();
+        let grandchild = line.trim().parse().unwrap();
+        let all = descendants(std::process::id());
+        assert!(all.contains(&child.id()) && all.contains(&grandchild), "{all:?}");
+        signal(grandchild, Signal::SIGKILL);
+        child.wait().unwrap();
+        assert!(!descendants(std::process::id()).contains(&child.id()));
+    }
+
+    #[test]
+    fn dangerous_ids_are_never_signalled() {
+        assert_eq!(checked_pid(0), None);
+        assert_eq!(checked_pid(1), None);
+        assert_eq!(checked_pid(u32::MAX), None);
+    }
+}

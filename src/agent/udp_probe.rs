@@ -1,0 +1,277 @@
+//! UDP probes between pods, counted at the receiver. They measure packet loss per direction, which TCP cannot: it
+//! retransmits and needs both directions.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
+use tokio::net::UdpSocket;
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_model::Ms;
+use trialnet_model::link::ProbeBurst;
+use trialnet_model::sync::lock;
+
+/// The prefix of every probe datagram. The sender ID follows it.
+const MAGIC: &[u8; 8] = b"trialnet";
+/// Bytes read per datagram. The rest is padding and is truncated.
+const READ_SIZE: usize = 64;
+/// The maximum lifetime of a listener.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Datagrams sent to each address between pauses. A sender that falls behind catches up in bursts small enough for
+/// every queue on the path.
+const BURST: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(4);
+const MAX_BURST: u32 = 4 * BURST;
+/// The receive buffer size of a listener, in bytes.
+const BUFFER: usize = 8 << 20;
+/// The number of sockets used round-robin for fast sending. A single socket would block on a long queue, and no packets
+/// would be dropped.
+const SOCKETS: usize = 64;
+
+/// Datagram counts by sender ID.
+type Counts = Arc<Mutex<BTreeMap<u16, u32>>>;
+
+/// A listening socket, its counts, and the task that updates them.
+struct ProbeListener {
+    socket: Arc<UdpSocket>,
+    counts: Counts,
+    _counting: AbortOnDropHandle<()>,
+}
+
+/// The active listeners by port. Clones share state.
+#[derive(Clone, Default)]
+pub(super) struct ProbeListeners(Arc<Mutex<BTreeMap<u16, ProbeListener>>>);
+
+/// Binds a UDP socket to an ephemeral port in this thread's network namespace. It stays in that namespace when used
+/// from other threads.
+pub(super) fn socket() -> io::Result<std::net::UdpSocket> {
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// Binds the sockets needed to send a probe burst.
+pub(super) fn sockets(burst: ProbeBurst) -> io::Result<Vec<std::net::UdpSocket>> {
+    let count = if burst.spread.is_some() { SOCKETS } else { 1 };
+    (0..count).map(|_| socket()).collect()
+}
+
+impl ProbeListeners {
+    /// Starts counting the datagrams that arrive at `socket`, and returns its port. Requires a tokio runtime.
+    pub(super) fn listen(&self, socket: std::net::UdpSocket) -> io::Result<u16> {
+        let socket = Arc::new(UdpSocket::from_std(socket)?);
+        // Request a large buffer (the kernel caps it), because this process may not be scheduled for a while.
+        setsockopt(&socket, sockopt::RcvBuf, &BUFFER)?;
+        let port = socket.local_addr()?.port();
+        let counts = Counts::default();
+        let (open, task_counts, listeners) = (socket.clone(), counts.clone(), self.clone());
+        let counting = tokio::spawn(async move {
+            drop(tokio::time::timeout(LISTEN_TIMEOUT, count(&open, &task_counts)).await);
+            lock(&listeners.0).remove(&port);
+        });
+        let listener = ProbeListener {
+            socket,
+            counts,
+            _counting: AbortOnDropHandle::new(counting),
+        };
+        lock(&self.0).insert(port, listener);
+        Ok(port)
+    }
+
+    /// Returns whether there are no listeners.
+    #[cfg(target_os = "linux")]
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+
+    /// Closes the listener on `port`. Returns its counts by sender and the number of datagrams dropped by buffer
+    /// overflow, which is read from this thread's network namespace.
+    pub(super) fn take_counts(&self, port: u16) -> io::Result<(BTreeMap<u16, u32>, u64)> {
+        let listener = lock(&self.0)
+            .remove(&port)
+            .ok_or_else(|| io::Error::other(format!("no probe listener on port {port}")))?;
+        // Drain the socket: the counting task may not have run yet.
+        let mut buffer = [0; READ_SIZE];
+        while let Ok(length) = recv(listener.socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
+            count_datagram(&buffer[..length], &listener.counts);
+        }
+        let counts = lock(&listener.counts).clone();
+        Ok((counts, buffer_drops(port)))
+    }
+}
+
+async fn count(socket: &UdpSocket, counts: &Counts) {
+    let mut buffer = [0; READ_SIZE];
+    loop {
+        // An error affects only one datagram.
+        if let Ok(length) = socket.recv(&mut buffer).await {
+            count_datagram(&buffer[..length], counts);
+        }
+    }
+}
+
+/// Counts a datagram if it is a probe.
+fn count_datagram(datagram: &[u8], counts: &Counts) {
+    if let Some([high, low, ..]) = datagram.strip_prefix(MAGIC) {
+        *lock(counts).entry(u16::from_be_bytes([*high, *low])).or_default() += 1;
+    }
+}
+
+/// Sends a probe burst to each address, using the sockets round-robin.
+pub(super) async fn send(
+    sockets: Vec<std::net::UdpSocket>,
+    to: &[SocketAddr],
+    sender: u16,
+    burst: ProbeBurst,
+) -> io::Result<()> {
+    let sockets = sockets
+        .into_iter()
+        .map(UdpSocket::from_std)
+        .collect::<io::Result<Vec<_>>>()?;
+    let mut datagram = [MAGIC.as_slice(), &sender.to_be_bytes()].concat();
+    datagram.resize(datagram.len().max(burst.size as usize), 0);
+    let begun = Instant::now();
+    let (mut sent, mut turns) = (0, sockets.iter().cycle());
+    while sent < burst.count {
+        let elapsed = begun.elapsed() + PAUSE;
+        let due = match burst.spread {
+            None => due(BURST, PAUSE.into(), elapsed).min(sent + MAX_BURST),
+            Some(spread) => due(burst.count, spread, elapsed),
+        };
+        let now = due.clamp(sent, burst.count) - sent;
+        for (address, _) in to
+            .iter()
+            .flat_map(|address| (0..now).map(move |number| (address, number)))
+        {
+            let Some(socket) = turns.next() else { break };
+            socket.send_to(&datagram, address).await?;
+        }
+        sent += now;
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Returns how many datagrams should have been sent after `elapsed`, at a rate of `count` per `spread`.
+fn due(count: u32, spread: Ms, elapsed: Duration) -> u32 {
+    let due = u128::from(count) * elapsed.as_millis() / u128::from(spread.0.max(1));
+    u32::try_from(due).unwrap_or(u32::MAX)
+}
+
+/// Returns how many datagrams to `port` the kernel dropped because the receive buffer was full. In this thread's
+/// `/proc/net/udp`, the second column ends in the hexadecimal local port and the last column is the drop count.
+fn buffer_drops(port: u16) -> u64 {
+    let table = std::fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
+    let of = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let local = columns.nth(1)?.rsplit(':').next()?;
+        (u16::from_str_radix(local, 16) == Ok(port)).then(|| columns.last()?.parse::<u64>().ok())?
+    };
+    table.lines().filter_map(of).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_testutil::HANG_GUARD;
+
+    use super::*;
+
+    async fn send_burst(to: &[SocketAddr], sender: u16, burst: ProbeBurst) {
+        send(sockets(burst).unwrap(), to, sender, burst).await.unwrap();
+    }
+
+    fn small_burst(count: u32) -> ProbeBurst {
+        ProbeBurst {
+            count,
+            size: 0,
+            spread: None,
+        }
+    }
+
+    #[test]
+    fn due_count_grows_with_elapsed_time() {
+        let due = |ms| due(1000, Ms(500), Duration::from_millis(ms));
+        assert_eq!([0, 4, 250, 500, 700].map(due), [0, 8, 500, 1000, 1400]);
+    }
+
+    #[tokio::test]
+    async fn datagrams_are_counted_by_sender() {
+        let listeners = ProbeListeners::default();
+        let port = listeners.listen(socket().unwrap()).unwrap();
+        let to = [SocketAddr::from((Ipv4Addr::LOCALHOST, port))];
+        send_burst(&to, 3, small_burst(12)).await;
+        send_burst(&to, 7, small_burst(1)).await;
+        let spread = ProbeBurst {
+            size: 1200,
+            spread: Some(Ms(20)),
+            ..small_burst(40)
+        };
+        send_burst(&to, 9, spread).await;
+        let expected = BTreeMap::from([(3, 12), (7, 1), (9, 40)]);
+        let all = async {
+            while lock(&listeners.0)
+                .get(&port)
+                .map(|listener| lock(&listener.counts).clone())
+                .as_ref()
+                != Some(&expected)
+            {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(HANG_GUARD.duration(), all)
+            .await
+            .expect("all datagrams arrive over loopback");
+        assert_eq!(listeners.take_counts(port).unwrap(), (expected, 0));
+        assert!(listeners.take_counts(port).is_err(), "the listener is closed");
+    }
+
+    #[tokio::test]
+    async fn datagrams_still_in_the_socket_buffer_are_counted() {
+        let listeners = ProbeListeners::default();
+        let port = listeners.listen(socket().unwrap()).unwrap();
+        // The counting task runs only when this test awaits.
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        // Few enough for the default receive buffer limit of Linux.
+        for _ in 0..200 {
+            socket.send_to(b"trialnet\x00\x05", ("127.0.0.1", port)).unwrap();
+        }
+        assert_eq!(listeners.take_counts(port).unwrap(), (BTreeMap::from([(5, 200)]), 0));
+    }
+
+    #[tokio::test]
+    async fn non_probe_datagrams_are_ignored() {
+        let listeners = ProbeListeners::default();
+        let port = listeners.listen(socket().unwrap()).unwrap();
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        for payload in [b"trialnet".as_slice(), b"trialnet1", b"", b"hello, here"] {
+            socket.send_to(payload, (Ipv4Addr::LOCALHOST, port)).await.unwrap();
+        }
+        send_burst(&[(Ipv4Addr::LOCALHOST, port).into()], 1, small_burst(1)).await;
+        let ours = async {
+            while !lock(&lock(&listeners.0)[&port].counts).contains_key(&1) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(HANG_GUARD.duration(), ours)
+            .await
+            .expect("the probe arrives after the other datagrams");
+        assert_eq!(listeners.take_counts(port).unwrap().0, BTreeMap::from([(1, 1)]));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn kernel_drops_are_reported() {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let port = socket.local_addr().unwrap().port();
+        setsockopt(&socket, sockopt::RcvBuf, &(64 << 10)).unwrap();
+        assert_eq!(buffer_drops(port), 0);
+        for _ in 0..2000 {
+            socket.send_to(&[0; 1000], ("127.0.0.1", port)).unwrap();
+        }
+        assert!(buffer_drops(port) > 0, "2 MB of unread datagrams overflow the buffer");
+    }
+}

@@ -1,0 +1,610 @@
+//! Streams records from the in-cluster observer over one connection, reconnecting whenever it breaks. Each record is
+//! delivered exactly once.
+//!
+//! The observer's timestamps are converted to the run's clock. Its clock is queried on each new connection and every
+//! ten seconds. Each reading lies between the request and the response, which bounds the offset on both sides, and all
+//! bounds are intersected. A converted time is off by at most half the shortest round trip, plus the drift since the
+//! last reading.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, Lines};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use trialnet_model::Ms;
+use trialnet_model::record::{Record, json_line};
+
+use super::pod::{ObserverMessage, ObserverRequest, PROTOCOL};
+use crate::clock::Clock;
+use crate::endpoint::{ByteStream, Dialer};
+
+/// The interval between connection attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The connect timeout, including port-forward setup.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for the handshake and the initial clock queries.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The read and write timeout. The observer sends a watermark 20 times per second.
+const IO_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of clock queries on a new connection, and the interval between later ones.
+const INITIAL_CLOCK_QUERIES: u64 = 5;
+const CLOCK_QUERY_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between acknowledgments of received records.
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum drift between the two clocks, as one part in this many.
+const DRIFT: i64 = 10_000;
+
+/// An event from the observer stream. Events arrive in chronological order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum StreamEvent {
+    /// A record and its timestamp on the run's clock.
+    Record(Ms, Record),
+    /// All records from before this time have been delivered.
+    Watermark(Ms),
+    /// The connection is up. The text states the accuracy of the clock offset.
+    Connected(String),
+    /// The connection is down, with the reason. Sent after each failed attempt.
+    Disconnected(String),
+    /// Records are permanently lost, with the reason. This is the final event.
+    Lost(String),
+}
+
+/// Spawns a task that streams an observer's records until `cancel` fires or `out` is closed. Requires a tokio runtime.
+pub fn follow(dial: Dialer, clock: Clock, out: mpsc::Sender<StreamEvent>, cancel: CancellationToken) -> JoinHandle<()> {
+    let stream = ObserverStream {
+        clock,
+        out,
+        offset: None,
+        after: 0,
+        observer_id: None,
+    };
+    tokio::spawn(async move {
+        // Neither outcome is an error.
+        let _end: Option<()> = Box::pin(cancel.run_until_cancelled(stream.run(dial))).await;
+    })
+}
+
+/// The reason why a connection ended.
+enum Disconnect {
+    Broken(String),
+    Lost(String),
+    /// The receiver of the events was dropped.
+    Closed,
+}
+
+impl From<std::io::Error> for Disconnect {
+    fn from(error: std::io::Error) -> Self {
+        Self::Broken(error.to_string())
+    }
+}
+
+struct ObserverStream {
+    clock: Clock,
+    out: mpsc::Sender<StreamEvent>,
+    offset: Option<ClockOffset>,
+    /// The number of the last delivered record.
+    after: u64,
+    /// The ID of the observer that sent it.
+    observer_id: Option<String>,
+}
+
+impl ObserverStream {
+    async fn run(mut self, dial: Dialer) {
+        loop {
+            let ended = match timeout(DIAL_TIMEOUT, dial()).await {
+                Ok(Ok(bytes)) => Box::pin(self.run_connection(bytes)).await,
+                Ok(Err(reason)) => Disconnect::Broken(reason),
+                Err(_) => Disconnect::Broken(format!("no connection within {}", Ms::from(DIAL_TIMEOUT))),
+            };
+            let send_result = match ended {
+                Disconnect::Closed => return,
+                Disconnect::Lost(reason) => {
+                    drop(self.out.send(StreamEvent::Lost(reason)).await);
+                    return;
+                }
+                Disconnect::Broken(reason) => self.out.send(StreamEvent::Disconnected(reason)).await,
+            };
+            if send_result.is_err() {
+                return;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Runs a connection until it ends, and returns the reason.
+    async fn run_connection(&mut self, bytes: Box<dyn ByteStream>) -> Disconnect {
+        match self.stream_records(bytes).await {
+            Ok(never) => never,
+            Err(end) => end,
+        }
+    }
+
+    async fn stream_records(&mut self, bytes: Box<dyn ByteStream>) -> Result<Disconnect, Disconnect> {
+        let (read, mut write) = tokio::io::split(bytes);
+        let mut lines = BufReader::new(read).lines();
+        match timeout(HANDSHAKE_TIMEOUT, self.handshake(&mut lines, &mut write)).await {
+            Ok(greeted) => greeted?,
+            Err(_) => {
+                return Err(Disconnect::Broken(format!(
+                    "the observer did not complete the handshake within {}",
+                    Ms::from(HANDSHAKE_TIMEOUT)
+                )));
+            }
+        }
+        let known = self.offset.as_ref().map_or(Ms(0), ClockOffset::error);
+        self.emit(StreamEvent::Connected(format!("clock offset known to ±{known}")))
+            .await?;
+        let (mut clock, mut ack) = (interval(CLOCK_QUERY_INTERVAL), interval(ACK_INTERVAL));
+        clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ack.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_received = Instant::now();
+        let (mut id, mut sent_at) = (INITIAL_CLOCK_QUERIES, Ms(0));
+        loop {
+            tokio::select! {
+                line = lines.next_line() => {
+                    last_received = Instant::now();
+                    match parse_message(line)? {
+                        ObserverMessage::Clock { id: of, now } => if of == id {
+                            self.update_offset(sent_at, now);
+                        },
+                        message => self.handle_message(message).await?,
+                    }
+                }
+                _ = clock.tick() => {
+                    id += 1;
+                    sent_at = self.clock.now();
+                    send_request(&mut write, &ObserverRequest::Clock { id }).await?;
+                }
+                _ = ack.tick() => send_request(&mut write, &ObserverRequest::Have { number: self.after }).await?,
+                () = sleep_until(last_received + IO_TIMEOUT) => {
+                    return Err(Disconnect::Broken(format!("no data from the observer for {}", Ms::from(IO_TIMEOUT))));
+                }
+            }
+        }
+    }
+
+    /// Checks the observer's identity, measures its clock offset, and requests the records after the last delivered
+    /// one.
+    async fn handshake<R, W>(&mut self, lines: &mut Lines<BufReader<R>>, write: &mut W) -> Result<(), Disconnect>
+    where
+        R: AsyncRead + Unpin,
+        W: AsyncWrite + Unpin,
+    {
+        send_request(write, &ObserverRequest::Hello { protocol: PROTOCOL }).await?;
+        let ObserverMessage::Hello { protocol, who } = parse_message(lines.next_line().await)? else {
+            return Err(Disconnect::Broken(
+                "the observer's first message is not a hello".to_owned(),
+            ));
+        };
+        if protocol != PROTOCOL {
+            let reason = format!("the observer uses protocol version {protocol}, but this trialnet uses {PROTOCOL}");
+            return Err(Disconnect::Lost(reason));
+        }
+        if self.observer_id.as_ref().is_some_and(|known| *known != who) {
+            let reason = "another observer replaced it and has none of its records: its pod was deleted or its \
+                          cluster node rebooted";
+            return Err(Disconnect::Lost(reason.to_owned()));
+        }
+        self.observer_id = Some(who);
+        for id in 1..=INITIAL_CLOCK_QUERIES {
+            let sent_at = self.clock.now();
+            send_request(write, &ObserverRequest::Clock { id }).await?;
+            match parse_message(lines.next_line().await)? {
+                ObserverMessage::Clock { id: of, now } if of == id => self.update_offset(sent_at, now),
+                other => {
+                    return Err(Disconnect::Broken(format!(
+                        "unexpected response to a clock query: {other:?}"
+                    )));
+                }
+            }
+        }
+        send_request(write, &ObserverRequest::Follow { after: self.after }).await
+    }
+
+    async fn handle_message(&mut self, message: ObserverMessage) -> Result<(), Disconnect> {
+        match message {
+            ObserverMessage::Record { number, .. } if number <= self.after => Ok(()),
+            ObserverMessage::Record { number, .. } if number > self.after + 1 => {
+                let first = self.after + 1;
+                Err(Disconnect::Lost(format!(
+                    "records {first} to {} are no longer available",
+                    number - 1
+                )))
+            }
+            ObserverMessage::Record { number, at, mut record } => {
+                self.after = number;
+                record.map_sent_time(|sent| self.to_run_time(sent));
+                self.emit(StreamEvent::Record(self.to_run_time(at), record)).await
+            }
+            ObserverMessage::Upto { at } => self.emit(StreamEvent::Watermark(self.to_run_time(at))).await,
+            ObserverMessage::Hello { .. } | ObserverMessage::Clock { .. } => Ok(()),
+        }
+    }
+
+    async fn emit(&self, event: StreamEvent) -> Result<(), Disconnect> {
+        self.out.send(event).await.map_err(|_| Disconnect::Closed)
+    }
+
+    /// Converts an observer timestamp to the run's clock.
+    fn to_run_time(&self, remote_time: Ms) -> Ms {
+        self.offset
+            .as_ref()
+            .map_or(remote_time, |offset| offset.to_run_time(remote_time))
+    }
+
+    /// Refines the offset with a clock reading taken between the request and now.
+    fn update_offset(&mut self, sent_at: Ms, remote_time: Ms) {
+        let sample = ClockOffset::between(sent_at, remote_time, self.clock.now());
+        self.offset = Some(match self.offset.take() {
+            None => sample,
+            Some(known) => known.intersect(sample),
+        });
+    }
+}
+
+/// The offset to add to an observer timestamp to get run time, in milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ClockOffset {
+    min: i64,
+    max: i64,
+    /// The offset in use. It changes only when it falls outside the bounds, so that intervals between timestamps are
+    /// preserved.
+    estimate: i64,
+    /// The time of the latest reading.
+    at: Ms,
+}
+
+impl ClockOffset {
+    /// Bounds the offset from one clock reading, taken between a request and its response. All times are rounded down
+    /// to milliseconds.
+    fn between(sent_at: Ms, remote_time: Ms, received_at: Ms) -> Self {
+        let (least, most) = (
+            signed(sent_at) - signed(remote_time) - 1,
+            signed(received_at) - signed(remote_time) + 1,
+        );
+        Self {
+            min: least,
+            max: most,
+            estimate: least + (most - least) / 2,
+            at: received_at,
+        }
+    }
+
+    /// Intersects the bounds with those of a newer reading, allowing for drift.
+    fn intersect(self, sample: Self) -> Self {
+        let drift = 1 + signed(sample.at.since(self.at)) / DRIFT;
+        let (least, most) = (sample.min.max(self.min - drift), sample.max.min(self.max + drift));
+        if least > most {
+            // One of the clocks jumped, so discard the old bounds.
+            return sample;
+        }
+        Self {
+            min: least,
+            max: most,
+            estimate: self.estimate.clamp(least, most),
+            at: sample.at,
+        }
+    }
+
+    fn to_run_time(&self, remote_time: Ms) -> Ms {
+        Ms(u64::try_from(signed(remote_time) + self.estimate).unwrap_or(0))
+    }
+
+    /// Returns the maximum error of a converted time.
+    fn error(&self) -> Ms {
+        Ms(self.estimate.abs_diff(self.min).max(self.estimate.abs_diff(self.max)))
+    }
+}
+
+fn signed(time: Ms) -> i64 {
+    i64::try_from(time.0).unwrap_or(i64::MAX / 4)
+}
+
+fn parse_message(line: std::io::Result<Option<String>>) -> Result<ObserverMessage, Disconnect> {
+    let line = line?.ok_or_else(|| Disconnect::Broken("the connection was closed".to_owned()))?;
+    serde_json::from_str(&line)
+        .map_err(|error| Disconnect::Broken(format!("invalid message from the observer: {error}")))
+}
+
+async fn send_request(write: &mut (impl AsyncWrite + Unpin), request: &ObserverRequest) -> Result<(), Disconnect> {
+    let line = json_line(request).map_err(std::io::Error::from)?;
+    let sending = async {
+        write.write_all(&line).await?;
+        write.flush().await
+    };
+    match timeout(IO_TIMEOUT, sending).await {
+        Ok(sent) => Ok(sent?),
+        Err(_) => Err(Disconnect::Broken(format!(
+            "writing to the observer timed out after {}",
+            Ms::from(IO_TIMEOUT)
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+    use std::sync::{Arc, Mutex};
+
+    use trialnet_model::record::RpcFailure;
+    use trialnet_testutil::{HANG_GUARD, step_clock};
+
+    use super::*;
+    use crate::observe::Config;
+    use crate::observe::pod::PodObserver;
+
+    const LIMIT: Duration = HANG_GUARD.duration();
+
+    #[test]
+    fn each_reading_bounds_the_clock_offset() {
+        let slow = ClockOffset::between(Ms(1000), Ms(50), Ms(1100));
+        assert_eq!((slow.min, slow.max, slow.estimate), (949, 1051, 1000));
+        let quick = ClockOffset::between(Ms(2000), Ms(1030), Ms(2004));
+        let both = slow.clone().intersect(quick);
+        assert_eq!((both.min, both.max), (969, 975));
+        assert_eq!(
+            both.estimate, 975,
+            "the estimate moves only as far as the bounds require"
+        );
+        assert_eq!(both.error(), Ms(6));
+        assert_eq!(both.to_run_time(Ms(25)), Ms(1000));
+        // A slow response does not narrow the bounds.
+        let later = both
+            .clone()
+            .intersect(ClockOffset::between(Ms(3000), Ms(2500), Ms(4000)));
+        assert_eq!(later.estimate, both.estimate);
+        assert!(later.max - later.min <= both.max - both.min + 2);
+        // Drift widens the bounds: after an hour, a shift of 300 ms counts as drift and one of a minute as a jump.
+        let hour = 3_600_000;
+        let drifted = later
+            .clone()
+            .intersect(ClockOffset::between(Ms(hour), Ms(hour - 1275), Ms(hour + 4)));
+        assert_eq!((drifted.estimate, drifted.error()), (1274, Ms(6)), "{drifted:?}");
+        let jumped = later.intersect(ClockOffset::between(Ms(hour), Ms(hour - 61_000), Ms(hour + 4)));
+        assert_eq!(jumped.estimate, 61_002);
+        assert_eq!(
+            ClockOffset::between(Ms(5), Ms(500), Ms(6)).to_run_time(Ms(10)),
+            Ms(0),
+            "before the run"
+        );
+    }
+
+    /// An observer of an unreachable node, with connections that the test can break.
+    struct RemoteObserver {
+        pod: Arc<PodObserver>,
+        down: AtomicBool,
+        dials: AtomicUsize,
+        open: Mutex<Vec<CancellationToken>>,
+        stop: CancellationToken,
+        writer: Mutex<Option<JoinHandle<std::io::Result<()>>>>,
+    }
+
+    impl RemoteObserver {
+        fn start(dir: &std::path::Path) -> Arc<Self> {
+            let config = Config {
+                targets: vec![crate::observe::Target {
+                    node: "n-0".into(),
+                    // This port is closed, so each poll is refused immediately.
+                    endpoint: std::net::SocketAddr::from(([127, 0, 0, 1], 1)).into(),
+                    dialect: crate::Dialect::Comet,
+                }],
+                interval: Ms(20),
+                timeout: HANG_GUARD,
+                validators: BTreeMap::new(),
+                depth: 0,
+                initial_height: Some(1),
+            };
+            let stop = CancellationToken::new();
+            let (pod, writer) = PodObserver::start(config, dir, stop.clone()).unwrap();
+            Arc::new(Self {
+                pod,
+                down: AtomicBool::new(false),
+                dials: AtomicUsize::new(0),
+                open: Mutex::default(),
+                stop,
+                writer: Mutex::new(Some(writer)),
+            })
+        }
+
+        fn dial(self: &Arc<Self>) -> Dialer {
+            let remote = Arc::clone(self);
+            Arc::new(move || {
+                let remote = Arc::clone(&remote);
+                Box::pin(async move {
+                    remote.dials.fetch_add(1, Ordering::Relaxed);
+                    if remote.down.load(Ordering::Relaxed) {
+                        return Err("the API server is down".to_owned());
+                    }
+                    // A small buffer, so that the connection breaks in the middle of a line.
+                    let (near, other) = tokio::io::duplex(256);
+                    let broken = CancellationToken::new();
+                    remote.open.lock().unwrap().push(broken.clone());
+                    let pod = Arc::clone(&remote.pod);
+                    tokio::spawn(async move { broken.run_until_cancelled(pod.serve(other)).await });
+                    Ok(Box::new(near) as Box<dyn ByteStream>)
+                })
+            })
+        }
+
+        fn cut(&self) {
+            self.down.store(true, Ordering::Relaxed);
+            for broken in self.open.lock().unwrap().drain(..) {
+                broken.cancel();
+            }
+        }
+
+        /// Stores a record as if it had been observed.
+        async fn observe(&self, number: u64) {
+            let (by, interval) = (Ms(number), Ms(1));
+            self.pod.store(Record::Late { by, interval }).await;
+        }
+
+        async fn shut_down(&self) {
+            self.cut();
+            self.stop.cancel();
+            let writer = self.writer.lock().unwrap().take().unwrap();
+            writer.await.unwrap().unwrap();
+        }
+    }
+
+    /// Collects the events up to the record with this number. A [`StreamEvent::Watermark`] goes to `others` only if it
+    /// is out of order.
+    async fn collect_until(
+        events: &mut mpsc::Receiver<StreamEvent>,
+        until: u64,
+        all: &mut Vec<(Ms, u64)>,
+        others: &mut Vec<StreamEvent>,
+    ) {
+        let deadline = Instant::now() + LIMIT;
+        while all.last().is_none_or(|(_, number)| *number < until) {
+            match tokio::time::timeout_at(deadline, events.recv()).await.unwrap().unwrap() {
+                StreamEvent::Record(at, Record::Late { by, interval: Ms(1) }) => all.push((at, by.0)),
+                // Records from the observer's own polling.
+                StreamEvent::Record(_, Record::Late { .. }) => {}
+                StreamEvent::Record(_, Record::Silent { cause, .. }) => assert_eq!(cause, RpcFailure::Refused),
+                StreamEvent::Watermark(at) if all.iter().all(|(before, _)| *before <= at) => {}
+                other => others.push(other),
+            }
+        }
+    }
+
+    /// Breaks the connection five times while records arrive, and checks that each record arrives exactly once.
+    /// Returns the time and number of each record, and the other messages.
+    async fn follow_with_breaks(clock: Clock) -> (Vec<(Ms, u64)>, Vec<StreamEvent>) {
+        let dir = tempfile::tempdir().unwrap();
+        let remote = RemoteObserver::start(dir.path());
+        let (out, mut events) = mpsc::channel(4);
+        let cancel = CancellationToken::new();
+        let following = follow(remote.dial(), clock, out, cancel.clone());
+        let (mut all, mut others) = (Vec::new(), Vec::new());
+        let mut number = 0;
+        for round in 0..5 {
+            for _ in 0..200 {
+                number += 1;
+                remote.observe(number).await;
+            }
+            // Break the connection in the middle of the stream.
+            collect_until(&mut events, number - 150, &mut all, &mut others).await;
+            remote.cut();
+            for _ in 0..50 {
+                number += 1;
+                remote.observe(number).await;
+            }
+            let dials = remote.dials.load(Ordering::Relaxed);
+            while remote.dials.load(Ordering::Relaxed) < dials + 2 {
+                // Data already in flight still arrives.
+                if let Ok(Some(one)) = timeout(Duration::from_millis(10), events.recv()).await {
+                    match one {
+                        StreamEvent::Record(at, Record::Late { by, interval: Ms(1) }) => all.push((at, by.0)),
+                        StreamEvent::Record(..) | StreamEvent::Watermark(_) => {}
+                        other => others.push(other),
+                    }
+                }
+            }
+            assert!(
+                all.last().unwrap().1 < number,
+                "round {round}: the connection must be down"
+            );
+            remote.down.store(false, Ordering::Relaxed);
+        }
+        collect_until(&mut events, number, &mut all, &mut others).await;
+        let numbers: Vec<u64> = all.iter().map(|(_, number)| *number).collect();
+        assert_eq!(numbers, (1..=number).collect::<Vec<_>>());
+        cancel.cancel();
+        following.await.unwrap();
+        (all, others)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn records_are_delivered_exactly_once_across_reconnects() {
+        step_clock();
+        let (_, others) = follow_with_breaks(Clock::start()).await;
+        let ups = others
+            .iter()
+            .filter(|event| matches!(event, StreamEvent::Connected(_)))
+            .count();
+        assert_eq!(ups, 6, "{others:?}");
+        assert!(others.contains(&StreamEvent::Disconnected("the API server is down".to_owned())));
+    }
+
+    /// The observer reads the system's monotonic clock, so its timestamps cannot be compared with virtual time.
+    #[tokio::test]
+    #[ignore = "depends on the wall clock"]
+    async fn timestamps_stay_in_order_across_reconnects() {
+        let clock = Clock::start();
+        let (all, others) = follow_with_breaks(clock).await;
+        assert!(
+            all.windows(2).all(|pair| pair[0].0 <= pair[1].0),
+            "timestamps must be in order"
+        );
+        assert!(
+            all.last().unwrap().0 <= clock.now() + Ms(100),
+            "timestamps must be on the run's clock"
+        );
+        assert!(
+            !others.iter().any(|event| matches!(event, StreamEvent::Watermark(_))),
+            "{others:?}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replaced_observer_is_detected() {
+        step_clock();
+        let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (before, after) = (
+            RemoteObserver::start(first.path()),
+            RemoteObserver::start(second.path()),
+        );
+        let now = Arc::new(Mutex::new(before.dial()));
+        let dial: Dialer = {
+            let now = Arc::clone(&now);
+            Arc::new(move || now.lock().unwrap()())
+        };
+        let (out, mut events) = mpsc::channel(64);
+        let _following = follow(dial, Clock::start(), out, CancellationToken::new());
+        before.observe(1).await;
+        collect_until(&mut events, 1, &mut Vec::new(), &mut Vec::new()).await;
+        *now.lock().unwrap() = after.dial();
+        before.cut();
+        loop {
+            match timeout(LIMIT, events.recv()).await.unwrap() {
+                Some(StreamEvent::Lost(reason)) => break assert!(reason.contains("another observer"), "{reason}"),
+                Some(_) => {}
+                None => panic!("the stream ended without reporting the loss"),
+            }
+        }
+        assert_eq!(events.recv().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_resumes_after_an_observer_restart() {
+        step_clock();
+        let dir = tempfile::tempdir().unwrap();
+        let (out, mut events) = mpsc::channel(64);
+        let before = RemoteObserver::start(dir.path());
+        let now = Arc::new(Mutex::new(before.dial()));
+        let dial: Dialer = {
+            let now = Arc::clone(&now);
+            Arc::new(move || now.lock().unwrap()())
+        };
+        let _following = follow(dial, Clock::start(), out, CancellationToken::new());
+        let (mut all, mut others) = (Vec::new(), Vec::new());
+        before.observe(1).await;
+        collect_until(&mut events, 1, &mut all, &mut others).await;
+        before.observe(2).await;
+        before.shut_down().await;
+        let after = RemoteObserver::start(dir.path());
+        after.observe(3).await;
+        *now.lock().unwrap() = after.dial();
+        collect_until(&mut events, 3, &mut all, &mut others).await;
+        let numbers: Vec<u64> = all.iter().map(|(_, number)| *number).collect();
+        assert_eq!(numbers, [1, 2, 3]);
+        assert!(
+            !others.iter().any(|event| matches!(event, StreamEvent::Lost(_))),
+            "{others:?}"
+        );
+    }
+}

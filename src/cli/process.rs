@@ -1,0 +1,229 @@
+//! Process setup: the hidden subcommands with which trialnet re-executes itself, signal handling and the runtime.
+//!
+//! The supervisors, reaper, shim and devnode all run from the trialnet binary. A binary that embeds trialnet takes over
+//! that role, so it must call [`run_subcommand`] before anything else, as [`trialnet::libtest_main`] does.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use trialnet_agent::registry::RunEntry;
+use trialnet_agent::{AgentArgs, GuardArgs, InstallArgs, ShimArgs, StressArgs, SuperviseArgs, TestnodeArgs};
+use trialnet_chain::observe;
+use trialnet_chain::observe::pod::ObservePodArgs;
+use trialnet_devnode::DevnodeArgs;
+use trialnet_engine::Cancel;
+use trialnet_kubernetes::kube_nodes::lease::HoldMachinesArgs;
+use trialnet_kubernetes::reaper::GuardKubernetesArgs;
+use trialnet_model::env;
+use trialnet_report::ui::Ui;
+
+use crate::commands::Cli;
+use crate::exit;
+
+/// The default for `TRIALNET_LOG`. kube logs expected responses (a 404, an unreachable server) as errors.
+const DEFAULT_LOG: &str = "warn,kube_client=off";
+
+/// The subcommands with which trialnet re-executes itself.
+#[derive(Debug, Parser)]
+#[command(name = "trialnet", disable_help_subcommand = true)]
+struct Hidden {
+    #[command(subcommand)]
+    command: HiddenCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum HiddenCommand {
+    Guard(GuardArgs),
+    GuardKubernetes(GuardKubernetesArgs),
+    HoldMachines(HoldMachinesArgs),
+    LaunchJob(trialnet_agent::launch::LaunchJobArgs),
+    Shim(ShimArgs),
+    Devnode(DevnodeArgs),
+    Testnode(TestnodeArgs),
+    Supervise(SuperviseArgs),
+    SuperviseInstall(InstallArgs),
+    SuperviseProbe,
+    Stress(StressArgs),
+    ObservePod(ObservePodArgs),
+    Agent(AgentArgs),
+}
+
+/// Runs a hidden subcommand if this process was started as one, and returns the code to exit with.
+#[must_use]
+pub fn run_subcommand() -> Option<ExitCode> {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    let texts: Vec<&str> = args
+        .iter()
+        .skip(1)
+        .map(|arg| arg.to_str().unwrap_or_default())
+        .collect();
+    let hidden = trialnet_agent::is_hidden_call(&texts)
+        || matches!(texts.as_slice(), ["devnode", "--home", ..] | ["testnode", ..]);
+    if !hidden {
+        return None;
+    }
+    let Hidden { command } = match Hidden::try_parse_from(args) {
+        Ok(hidden) => hidden,
+        Err(error) => {
+            Ui::new(trialnet_report::ui::Color::Never).err(&error.to_string());
+            return Some(exit::USAGE.into());
+        }
+    };
+    Some(match command {
+        HiddenCommand::Guard(args) => trialnet_agent::local_supervisor::run(args),
+        HiddenCommand::GuardKubernetes(args) => trialnet_kubernetes::reaper::run(args),
+        HiddenCommand::HoldMachines(args) => trialnet_kubernetes::kube_nodes::lease::run(&args),
+        HiddenCommand::LaunchJob(args) => trialnet_agent::launch::run_job(&args),
+        HiddenCommand::Shim(args) => trialnet_agent::shim::run(args),
+        HiddenCommand::Devnode(args) => match trialnet_devnode::main(args) {
+            Ok(()) => ExitCode::SUCCESS,
+            // The devnode has already logged the error.
+            Err(error) => error.exit_code().into(),
+        },
+        HiddenCommand::Testnode(args) => trialnet_agent::testnode::run(args),
+        HiddenCommand::Supervise(args) => trialnet_agent::supervise::run(&args),
+        HiddenCommand::SuperviseInstall(args) => trialnet_agent::supervise::install(&args),
+        HiddenCommand::SuperviseProbe => trialnet_agent::supervise::probe::run(),
+        HiddenCommand::Stress(args) => trialnet_agent::stress::run(&args),
+        HiddenCommand::ObservePod(args) => observe::pod::run(&args),
+        HiddenCommand::Agent(args) => trialnet_agent::node_agent::run(&args),
+    })
+}
+
+/// Runs a CLI command with signal handling.
+#[must_use]
+pub fn run_cli(cli: Cli) -> ExitCode {
+    let ui = Ui::new(cli.color);
+    init_logging(&env::log_filter().unwrap_or_else(|| DEFAULT_LOG.to_owned()));
+    let exe = match std::env::current_exe() {
+        Ok(exe) => exe,
+        Err(error) => {
+            ui.error(&error, None);
+            return exit::INTERNAL_ERROR.into();
+        }
+    };
+    let runtime = match runtime() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            ui.error(&error, None);
+            return exit::INTERNAL_ERROR.into();
+        }
+    };
+    let cancel = Cancel::default();
+    let ending = cli.command.interrupt_message();
+    let code = runtime.block_on(async {
+        let Some(ending) = ending else {
+            return Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)).await;
+        };
+        // Install the handlers before starting any work that needs cleanup.
+        let streams = install_signal_handlers();
+        tokio::select! {
+            code = Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)) => code,
+            // Only the third signal gets here. The local supervisors and reapers continue the cleanup.
+            code = handle_signals(streams, &ui, &cancel, ending) => code,
+        }
+    });
+    runtime.shutdown_background();
+    code.into()
+}
+
+/// Initializes logging to stderr with a filter such as `warn,trialnet=debug`. An invalid filter falls back to `warn`.
+fn init_logging(filter: &str) {
+    let targets = filter
+        .parse()
+        .unwrap_or_else(|_| Targets::new().with_default(tracing::Level::WARN));
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    tracing_subscriber::registry().with(lines.with_filter(targets)).init();
+}
+
+/// Builds the async runtime for runs.
+///
+/// # Errors
+/// If threads cannot be created.
+pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    // A probe of a large network opens hundreds of connections at once.
+    trialnet_agent::local_supervisor::raise_file_limit();
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+}
+
+/// Installs handlers for the termination signals and returns their names and streams. These signals then no longer
+/// terminate the process.
+fn install_signal_handlers() -> Vec<(&'static str, Signals)> {
+    let kinds = [
+        ("SIGINT", SignalKind::interrupt()),
+        ("SIGTERM", SignalKind::terminate()),
+        ("SIGHUP", SignalKind::hangup()),
+    ];
+    let mut streams = Vec::new();
+    for (name, kind) in kinds {
+        match signal(kind) {
+            Ok(stream) => streams.push((name, stream)),
+            Err(error) => tracing::warn!("could not install a handler for {name}: {error}"),
+        }
+    }
+    streams
+}
+
+/// Handles signals: the first reverts faults and tears down, the second kills everything, the third exits immediately.
+async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, cancel: &Cancel, ending: &str) -> u8 {
+    for count in 1.. {
+        let received = streams.iter_mut().map(|(name, stream)| {
+            Box::pin(async move {
+                stream.recv().await;
+                *name
+            })
+        });
+        let (name, _, _) = futures::future::select_all(received).await;
+        match count {
+            1 => {
+                ui.err(&format!("{name}: {ending}"));
+                cancel.stop(name);
+            }
+            2 => {
+                ui.err(&format!(
+                    "{name} again: killing everything; another signal exits immediately"
+                ));
+                cancel.kill.cancel();
+            }
+            _ => break,
+        }
+    }
+    ui.err(&forced_exit_message());
+    exit::INTERRUPTED
+}
+
+/// Returns the message for a forced exit, which lists the possible leftovers of this process's runs.
+fn forced_exit_message() -> String {
+    let me = std::process::id();
+    let ours = (trialnet_agent::registry::list_runs().into_iter()).filter(|entry| entry.owner.pid == me);
+    let runs: Vec<String> = ours
+        .map(|entry| {
+            let resources = match &entry.cluster {
+                Some(cluster) => match &cluster.created {
+                    Some(name) => format!("the kind cluster {name}"),
+                    None => format!("the namespace {} in {}", cluster.namespace, cluster.context),
+                },
+                None => format!("its processes and {}", entry.homes.display()),
+            };
+            let RunEntry {
+                run, scenario, guard, ..
+            } = entry;
+            format!(
+                "\n  run {run} of {scenario}: cleanup process {} is still removing {resources}",
+                guard.pid
+            )
+        })
+        .collect();
+    format!(
+        "exiting immediately; `trialnet ps` shows any leftovers, and `trialnet gc` removes them{}",
+        runs.concat()
+    )
+}

@@ -1,0 +1,315 @@
+//! Generates progressively smaller schedules: fewer faults, then shorter faults, then fewer targets. Pure, except for
+//! the callback that tests whether a candidate fails.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::{FaultDuration, FaultKind, Ms, NodeName, Plan, ScheduledFault, Targets};
+
+/// The minimum duration of a fault, so that its effect can still be verified.
+const MIN_DURATION: Ms = Ms(200);
+/// The time to which the first fault is moved, if the failure still occurs.
+const EARLIEST_START: Ms = Ms(500);
+
+/// A candidate schedule.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Case {
+    pub(super) schedule: Vec<ScheduledFault>,
+    /// Whether the scenario's steps run as well.
+    pub(super) with_steps: bool,
+}
+
+/// Minimizes a failing case. `fails` returns the index of a failing candidate, if any. Each call may take many runs,
+/// and `None` may also mean that a flaky failure did not occur.
+pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
+    let mut case = case;
+    let without_steps = Case {
+        with_steps: false,
+        ..case.clone()
+    };
+    if fails(vec![without_steps.clone()]).await.is_some() {
+        case = without_steps;
+    }
+    case.schedule = remove_faults(&case, fails).await;
+    case.schedule = shorten_faults(&case, fails).await;
+    case.schedule = remove_targets(plan, &case, fails).await;
+    if let Some(schedule) = shift_earlier(&case.schedule) {
+        let sooner = Case {
+            schedule,
+            ..case.clone()
+        };
+        if fails(vec![sooner.clone()]).await.is_some() {
+            return sooner;
+        }
+    }
+    case
+}
+
+/// Removes faults by delta debugging (ddmin; Zeller and Hildebrandt, "Simplifying and isolating failure-inducing
+/// input", 2002). If the failure is deterministic, no single fault of the result can be removed.
+async fn remove_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Vec<ScheduledFault> {
+    let mut list = case.schedule.clone();
+    let mut parts = 2;
+    while list.len() >= 2 {
+        let size = list.len().div_ceil(parts);
+        let chunks: Vec<Vec<ScheduledFault>> = list.chunks(size).map(<[ScheduledFault]>::to_vec).collect();
+        let rests = (0..chunks.len()).map(|left_out| {
+            let kept = chunks.iter().enumerate().filter(|(at, _)| *at != left_out);
+            kept.flat_map(|(_, chunk)| chunk.clone()).collect::<Vec<_>>()
+        });
+        let mut tried: Vec<Vec<ScheduledFault>> = chunks.clone();
+        if chunks.len() > 2 {
+            tried.extend(rests);
+        }
+        let cases = tried.iter().map(|schedule| Case {
+            schedule: schedule.clone(),
+            ..case.clone()
+        });
+        match fails(cases.collect()).await {
+            Some(at) => {
+                parts = if at < chunks.len() {
+                    2
+                } else {
+                    (chunks.len() - 1).max(2)
+                };
+                list.clone_from(&tried[at]);
+            }
+            None if parts >= list.len() => break,
+            None => parts = (parts * 2).min(list.len()),
+        }
+    }
+    list
+}
+
+/// Halves the fault durations as often as possible, first all together, then one at a time.
+async fn shorten_faults(case: &Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Vec<ScheduledFault> {
+    let mut list = case.schedule.clone();
+    loop {
+        let all: Vec<ScheduledFault> = list
+            .iter()
+            .map(|timed| halved(timed).unwrap_or_else(|| timed.clone()))
+            .collect();
+        let tried = Case {
+            schedule: all.clone(),
+            ..case.clone()
+        };
+        if all == list || fails(vec![tried]).await.is_none() {
+            break;
+        }
+        list = all;
+    }
+    for at in 0..list.len() {
+        // A single fault may still be halved when all together cannot, but rarely more than once or twice.
+        while let Some(half) = halved(&list[at]) {
+            let mut schedule = list.clone();
+            schedule[at] = half;
+            let tried = Case {
+                schedule: schedule.clone(),
+                ..case.clone()
+            };
+            if fails(vec![tried]).await.is_none() {
+                break;
+            }
+            list = schedule;
+        }
+    }
+    list
+}
+
+/// Removes targets from faults that have more than one.
+async fn remove_targets(
+    plan: &Plan,
+    case: &Case,
+    fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>,
+) -> Vec<ScheduledFault> {
+    let mut list = case.schedule.clone();
+    for at in 0..list.len() {
+        loop {
+            let targets = plan.affected_nodes(&list[at].fault);
+            if targets.len() < 2 {
+                break;
+            }
+            let smaller = targets.iter().filter_map(|node| without_target(plan, &list[at], *node));
+            let schedules: Vec<Vec<ScheduledFault>> = smaller
+                .map(|timed| {
+                    let mut schedule = list.clone();
+                    schedule[at] = timed;
+                    schedule
+                })
+                .collect();
+            let cases = schedules.iter().map(|schedule| Case {
+                schedule: schedule.clone(),
+                ..case.clone()
+            });
+            match fails(cases.collect()).await {
+                Some(which) => list.clone_from(&schedules[which]),
+                None => break,
+            }
+        }
+    }
+    list
+}
+
+/// Returns the fault with half its duration; `None` if it cannot be shortened.
+fn halved(timed: &ScheduledFault) -> Option<ScheduledFault> {
+    let FaultDuration::For(lasts) = timed.fault.lasts else {
+        return None;
+    };
+    // Round to 10 ms for readability.
+    let half = Ms(lasts.0 / 2 / 10 * 10);
+    (half >= MIN_DURATION).then(|| {
+        let mut timed = timed.clone();
+        timed.fault.lasts = FaultDuration::For(half);
+        timed
+    })
+}
+
+/// Shifts all faults earlier, so that the first starts at [`EARLIEST_START`].
+fn shift_earlier(schedule: &[ScheduledFault]) -> Option<Vec<ScheduledFault>> {
+    let by = schedule.first()?.at.since(EARLIEST_START);
+    (by > Ms(0)).then(|| {
+        let earlier = |timed: &ScheduledFault| ScheduledFault {
+            at: timed.at.since(by),
+            fault: timed.fault.clone(),
+        };
+        schedule.iter().map(earlier).collect()
+    })
+}
+
+/// Returns the fault without one of its targets; `None` if no target would remain.
+fn without_target(plan: &Plan, timed: &ScheduledFault, node: usize) -> Option<ScheduledFault> {
+    let name = &plan.network.nodes[node].name;
+    let mut timed = timed.clone();
+    let left: BTreeSet<usize> = plan
+        .affected_nodes(&timed.fault)
+        .into_iter()
+        .filter(|other| *other != node)
+        .collect();
+    if left.is_empty() {
+        return None;
+    }
+    let names: Vec<NodeName> = left.iter().map(|node| plan.network.nodes[*node].name.clone()).collect();
+    match &mut timed.fault.kind {
+        FaultKind::Partition { sides, .. } => {
+            for side in sides.iter_mut() {
+                side.retain(|other| other != name);
+            }
+            // The node joins the side that makes progress: the one without targets.
+            let on = sides
+                .iter_mut()
+                .find(|side| !side.is_empty() && !side.iter().any(|other| names.contains(other)))?;
+            on.push(name.clone());
+            sides.retain(|side| !side.is_empty());
+            let side_of = |node: usize| {
+                let name = &plan.network.nodes[node].name;
+                sides.iter().position(|side| side.contains(name))
+            };
+            let cut = plan.network.links.iter().filter(|(a, b)| side_of(*a) != side_of(*b));
+            let ends: BTreeSet<usize> = cut.flat_map(|&(a, b)| [a, b]).collect();
+            let ends = ends.into_iter().map(|node| plan.network.nodes[node].name.clone());
+            timed.fault.targets = Targets::Nodes(ends.collect());
+        }
+        FaultKind::Delay { links, .. } | FaultKind::Loss { links, .. } | FaultKind::Bandwidth { links, .. } => {
+            links.retain(|(a, b)| names.contains(a) || names.contains(b));
+            timed.fault.targets = Targets::Nodes(names);
+        }
+        _ => timed.fault.targets = Targets::Nodes(names),
+    }
+    Some(timed)
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_chain::sample::plan;
+    use trialnet_model::{ChainKind, Fault};
+
+    use super::*;
+
+    fn kill(at: u64, nodes: &[usize]) -> ScheduledFault {
+        ScheduledFault {
+            at: Ms(at),
+            fault: Fault {
+                id: format!("chaos-{at}"),
+                kind: FaultKind::Kill,
+                targets: Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
+                lasts: FaultDuration::For(Ms(1_600)),
+                component: None,
+                wipe: false,
+                on_restart: trialnet_model::OnRestart::Reapply,
+            },
+        }
+    }
+
+    fn seven_node_plan() -> Plan {
+        plan(ChainKind::Devnode, 7, 2)
+    }
+
+    async fn shrunk(schedule: Vec<ScheduledFault>, fails: impl Fn(&Case) -> bool) -> (Case, usize) {
+        let mut runs = 0;
+        let mut find_failing = async |cases: Vec<Case>| {
+            runs += cases.len();
+            cases.iter().position(&fails)
+        };
+        let case = Case {
+            schedule,
+            with_steps: true,
+        };
+        let case = minimize(&seven_node_plan(), case, &mut find_failing).await;
+        (case, runs)
+    }
+
+    /// Returns whether both nodes of a fixed pair are targeted, regardless of any others.
+    fn targets_pair(case: &Case) -> bool {
+        let is_targeted = |node: &str| {
+            let is_targeted = |timed: &ScheduledFault| timed.fault.targets.nodes().iter().any(|name| name == node);
+            case.schedule.iter().any(is_targeted)
+        };
+        is_targeted("validator-1") && is_targeted("validator-4")
+    }
+
+    #[tokio::test]
+    async fn a_long_schedule_shrinks_to_the_pair() {
+        let schedule: Vec<ScheduledFault> = (0..20).map(|n| kill(1_000 + 100 * n, &[n as usize % 7])).collect();
+        let (case, runs) = shrunk(schedule, targets_pair).await;
+        assert_eq!(case.schedule.len(), 2);
+        assert!(!case.with_steps && targets_pair(&case));
+        assert!(
+            case.schedule
+                .iter()
+                .all(|timed| timed.fault.lasts == FaultDuration::For(MIN_DURATION))
+        );
+        assert_eq!(case.schedule[0].at, EARLIEST_START);
+        assert!(runs < 100, "{runs} runs");
+    }
+
+    #[tokio::test]
+    async fn nodes_that_do_not_matter_are_dropped() {
+        let (case, _) = shrunk(vec![kill(1_000, &[0, 1, 2, 4, 6])], targets_pair).await;
+        assert_eq!(case.schedule[0].fault.targets.nodes(), ["validator-1", "validator-4"]);
+    }
+
+    #[tokio::test]
+    async fn parts_that_cause_the_failure_are_kept() {
+        let schedule = vec![kill(700, &[1]), kill(900, &[4])];
+        let with_steps = |case: &Case| case.with_steps && targets_pair(case) && case.schedule[0].at == Ms(700);
+        let (case, _) = shrunk(schedule.clone(), with_steps).await;
+        assert!(case.with_steps);
+        assert_eq!(case.schedule[0].at, Ms(700));
+        let never = |_: &Case| false;
+        let (case, _) = shrunk(schedule.clone(), never).await;
+        assert_eq!(case.schedule, schedule);
+    }
+
+    #[test]
+    fn a_side_of_a_partition_gets_smaller() {
+        let plan = seven_node_plan();
+        let name = |node: usize| format!("validator-{node}");
+        let mut timed = kill(1, &[0, 1, 2, 3, 4, 5, 6]);
+        timed.fault.kind = FaultKind::Partition {
+            sides: vec![(2..7).map(name).collect(), vec![name(0), name(1)]],
+            one_way: false,
+        };
+        let smaller = without_target(&plan, &timed, 0).unwrap();
+        assert_eq!(plan.affected_nodes(&smaller.fault), BTreeSet::from([1]));
+        assert_eq!(without_target(&plan, &smaller, 1), None);
+    }
+}

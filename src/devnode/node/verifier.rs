@@ -1,0 +1,209 @@
+//! Verification of signatures and certificates.
+
+use core::{
+    CertificateError, CommitCertificate, CommitSignature, NilOrVal, RoundCertificateType, SignedMessage,
+    ThresholdParam, ThresholdParams, VoteType,
+};
+use std::collections::HashSet;
+
+use arc_malachitebft_core_consensus::ConsensusMsg;
+use arc_malachitebft_core_types as core;
+use arc_malachitebft_signing_ed25519::{PublicKey, Signature};
+
+use crate::types::{Ctx, Hash, ValidatorSet, Vote, hash_parts, proposal_sign_bytes, vote_sign_bytes};
+
+/// Verifies signatures and caches the valid ones of the current height, so that certificates need no further
+/// verification.
+#[derive(Default)]
+pub(super) struct Verifier {
+    pub(super) chain_id: String,
+    pub(super) valid: HashSet<Hash>,
+}
+
+impl Verifier {
+    pub(super) fn is_valid(&mut self, bytes: &Hash, signature: &Signature, key: &PublicKey) -> bool {
+        let id = hash_parts("", &[&bytes.0, &signature.to_bytes(), key.as_bytes()]);
+        if self.valid.contains(&id) {
+            return true;
+        }
+        let good = key.verify(&bytes.0, signature).is_ok();
+        if good && self.valid.len() < 10_000 {
+            self.valid.insert(id);
+        }
+        good
+    }
+
+    pub(super) fn verify_message(&mut self, message: &SignedMessage<Ctx, ConsensusMsg<Ctx>>, key: &PublicKey) -> bool {
+        let bytes = match &message.message {
+            ConsensusMsg::Vote(vote) => vote_sign_bytes(&self.chain_id, vote),
+            ConsensusMsg::Proposal(proposal) => proposal_sign_bytes(&self.chain_id, proposal),
+        };
+        self.is_valid(&bytes, &message.signature, key)
+    }
+
+    /// Checks that all votes are valid, come from distinct validators and have enough power.
+    pub(super) fn verify_certificate(
+        &mut self,
+        set: &ValidatorSet,
+        threshold: ThresholdParam,
+        votes: impl Iterator<Item = (Vote, Signature)>,
+    ) -> Result<(), CertificateError<Ctx>> {
+        let mut voters = HashSet::new();
+        let mut signed = 0;
+        for (vote, signature) in votes {
+            let voter = vote.voter;
+            let validator = set.get(&voter).ok_or(CertificateError::UnknownValidator(voter))?;
+            if !voters.insert(voter) {
+                return Err(CertificateError::DuplicateVote(voter));
+            }
+            let bytes = vote_sign_bytes(&self.chain_id, &vote);
+            if !self.is_valid(&bytes, &signature, &validator.key) {
+                let bad = CommitSignature::new(voter, signature);
+                return Err(CertificateError::InvalidCommitSignature(bad));
+            }
+            signed += validator.power;
+        }
+        let total = core::ValidatorSet::<Ctx>::total_voting_power(set);
+        if threshold.is_met(signed, total) {
+            Ok(())
+        } else {
+            Err(CertificateError::NotEnoughVotingPower {
+                signed,
+                total,
+                expected: threshold.min_expected(total),
+            })
+        }
+    }
+
+    pub(super) fn verify_commit(
+        &mut self,
+        certificate: &CommitCertificate<Ctx>,
+        set: &ValidatorSet,
+        thresholds: ThresholdParams,
+    ) -> Result<(), CertificateError<Ctx>> {
+        let votes = certificate.commit_signatures.iter().map(|s| {
+            let vote = Vote {
+                kind: VoteType::Precommit,
+                height: certificate.height,
+                round: certificate.round,
+                value: NilOrVal::Val(certificate.value_id),
+                voter: s.address,
+            };
+            (vote, s.signature)
+        });
+        self.verify_certificate(set, thresholds.quorum, votes)
+    }
+
+    pub(super) fn verify_polka(
+        &mut self,
+        certificate: &core::PolkaCertificate<Ctx>,
+        set: &ValidatorSet,
+        thresholds: ThresholdParams,
+    ) -> Result<(), CertificateError<Ctx>> {
+        let votes = certificate.votes(&Ctx).map(|vote| (vote.message, vote.signature));
+        self.verify_certificate(set, thresholds.quorum, votes)
+    }
+
+    pub(super) fn verify_round(
+        &mut self,
+        certificate: &core::RoundCertificate<Ctx>,
+        set: &ValidatorSet,
+        thresholds: ThresholdParams,
+    ) -> Result<(), CertificateError<Ctx>> {
+        let precommits = certificate.cert_type == RoundCertificateType::Precommit;
+        if let Some(wrong) = certificate
+            .round_signatures
+            .iter()
+            .find(|s| precommits && s.vote_type != VoteType::Precommit)
+        {
+            return Err(CertificateError::InvalidVoteType(wrong.address));
+        }
+        let threshold = if precommits {
+            thresholds.quorum
+        } else {
+            thresholds.honest
+        };
+        let votes = certificate.votes(&Ctx).map(|vote| (vote.message, vote.signature));
+        self.verify_certificate(set, threshold, votes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arc_malachitebft_signing_ed25519::PrivateKey;
+
+    use super::core::Round;
+    use super::*;
+    use crate::types::{Height, Hex, Validator, address_of};
+
+    pub(super) fn key(seed: u8) -> PrivateKey {
+        PrivateKey::from([seed; 32])
+    }
+
+    pub(super) fn set(count: u8) -> ValidatorSet {
+        let validators = (1..=count).map(|n| Validator::new("v", key(n).public_key(), 10));
+        ValidatorSet::new(validators.collect())
+    }
+
+    pub(super) fn commit(signers: &[u8]) -> CommitCertificate<Ctx> {
+        let value_id = Hex([5; 32]);
+        let signature = |seed: &u8| {
+            let vote = Vote {
+                kind: VoteType::Precommit,
+                height: Height(3),
+                round: Round::new(0),
+                value: NilOrVal::Val(value_id),
+                voter: address_of(&key(*seed).public_key()),
+            };
+            let signature = key(*seed).sign(&vote_sign_bytes("c", &vote).0);
+            CommitSignature::new(vote.voter, signature)
+        };
+        CommitCertificate {
+            height: Height(3),
+            round: Round::new(0),
+            value_id,
+            commit_signatures: signers.iter().map(signature).collect(),
+        }
+    }
+
+    pub(super) fn new_verifier() -> Verifier {
+        Verifier {
+            chain_id: "c".into(),
+            valid: HashSet::new(),
+        }
+    }
+
+    #[test]
+    pub(super) fn certificates_need_more_than_two_thirds_of_different_validators() {
+        let thresholds = ThresholdParams::default();
+        let mut checked = new_verifier();
+        assert!(checked.verify_commit(&commit(&[1, 2, 3]), &set(4), thresholds).is_ok());
+        assert!(matches!(
+            checked.verify_commit(&commit(&[1, 2]), &set(4), thresholds),
+            Err(CertificateError::NotEnoughVotingPower { .. })
+        ));
+        assert!(matches!(
+            checked.verify_commit(&commit(&[1, 2, 2]), &set(4), thresholds),
+            Err(CertificateError::DuplicateVote(_))
+        ));
+        assert!(matches!(
+            checked.verify_commit(&commit(&[1, 2, 9]), &set(4), thresholds),
+            Err(CertificateError::UnknownValidator(_))
+        ));
+        let mut forged = commit(&[1, 2, 3]);
+        forged.value_id = Hex([6; 32]);
+        assert!(matches!(
+            checked.verify_commit(&forged, &set(4), thresholds),
+            Err(CertificateError::InvalidCommitSignature(_))
+        ));
+        let elsewhere = &mut Verifier {
+            chain_id: "d".into(),
+            valid: HashSet::new(),
+        };
+        assert!(
+            elsewhere
+                .verify_commit(&commit(&[1, 2, 3]), &set(4), thresholds)
+                .is_err()
+        );
+    }
+}

@@ -1,0 +1,141 @@
+//! Chaos runs: checks the fault budget before each fault, and the recovery of its targets afterwards.
+
+use trialnet_model::Ms;
+use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::verdict::Class;
+
+use super::Judge;
+use super::effects::{effect_of, required_behavior};
+use super::faults::FaultTrack;
+use super::findings::DraftFinding;
+
+impl Judge {
+    /// Checks whether a chaos fault may be injected now. A target counts against the budget until it has caught up or
+    /// its recovery timeout expires, so a schedule that runs slower than generated never exceeds the budget.
+    ///
+    /// # Errors
+    /// The reason why the fault has to wait.
+    pub fn check_budget(&self, id: &str) -> Result<(), String> {
+        let Some(chaos) = &self.plan.chaos else { return Ok(()) };
+        let Some(tracked) = self.faults.iter().find(|tracked| tracked.fault.id == id) else {
+            return Ok(());
+        };
+        let targets = self.plan.affected_nodes(&tracked.fault);
+        let mut affected = targets.clone();
+        let in_effect: Vec<usize> = (0..self.faults.len())
+            .filter(|at| self.faults[*at].may_be_in_effect(self.now))
+            .collect();
+        for other in in_effect.iter().map(|at| &self.faults[*at]) {
+            let theirs = self.affected_by(other);
+            if let Some(node) = targets.intersection(&theirs).next() {
+                let name = &self.nodes[*node].name;
+                let (kind, other_id) = (other.fault.kind.keyword(), &other.fault.id);
+                return Err(if other.is_declared() {
+                    format!("{kind} {other_id} is still active on {name}")
+                } else {
+                    format!("{name} has not caught up after {kind} {other_id}")
+                });
+            }
+            affected.extend(theirs);
+        }
+        if let Some(most) = chaos.most.filter(|most| affected.len() > *most) {
+            return Err(format!(
+                "{} nodes would be targeted at once, more than the limit of {most}",
+                affected.len()
+            ));
+        }
+        if chaos.halts {
+            return Ok(());
+        }
+        let mut effects = self.effects(&in_effect, &self.absent());
+        effects.extend(effect_of(&self.plan, &tracked.fault, &tracked.targets));
+        if required_behavior(&self.net, &effects) == ExpectedLiveness::MustGoOn {
+            return Ok(());
+        }
+        let why = trialnet_model::quorum::evaluate(&self.net, &effects).explanation;
+        Err(format!("the chain could halt: {why}"))
+    }
+
+    /// Returns the nodes that a fault has taken out, as far as they are known.
+    fn affected_by(&self, tracked: &FaultTrack) -> std::collections::BTreeSet<usize> {
+        let mut affected = match &tracked.fault.targets {
+            trialnet_model::Targets::Nodes(_) => self.plan.affected_nodes(&tracked.fault),
+            trialnet_model::Targets::Leader { .. } => tracked.targets.iter().copied().collect(),
+        };
+        affected.retain(|i| !tracked.has_released(*i) || self.nodes[*i].join_by.is_some());
+        affected
+    }
+
+    /// Whether no chaos fault is active.
+    #[must_use]
+    pub fn is_chaos_idle(&self) -> bool {
+        let scheduled = self.faults.iter().filter(|tracked| tracked.step.is_none());
+        !scheduled
+            .into_iter()
+            .any(|tracked| tracked.is_declared() && !tracked.has_failed())
+    }
+
+    /// Returns the deadline by which the targets of a reverted chaos fault must catch up; `None` if no deadline
+    /// applies.
+    pub(super) fn chaos_recovery_due(&self, at: usize) -> Option<Ms> {
+        let tracked = &self.faults[at];
+        let pending =
+            tracked.step.is_none() && tracked.recovered.is_none() && !tracked.recovery_judged && !tracked.has_failed();
+        let from = tracked.revert_verified.filter(|_| pending)?;
+        Some(from.max(self.liveness_view.live_since?) + tracked.recovery_timeout)
+    }
+
+    /// Reports the targets of chaos faults that did not recover in time.
+    pub(super) fn check_chaos_recovery(&mut self) {
+        for at in 0..self.faults.len() {
+            if self.chaos_recovery_due(at).is_none_or(|due| self.now <= due) {
+                continue;
+            }
+            self.faults[at].recovery_judged = true;
+            if self.interrupted || self.infra_lost {
+                continue;
+            }
+            let tracked = &self.faults[at];
+            let (kind, id, timeout) = (
+                tracked.fault.kind.keyword(),
+                tracked.fault.id.clone(),
+                tracked.recovery_timeout,
+            );
+            let since = tracked.revert_verified.unwrap_or(self.now);
+            // Targets that another fault holds down are checked after that fault.
+            for i in self.unrecovered_nodes(at) {
+                let node = &self.nodes[i];
+                if !node.started || node.has_infra_error || self.has_crashed(i) {
+                    continue;
+                }
+                let draft = DraftFinding {
+                    node: Some(i),
+                    height: node.last.as_ref().map(|sample| sample.height),
+                    expected: format!("the node catches up within {timeout} after {kind} {id}"),
+                    observed: format!("{}; quorum height is {}", node.describe(), self.heights.quorum),
+                    ..DraftFinding::new("liveness/not-recovered", Class::LivenessFailed, since)
+                };
+                self.report_unless_starved(draft, timeout);
+            }
+        }
+    }
+
+    /// Returns a finding if the chaos schedule has faults but none was verified.
+    pub(super) fn missing_chaos_evidence(&self) -> Option<DraftFinding> {
+        let scheduled = || self.faults.iter().filter(|tracked| tracked.step.is_none());
+        let all = scheduled().count();
+        if all == 0 || scheduled().any(|tracked| tracked.verified.is_some()) {
+            return None;
+        }
+        let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
+        Some(DraftFinding {
+            expected: "at least one verified chaos fault".to_owned(),
+            observed: format!("0 of {all} verified; {skipped} skipped"),
+            ..DraftFinding::new(
+                "evidence/nothing-rehearsed",
+                Class::Inconclusive,
+                self.ready.unwrap_or(self.now),
+            )
+        })
+    }
+}

@@ -1,0 +1,81 @@
+//! Attached networks, which may differ from their description in the scenario.
+
+use trialnet_model::Attach;
+
+use super::*;
+
+/// Returns a plan that attaches to four validators and cuts off validator-3.
+fn attached_plan() -> (Plan, usize) {
+    let mut plan = plan(4);
+    plan.network.attach = Some(Attach {
+        namespace: "theirs".to_owned(),
+        selector: "app=node".to_owned(),
+        rpc_port: None,
+        parts: Vec::new(),
+    });
+    let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
+    (plan, split)
+}
+
+fn vote(sim: &mut Sim, i: usize, powers: &[u64]) {
+    let names = ["A1", "B2", "C3", "D4", "E5"].map(str::to_owned);
+    sim.push(Record::Validators {
+        node: format!("validator-{i}"),
+        sent: Ms(sim.at),
+        height: 1,
+        powers: names.into_iter().zip(powers.iter().copied()).collect(),
+    });
+}
+
+#[test]
+fn voting_powers_must_match_the_scenario() {
+    for (powers, fit) in [
+        (&[10, 10, 10, 10][..], true),
+        (&[1, 1, 1, 1], true),
+        (&[5_000_100, 5_000_000, 4_999_900, 5_000_000], true),
+        // Entries without voting power are ignored.
+        (&[10, 10, 10, 10, 0], true),
+        (&[70, 10, 10, 10], false),
+        // There is one more validator than the scenario has nodes.
+        (&[10, 10, 10, 10, 10], false),
+    ] {
+        let (plan, _) = attached_plan();
+        let mut sim = Sim::up(&plan);
+        vote(&mut sim, 0, powers);
+        vote(&mut sim, 1, powers);
+        sim.run(1000);
+        let report = sim.finish();
+        let misfit = report
+            .findings
+            .iter()
+            .find(|finding| finding.code == "infra/found-powers");
+        assert_eq!(misfit.is_none(), fit, "{powers:?}: {:#?}", report.findings);
+        if !fit {
+            let finding = assert_finding(&report, "infra/found-powers", Class::Infrastructure, Some(0));
+            assert!(finding.expected.ends_with("10, 10, 10, 10"), "{finding:?}");
+        }
+    }
+}
+
+#[test]
+fn a_chain_with_unknown_topology_may_halt_under_a_cut() {
+    for (peers, known) in [(3, true), (2, false)] {
+        let (plan, split) = attached_plan();
+        let mut sim = Sim::up(&plan);
+        for node in names(&[0, 1, 2, 3]) {
+            sim.push(Record::Peers {
+                node,
+                sent: Ms(sim.at),
+                count: peers,
+                names: Vec::new(),
+            });
+        }
+        sim.run(1000);
+        sim.inject(split);
+        sim.live = false;
+        sim.run(8000);
+        let report = sim.report();
+        let stalls = report.findings.iter().any(|finding| finding.code == "liveness/stall");
+        assert_eq!(stalls, known, "{:#?}", report.findings);
+    }
+}

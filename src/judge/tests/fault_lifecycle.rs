@@ -1,0 +1,907 @@
+//! Which behavior each fault explains, on which nodes, and for how long.
+
+use trialnet_model::{Attach, Fill, Outage, Removal, Repeat, Stress};
+
+use super::chaos::chaos_plan;
+use super::*;
+
+const SETTLE: u64 = 5000;
+
+impl Sim {
+    /// Returns the codes of the findings, in order of detection.
+    pub(super) fn codes(&self) -> Vec<&str> {
+        self.findings.iter().map(|finding| finding.code.as_str()).collect()
+    }
+
+    /// Returns the code, node, height and time of each finding.
+    pub(super) fn summaries(&self) -> Vec<(&str, Option<&str>, Option<u64>, i64)> {
+        let told = self.findings.iter().map(|finding| {
+            let Finding {
+                code,
+                node,
+                height,
+                since_ms,
+                ..
+            } = finding;
+            (code.as_str(), node.as_deref(), *height, *since_ms)
+        });
+        told.collect()
+    }
+}
+
+fn misbehaves(how: &str) -> FaultKind {
+    FaultKind::Misbehave {
+        how: how.to_owned(),
+        byzantine: false,
+    }
+}
+
+const fn fill(percent: u8) -> FaultKind {
+    FaultKind::Fill(Fill { percent, size: 1 })
+}
+
+const fn stress(cpu: u32) -> FaultKind {
+    FaultKind::Stress(Stress {
+        cpu,
+        memory: 1,
+        fill: None,
+        drops: false,
+    })
+}
+
+/// RPC failures, unrequested exits and requested exits are reported unless the kind of fault explains them.
+#[test]
+fn a_fault_explains_only_the_effects_of_its_kind() {
+    for (kind, silence, exit, end) in [
+        (FaultKind::Kill, true, true, true),
+        (FaultKind::Stop, true, true, true),
+        (FaultKind::Restart, true, true, true),
+        (FaultKind::Remove(Removal::Force), true, true, true),
+        (FaultKind::Drain, true, true, true),
+        (FaultKind::Machine(Outage::Pause), true, true, true),
+        (FaultKind::Cordon, false, false, false),
+        (FaultKind::Pause, true, false, false),
+        (FaultKind::ReadOnly, true, true, true),
+        (fill(100), true, true, true),
+        (fill(99), false, false, false),
+        (stress(1), true, false, false),
+        (stress(0), false, false, false),
+        (FaultKind::Isolate, false, false, false),
+        (misbehaves("hang"), true, false, true),
+        (misbehaves("crash"), true, true, true),
+    ] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
+        let played = |events: &dyn Fn(&mut Sim)| {
+            let mut sim = Sim::up(&plan);
+            sim.inject(step);
+            events(&mut sim);
+            sim.codes().join(", ")
+        };
+        let found = |explained: bool, code: &str| if explained { String::new() } else { code.to_owned() };
+        let silent = played(&|sim| {
+            sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
+            sim.run(4400);
+        });
+        assert_eq!(silent, found(silence, "liveness/hang"), "{kind:?}");
+        assert_eq!(
+            played(&|sim| sim.exited(1, false)),
+            found(exit, "liveness/exit"),
+            "{kind:?}"
+        );
+        let ended = played(&|sim| sim.exited(1, true));
+        assert_eq!(ended, found(end, "infra/fault-stronger"), "{kind:?}");
+    }
+}
+
+/// A killed and restarted node exits before the revert of the kill is verified.
+#[test]
+fn an_exit_after_a_restart_is_not_excused_by_the_kill() {
+    for (kind, component, found) in [
+        (FaultKind::Kill, None, true),
+        (FaultKind::Stop, None, true),
+        // Other components may exit because of the killed one.
+        (FaultKind::Kill, Some("app"), false),
+        (FaultKind::ReadOnly, None, false),
+        (misbehaves("crash"), None, false),
+    ] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
+        plan.fault_mut(step).component = component.map(str::to_owned);
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        sim.exited(1, true);
+        sim.started(1, 2);
+        sim.exited(1, false);
+        assert_eq!(
+            sim.codes(),
+            if found { vec!["liveness/exit"] } else { vec![] },
+            "{kind:?}"
+        );
+    }
+}
+
+/// One of a node's processes may exit because another was killed, before its own exit is requested. This also applies
+/// to a node's second kill.
+#[test]
+fn a_second_kill_excuses_an_exit_again() {
+    let mut plan = plan(4);
+    let first = plan.with_fault("first", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
+    plan.with_fault("second", FaultKind::Kill, &[1], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.kill(first, 1);
+    sim.restart("first", 1);
+    sim.run(2000);
+    sim.fault("second", FaultState::Planned);
+    sim.exited(1, false);
+    assert_eq!(sim.codes(), Vec::<String>::new());
+    sim.started(1, 3);
+    sim.exited(1, false);
+    assert_eq!(sim.codes(), ["liveness/exit"], "no fault killed the third process");
+}
+
+/// RPC failures count once a `start` has restarted the node. They are excused if the fault still applies, or was
+/// injected while the step ran.
+#[test]
+fn a_start_step_ends_the_fault_that_held_a_node_down() {
+    use BackendKind::{Kubernetes, Memory};
+    for (kind, lasts, backend, before, over) in [
+        (FaultKind::Kill, FaultDuration::UntilHealed, Memory, true, true),
+        (FaultKind::Kill, FaultDuration::UntilHealed, Memory, false, false),
+        (FaultKind::Kill, FaultDuration::Platform, Memory, true, true),
+        (FaultKind::Kill, FaultDuration::Platform, Kubernetes, true, false),
+        (FaultKind::ReadOnly, FaultDuration::UntilHealed, Memory, true, false),
+        (
+            FaultKind::Machine(Outage::Stop),
+            FaultDuration::UntilHealed,
+            Memory,
+            true,
+            false,
+        ),
+        (FaultKind::Pause, FaultDuration::UntilHealed, Memory, true, false),
+        (misbehaves("crash"), FaultDuration::UntilHealed, Memory, true, true),
+        (misbehaves("hang"), FaultDuration::UntilHealed, Memory, true, false),
+    ] {
+        let mut plan = plan(4);
+        plan.backend = backend;
+        let fault = plan.with_fault("f", kind.clone(), &[1], lasts);
+        let start = plan.step(None, Action::Start { nodes: names(&[1]) });
+        let mut sim = Sim::up(&plan);
+        if before {
+            sim.inject(fault);
+        }
+        sim.run(200);
+        sim.began(start);
+        sim.run(200);
+        sim.started(1, 2);
+        if !before {
+            sim.inject(fault);
+        }
+        sim.ended(start);
+        sim.run(1000);
+        sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
+        sim.run(4400);
+        let found = if over { vec!["liveness/hang"] } else { vec![] };
+        assert_eq!(sim.codes(), found, "{kind:?} {lasts:?} {backend:?} {before}");
+    }
+}
+
+/// A new pod has replaced one of two targets. It gets the same recovery timeout as after a revert.
+#[test]
+fn a_replaced_target_is_judged_after_the_recovery_timeout() {
+    let mut plan = plan(7);
+    let step = plan.with_fault("f", FaultKind::Pause, &[5, 6], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.run(600);
+    sim.inject(step);
+    sim.mode[5] = Mode::Unreachable(RpcFailure::Timeout);
+    sim.mode[6] = Mode::Unreachable(RpcFailure::Timeout);
+    sim.run(1200);
+    sim.push(Record::Fault {
+        id: "f".to_owned(),
+        state: FaultState::Dropped,
+        targets: names(&[6]),
+        detail: "another pod".to_owned(),
+    });
+    sim.run(SETTLE + 3000);
+    assert_eq!(sim.summaries(), []);
+    sim.run(2000);
+    // Its RPC failures are recorded once a second; the last excused one is at the very end of the timeout.
+    assert_eq!(sim.summaries(), [("liveness/hang", Some("validator-6"), Some(5), 6800)]);
+    let report = sim.report();
+    assert_eq!(report.faults[0].targets, names(&[5, 6]));
+    assert_eq!(report.faults[0].dropped, [("validator-6".to_owned(), 1800)].into());
+}
+
+/// A reverted fault excuses lag for the timeout of its `recovery` expectation, or else for `limits.settle`.
+#[test]
+fn a_fault_uses_the_timeout_of_its_own_recovery_expectation() {
+    for (of, timeout) in [("f", 1000), ("other", SETTLE)] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("f", FaultKind::Pause, &[1], FaultDuration::For(Ms(2000)));
+        plan.with_fault("other", FaultKind::Pause, &[1], FaultDuration::For(Ms(2000)));
+        plan.with_expect(
+            Condition::Recovery { of: of.to_owned() },
+            None,
+            Window::Within(Ms(1000)),
+        );
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        sim.mode[1] = Mode::Stalled;
+        sim.run(2000);
+        sim.revert("f");
+        sim.run(timeout + 3400);
+        // The first sample after the timeout.
+        let since = 2000 + i64::try_from(timeout).unwrap() + 1000;
+        assert_eq!(sim.summaries(), [("liveness/lag", Some("validator-1"), Some(2), since)]);
+    }
+}
+
+/// The fault applies to the proposer named in its first record; later records may name no target.
+#[test]
+fn a_leader_fault_applies_to_the_resolved_target() {
+    let mut plan = plan(4);
+    let step = plan.with_fault("f", FaultKind::Pause, &[], FaultDuration::UntilHealed);
+    plan.fault_mut(step).targets = Targets::Leader {
+        among: names(&[0, 1, 2, 3]),
+    };
+    let mut sim = Sim::up(&plan);
+    sim.began(step);
+    sim.push(Record::Fault {
+        id: "f".to_owned(),
+        state: FaultState::Planned,
+        targets: names(&[2]),
+        detail: String::new(),
+    });
+    sim.fault("f", FaultState::Injected);
+    sim.fault("f", FaultState::Verified);
+    for node in [2, 3] {
+        sim.mode[node] = Mode::Unreachable(RpcFailure::Timeout);
+    }
+    sim.live = false;
+    sim.run(4400);
+    assert_eq!(sim.report().faults[0].targets, names(&[2]));
+    let hangs = |finding: &&Finding| finding.code == "liveness/hang";
+    let hanging: Vec<_> = sim.findings.iter().filter(hangs).map(|finding| &finding.node).collect();
+    assert_eq!(hanging, [&Some("validator-3".to_owned())]);
+}
+
+/// Each case lists a node's lag in samples 200 ms apart, after a fault or the last step, and when it counts as
+/// recovered.
+#[test]
+fn three_consecutive_caught_up_samples_are_a_recovery() {
+    for (behind, back) in [
+        (&[0, 0, 0][..], Some(600)),
+        (&[0, 0, 6, 0, 0], None),
+        (&[0, 0, 6, 0, 0, 0], Some(1200)),
+        // Only samples above the earlier max height count.
+        (&[5, 5, 5, 5, 5, 5, 5, 5], Some(1600)),
+        (&[6; 12], None),
+    ] {
+        for last in [false, true] {
+            let mut plan = plan(4);
+            let step = plan.with_fault("f", FaultKind::Pause, &[1], FaultDuration::For(Ms(1000)));
+            let mut sim = Sim::up(&plan);
+            sim.inject(step);
+            sim.mode[1] = Mode::Unpolled;
+            sim.run(1000);
+            sim.revert("f");
+            if last {
+                sim.push(Record::Phase(Phase::Settling));
+            }
+            let mut settled = None;
+            for (at, by) in (1..).zip(behind) {
+                sim.run(200);
+                sim.sample(1, sim.tip - by);
+                if sim.judge.check_settled().is_ok() {
+                    settled.get_or_insert(200 * at);
+                }
+            }
+            let recovered = sim.judge.report().faults[0].recovery_ms;
+            assert_eq!(if last { settled } else { recovered }, back, "{behind:?}");
+        }
+    }
+}
+
+/// One of two targets recovers, then falls behind again before the other recovers.
+#[test]
+fn a_recovered_target_stays_recovered() {
+    let mut plan = plan(7);
+    let step = plan.with_fault("f", FaultKind::Pause, &[1, 2], FaultDuration::For(Ms(1000)));
+    let mut sim = Sim::up(&plan);
+    sim.inject(step);
+    sim.mode[1] = Mode::Unpolled;
+    sim.mode[2] = Mode::Unpolled;
+    sim.run(1000);
+    sim.revert("f");
+    for (one, other) in [(0, 9), (0, 9), (0, 9), (9, 0), (9, 0), (9, 0)] {
+        sim.run(200);
+        sim.sample(1, sim.tip.saturating_sub(one));
+        sim.sample(2, sim.tip.saturating_sub(other));
+    }
+    assert_eq!(sim.judge.report().faults[0].recovery_ms, Some(1200));
+}
+
+/// Checks whether recovery waits for a verified revert. If it does not, its timeout runs from the start of the step.
+#[test]
+fn a_recovery_waits_for_a_pending_revert() {
+    use FaultState::{NoEffect, Reverted};
+    let timed = FaultDuration::For(Ms(1000));
+    for (kind, lasts, backend, state, waits) in [
+        (FaultKind::Isolate, timed, BackendKind::Memory, None, true),
+        (
+            FaultKind::Isolate,
+            FaultDuration::UntilHealed,
+            BackendKind::Memory,
+            None,
+            false,
+        ),
+        (
+            FaultKind::Isolate,
+            FaultDuration::UntilHealed,
+            BackendKind::Memory,
+            Some(Reverted),
+            true,
+        ),
+        (
+            FaultKind::Isolate,
+            FaultDuration::UntilHealed,
+            BackendKind::Memory,
+            Some(NoEffect),
+            false,
+        ),
+        (
+            FaultKind::Pause,
+            FaultDuration::UntilHealed,
+            BackendKind::Memory,
+            Some(Reverted),
+            true,
+        ),
+        (FaultKind::Kill, timed, BackendKind::Memory, None, true),
+        (
+            FaultKind::Kill,
+            FaultDuration::UntilHealed,
+            BackendKind::Memory,
+            None,
+            false,
+        ),
+        (
+            FaultKind::Kill,
+            FaultDuration::Platform,
+            BackendKind::Memory,
+            None,
+            false,
+        ),
+        (
+            FaultKind::Kill,
+            FaultDuration::Platform,
+            BackendKind::Kubernetes,
+            None,
+            true,
+        ),
+    ] {
+        let mut plan = plan(4);
+        plan.backend = backend;
+        let step = plan.with_fault("f", kind.clone(), &[1], lasts);
+        let back = plan.with_expect(
+            Condition::Recovery { of: "f".to_owned() },
+            None,
+            Window::Within(Ms(2000)),
+        );
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        sim.mode[1] = Mode::Stalled;
+        sim.run(200);
+        sim.began(back);
+        if let Some(state) = state {
+            sim.fault("f", state);
+        }
+        sim.run(2400);
+        let decided = sim.findings.iter().any(|finding| finding.code == "expect/recovery");
+        assert_eq!(decided, !waits, "{kind:?} {lasts:?} {state:?}");
+    }
+}
+
+/// Recovery waits for a slow `start` of the killed node, but not for the start of another node.
+#[test]
+fn a_recovery_waits_for_the_start_of_its_target() {
+    for (kind, node, waits) in [
+        (FaultKind::Kill, 1, true),
+        (FaultKind::Kill, 2, false),
+        (FaultKind::Pause, 1, false),
+    ] {
+        let mut plan = plan(4);
+        let fault = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
+        let back = plan.with_expect(
+            Condition::Recovery { of: "f".to_owned() },
+            None,
+            Window::Within(Ms(2000)),
+        );
+        let start = plan.step(None, Action::Start { nodes: names(&[node]) });
+        let mut sim = Sim::up(&plan);
+        sim.inject(fault);
+        sim.mode[1] = Mode::Stalled;
+        sim.began(back);
+        sim.began(start);
+        sim.run(2400);
+        assert_eq!(sim.codes().contains(&"expect/recovery"), !waits, "{kind:?} {node}");
+    }
+}
+
+/// After the last step every fault must be reverted, except those that leave a process stopped.
+#[test]
+fn only_stopped_processes_may_persist_at_the_end() {
+    for (kind, lasts, backend, stays) in [
+        (FaultKind::Kill, FaultDuration::UntilHealed, BackendKind::Memory, true),
+        (FaultKind::Kill, FaultDuration::Platform, BackendKind::Memory, true),
+        (FaultKind::Kill, FaultDuration::Platform, BackendKind::Kubernetes, false),
+        (
+            FaultKind::Kill,
+            FaultDuration::For(Ms(1000)),
+            BackendKind::Memory,
+            false,
+        ),
+        (FaultKind::Pause, FaultDuration::UntilHealed, BackendKind::Memory, false),
+    ] {
+        let mut plan = plan(4);
+        plan.backend = backend;
+        let step = plan.with_fault("f", kind.clone(), &[1], lasts);
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
+        sim.push(Record::Phase(Phase::Settling));
+        sim.run(1000);
+        let settled = sim.judge.check_settled();
+        assert_eq!(settled.is_ok(), stays, "{kind:?} {lasts:?} {backend:?}");
+        assert!(
+            settled
+                .err()
+                .is_none_or(|awaited| awaited.starts_with("the revert of \"f\""))
+        );
+    }
+}
+
+/// A node that starts late is judged once it has caught up, or once its timeout expires.
+#[test]
+fn a_late_node_joins_once_it_is_within_max_lag() {
+    for (behind, joined) in [(5, true), (6, false)] {
+        let mut plan = plan(5);
+        plan.network.nodes[4].start = Start::Manual;
+        let start = plan.step(None, Action::Start { nodes: names(&[4]) });
+        let mut sim = Sim::up(&plan);
+        sim.run(1000);
+        sim.began(start);
+        sim.started(4, 1);
+        sim.mode[4] = Mode::Unpolled;
+        sim.sample(4, sim.tip - behind);
+        sim.ended(start);
+        sim.mode[4] = Mode::Unreachable(RpcFailure::Timeout);
+        sim.run(SETTLE);
+        assert_eq!(sim.codes(), if joined { vec!["liveness/hang"] } else { vec![] });
+        sim.run(4000);
+        let since = if joined { 1600 } else { 5600 };
+        assert_eq!(
+            sim.summaries()[0],
+            (
+                "liveness/hang",
+                Some("validator-4"),
+                Some(sim.judge.height("validator-4").unwrap()),
+                since
+            )
+        );
+    }
+    // A node without any block has not caught up, however low the other heights are.
+    let mut plan = plan(5);
+    plan.network.nodes[4].start = Start::Manual;
+    let start = plan.step(None, Action::Start { nodes: names(&[4]) });
+    let mut sim = Sim::up(&plan);
+    sim.began(start);
+    sim.started(4, 1);
+    sim.sample(4, 0);
+    sim.ended(start);
+    sim.mode[4] = Mode::Unreachable(RpcFailure::Timeout);
+    sim.run(4800);
+    assert_eq!(sim.codes(), [""; 0]);
+}
+
+/// A fault's effect vanished. Results from its window prove nothing, but earlier and later ones remain valid.
+#[test]
+fn an_ineffective_fault_invalidates_results_in_its_window() {
+    for (before, reverted, seen, spoilt) in [
+        (true, true, true, false),
+        (true, false, true, true),
+        (false, false, true, false),
+        (true, false, false, true),
+    ] {
+        let mut plan = plan(4);
+        let fault = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        let peers = plan.with_expect(Condition::Peers(at_least(1)), Some(&[0]), Window::Now);
+        let mut sim = Sim::up(&plan);
+        let strike = |sim: &mut Sim| {
+            sim.inject(fault);
+            sim.fault("f", FaultState::NoEffect);
+        };
+        if before {
+            strike(&mut sim);
+        }
+        if reverted {
+            sim.revert("f");
+        }
+        sim.run(200);
+        sim.began(peers);
+        sim.run(200);
+        if seen {
+            sim.push(Record::Peers {
+                node: "validator-0".to_owned(),
+                sent: Ms(sim.at),
+                count: 3,
+                names: Vec::new(),
+            });
+        }
+        sim.run(6000);
+        if !before {
+            strike(&mut sim);
+        }
+        let answer = sim.judge.step_outcome(peers);
+        assert_eq!(matches!(answer, StepOutcome::Inconclusive(_)), spoilt, "{answer:?}");
+        // Missing observations then have a known cause, and take its class.
+        let report = sim.judge.report();
+        let unseen = report
+            .findings
+            .iter()
+            .find(|finding| finding.code == "evidence/not-evaluated");
+        assert_eq!(
+            unseen.map(|finding| finding.class),
+            (!seen).then_some(Class::Infrastructure)
+        );
+    }
+}
+
+#[test]
+fn a_fault_step_reports_its_verification() {
+    use verdict::StepEnd;
+    for (state, end, seen) in [
+        (None, StepEnd::Ok, "verified after 0s"),
+        (
+            Some(FaultState::NoEffect),
+            StepEnd::Failed,
+            "the effect of \"f\" vanished",
+        ),
+    ] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        if let Some(state) = state {
+            sim.fault("f", state);
+        }
+        let told = &sim.judge.report().steps[step];
+        assert_eq!((told.state, told.seen.as_str()), (end, seen));
+    }
+}
+
+/// For a repeated fault, recovery is measured from the last repetition, and a repetition that never starts is reported.
+#[test]
+fn a_repeated_fault_ends_with_its_last_repetition() {
+    for comes in [true, false] {
+        let mut plan = plan(4);
+        let first = plan.with_fault("first", FaultKind::Isolate, &[3], FaultDuration::For(Ms(1000)));
+        let flap = plan.with_fault("flap", FaultKind::Isolate, &[3], FaultDuration::For(Ms(1000)));
+        let again = Fault {
+            id: "flap.2".to_owned(),
+            ..plan.fault_mut(flap).clone()
+        };
+        plan.repeats.push(Repeat {
+            step: flap,
+            after: Ms(5000),
+            fault: again,
+        });
+        let of = "flap".to_owned();
+        let back = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(2000)));
+        let mut sim = Sim::up(&plan);
+        for step in [first, flap] {
+            sim.inject(step);
+            sim.mode[3] = Mode::Stalled;
+            sim.run(1000);
+            sim.mode[3] = Mode::Follows;
+            sim.revert(["first", "flap"][step]);
+            sim.run(800);
+        }
+        assert!(matches!(sim.expect(back, 3000), StepOutcome::Pending(_)));
+        if comes {
+            for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
+                sim.fault("flap.2", state);
+            }
+            sim.mode[3] = Mode::Stalled;
+            sim.run(1000);
+            sim.mode[3] = Mode::Follows;
+            sim.revert("flap.2");
+            sim.run(800);
+            assert!(matches!(sim.judge.step_outcome(back), StepOutcome::Met(_)));
+            assert_passed(&sim.finish());
+        } else {
+            let report = sim.finish();
+            let missed: Vec<_> = report
+                .findings
+                .iter()
+                .map(|finding| (finding.code.as_str(), finding.step))
+                .collect();
+            let code = "evidence/not-evaluated";
+            assert_eq!(missed, [(code, Some(back)), (code, Some(flap))]);
+        }
+    }
+}
+
+#[test]
+fn a_fault_is_over_in_a_terminal_state() {
+    use FaultState::*;
+    for (states, over) in [
+        (&[][..], false),
+        (&[Planned, Verified, Reverted], false),
+        (&[Planned, Verified, RevertVerified], true),
+        (&[Planned, NoEffect], true),
+        (&[Planned, Verified, RevertFailed], true),
+        (&[Skipped], true),
+    ] {
+        let mut plan = plan(4);
+        plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        plan.with_fault("other", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        states.iter().for_each(|state| sim.fault("f", *state));
+        assert_eq!(sim.judge.is_fault_over("f"), over, "{states:?}");
+    }
+}
+
+/// The cause must come first in the report, although the step started before it.
+#[test]
+fn a_step_failure_caused_by_an_infra_error_adds_no_finding() {
+    for (node, codes) in [(3, &["infra/image"][..]), (2, &["infra/image", "infra/fault-failed"])] {
+        let mut plan = plan(4);
+        plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(0);
+        sim.push(Record::Trouble {
+            code: "infra/image".to_owned(),
+            node: Some(format!("validator-{node}")),
+            expected: String::new(),
+            seen: String::new(),
+        });
+        let state = StepState::Failed {
+            code: "infra/fault-failed".to_owned(),
+            class: Class::Infrastructure,
+            expected: String::new(),
+            seen: String::new(),
+        };
+        sim.push(Record::Step { step: 0, state });
+        let mut found = sim.codes();
+        found.sort_unstable_by(|a, b| b.cmp(a));
+        assert_eq!(found, codes);
+    }
+}
+
+/// A step fails because of its fault. If the fault already has a finding, the step adds none.
+#[test]
+fn a_failed_step_is_reported_once() {
+    let (effect, revert) = ("infra/fault-failed", "infra/revert-failed");
+    for (step, code, state, found) in [
+        (0, effect, None, &[(effect, Some(0))][..]),
+        (
+            0,
+            effect,
+            Some(FaultState::NoEffect),
+            &[("infra/fault-no-effect", Some(0))],
+        ),
+        (
+            0,
+            effect,
+            Some(FaultState::RevertFailed),
+            &[(revert, Some(0)), (effect, Some(0))],
+        ),
+        (1, revert, None, &[(revert, Some(1))]),
+        (1, revert, Some(FaultState::RevertFailed), &[(revert, Some(0))]),
+        // The step heals a different fault.
+        (
+            2,
+            revert,
+            Some(FaultState::RevertFailed),
+            &[(revert, Some(0)), (revert, Some(2))],
+        ),
+    ] {
+        let mut plan = plan(4);
+        plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
+        plan.with_heal("f");
+        plan.with_heal("other");
+        let mut sim = Sim::up(&plan);
+        sim.inject(0);
+        if let Some(state) = state {
+            sim.fault("f", state);
+        }
+        sim.push(Record::Step {
+            step,
+            state: StepState::Failed {
+                code: code.to_owned(),
+                class: Class::Infrastructure,
+                expected: "it is done".to_owned(),
+                seen: "it is not".to_owned(),
+            },
+        });
+        let told: Vec<_> = sim
+            .findings
+            .iter()
+            .map(|finding| (finding.code.as_str(), finding.step))
+            .collect();
+        assert_eq!(told, found, "{step} {state:?}");
+    }
+}
+
+/// A failed revert adds no finding if the node was restarted and then crashed.
+#[test]
+fn a_failed_revert_of_a_crashed_node_is_reported_once() {
+    let (exit, revert) = ("liveness/exit", "infra/revert-failed");
+    for (kind, asked, off, state, found) in [
+        (FaultKind::Kill, false, false, FaultState::RevertFailed, &[exit][..]),
+        (FaultKind::Kill, false, true, FaultState::RevertFailed, &[revert]),
+        (
+            FaultKind::Kill,
+            false,
+            false,
+            FaultState::NoEffect,
+            &[exit, "infra/fault-no-effect"],
+        ),
+        (
+            FaultKind::Pause,
+            true,
+            false,
+            FaultState::RevertFailed,
+            &["infra/fault-stronger", revert],
+        ),
+    ] {
+        let mut plan = plan(4);
+        if off {
+            plan.invariants.off.insert(Invariant::Restarts);
+        }
+        let step = plan.with_fault("f", kind, &[1], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        if !asked {
+            sim.started(1, 2);
+        }
+        sim.exited(1, asked);
+        sim.fault("f", state);
+        assert_eq!(sim.codes(), found);
+    }
+}
+
+/// Removing a pod deletes its data only if the fault declares it, and only while it is active. For a killed process, a
+/// wipe has its own record.
+#[test]
+fn a_height_may_decrease_when_a_pod_loses_its_data() {
+    for (kind, wipe, reverted, violated) in [
+        (FaultKind::Remove(Removal::Force), true, false, false),
+        (FaultKind::Remove(Removal::Force), true, true, true),
+        (FaultKind::Remove(Removal::Force), false, false, true),
+        (FaultKind::Kill, true, false, true),
+    ] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
+        plan.fault_mut(step).wipe = wipe;
+        let mut sim = Sim::up(&plan);
+        sim.run(1000);
+        sim.inject(step);
+        if reverted {
+            sim.revert("f");
+        }
+        sim.at += 1;
+        sim.sample(1, 3);
+        let found = if violated { vec!["safety/height-back"] } else { vec![] };
+        assert_eq!(sim.codes(), found, "{kind:?} {wipe} {reverted}");
+    }
+}
+
+/// The kubelet kills an attached pod that fails its liveness probe during a pause. Trialnet's own pods have no such
+/// probe.
+#[test]
+fn a_pause_may_fail_an_attached_pods_liveness_probe() {
+    for (found, kind, target, explained) in [
+        (true, FaultKind::Pause, 1, true),
+        (true, FaultKind::Pause, 2, false),
+        (true, FaultKind::Isolate, 1, false),
+        (false, FaultKind::Pause, 1, false),
+    ] {
+        for asked in [true, false] {
+            let mut plan = plan(4);
+            plan.network.attach = found.then(|| Attach {
+                namespace: "theirs".to_owned(),
+                selector: String::new(),
+                rpc_port: None,
+                parts: Vec::new(),
+            });
+            let step = plan.with_fault("f", kind.clone(), &[target], FaultDuration::UntilHealed);
+            let mut sim = Sim::up(&plan);
+            sim.inject(step);
+            sim.exited(1, asked);
+            assert_eq!(sim.codes().is_empty(), explained, "{kind:?} {target} {asked}");
+        }
+    }
+}
+
+/// An eviction that should be blocked explains an exit while its step runs, and afterwards if it was not blocked.
+#[test]
+fn an_eviction_explains_an_exit_unless_it_was_blocked() {
+    for (node, ended, failed, explained) in [
+        (1, false, false, true),
+        (1, true, false, false),
+        (1, true, true, true),
+        (2, false, false, false),
+    ] {
+        let mut plan = plan(4);
+        let nodes = names(&[node]);
+        let evict = plan.step(None, Action::Evict { nodes, drain: false });
+        let mut sim = Sim::up(&plan);
+        sim.began(evict);
+        if failed {
+            sim.push(Record::Step {
+                step: evict,
+                state: StepState::Failed {
+                    code: "expect/not-refused".to_owned(),
+                    class: Class::ExpectationFailed,
+                    expected: "it is refused".to_owned(),
+                    seen: "it was not".to_owned(),
+                },
+            });
+        } else if ended {
+            sim.ended(evict);
+        }
+        sim.findings.clear();
+        sim.exited(1, false);
+        assert_eq!(sim.codes().is_empty(), explained, "{node} {ended} {failed}");
+    }
+}
+
+/// One step kills two nodes and another restarts one of them. Chaos faults may target that node again once it has
+/// caught up.
+#[test]
+fn a_restarted_node_frees_the_fault_budget() {
+    let mut plan = chaos_plan(&[1, 2]);
+    plan.chaos.as_mut().expect("the plan has a chaos schedule").halts = true;
+    let kill = plan.with_fault("k", FaultKind::Kill, &[1, 2], FaultDuration::UntilHealed);
+    let start = plan.step(None, Action::Start { nodes: names(&[1]) });
+    let mut sim = Sim::up(&plan);
+    sim.kill(kill, 1);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Refused);
+    sim.live = false;
+    sim.run(400);
+    sim.began(start);
+    sim.started(1, 2);
+    sim.ended(start);
+    let room = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.check_budget(id).is_ok());
+    assert_eq!(room(&sim), [false, false]);
+    sim.mode[1] = Mode::Follows;
+    sim.run(400);
+    assert_eq!(room(&sim), [true, false]);
+}
+
+#[test]
+fn before_the_first_block_a_finding_has_no_height() {
+    let mut plan = plan(4);
+    plan.with_fault("f", FaultKind::Isolate, &[1], FaultDuration::UntilHealed);
+    let mut sim = Sim::begin(&plan);
+    sim.fault("f", FaultState::NoEffect);
+    assert_eq!(
+        sim.summaries(),
+        [("infra/fault-no-effect", Some("validator-1"), None, 0)]
+    );
+}
+
+/// Hashes reported for height 0 are not compared.
+#[test]
+fn before_the_first_block_there_is_no_fork() {
+    let mut sim = Sim::begin(&plan(2));
+    for i in 0..2 {
+        sim.wrong_hashes.insert((i, 0), format!("NOTHING-{i}"));
+        sim.sample(i, 0);
+    }
+    sim.at += 30_000;
+    sim.push(Record::Tick);
+    assert_eq!(sim.codes(), [""; 0]);
+}

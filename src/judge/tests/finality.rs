@@ -1,0 +1,147 @@
+//! Chains whose blocks become final after a number of confirmations.
+
+use super::*;
+
+/// The number of sealers that gives a finality depth of two blocks.
+const SEALERS: usize = 3;
+
+fn clique() -> Plan {
+    let mut plan = plan(SEALERS);
+    plan.network.engine = ConsensusModel::Clique;
+    for node in &mut plan.network.nodes {
+        node.power = 1;
+    }
+    plan
+}
+
+/// Returns a running network and its current tip.
+fn running() -> (Sim, u64) {
+    let mut sim = Sim::up(&clique());
+    sim.run(3000);
+    let tip = sim.tip;
+    (sim, tip)
+}
+
+#[test]
+fn final_blocks_are_compared() {
+    let (mut sim, _) = running();
+    let report = sim.finish();
+    assert_passed(&report);
+    assert!(
+        report.coverage.of > 5 && report.coverage.app_states > 5,
+        "{:?}",
+        report.coverage
+    );
+    // The coverage goal derives from the quorum height at the end of the last step.
+    let goal = sim.tip - 2000 / BLOCK;
+    assert_eq!(report.coverage.of, goal - 2);
+}
+
+#[test]
+fn a_reorg_near_the_tip_is_allowed() {
+    let (mut sim, tip) = running();
+    sim.wrong_hashes.insert((2, tip + 1), "OTHER".to_owned());
+    sim.wrong_hashes.insert((2, tip + 2), "OTHER'S CHILD".to_owned());
+    sim.run(2 * BLOCK);
+    sim.state(2, tip + 1, "OTHER STATE");
+    assert_eq!(sim.tip, tip + 2);
+    // Only blocks with two confirmations count, and by then the node agrees with the others.
+    sim.wrong_hashes.clear();
+    sim.state(2, tip + 1, &format!("S{}", tip + 1));
+    sim.headers(2, tip + 1, tip + 2);
+    sim.run(2000);
+    assert_passed(&sim.finish());
+}
+
+#[test]
+fn a_reorg_of_final_blocks_is_reported() {
+    let (mut sim, tip) = running();
+    sim.run(2 * BLOCK);
+    sim.wrong_hashes.insert((2, tip), "OTHER".to_owned());
+    sim.headers(2, tip, tip);
+    // The block has enough confirmations to be final.
+    let found = ["fork", "hash-change"].map(|code| format!("SafetyViolated safety/{code} of 2 at {tip}"));
+    assert_eq!(summarize(&sim.findings), found);
+    sim.run(2000);
+    let report = sim.finish();
+    let finding = assert_finding(&report, "safety/hash-change", Class::SafetyViolated, Some(2));
+    assert_eq!(finding.height, Some(tip));
+}
+
+#[test]
+fn a_fork_is_reported_only_once_it_is_final() {
+    let (mut sim, tip) = running();
+    sim.wrong_hashes.insert((2, tip + 1), "OTHER".to_owned());
+    sim.run(2 * BLOCK);
+    assert!(sim.findings.is_empty(), "{:?}", sim.findings);
+    sim.run(2000);
+    let report = sim.finish();
+    let finding = assert_only_finding(&report, "safety/fork", Class::SafetyViolated, Some(2));
+    assert_eq!(finding.height, Some(tip + 1));
+    assert!(finding.seen.contains("OTHER"), "{finding:?}");
+}
+
+#[test]
+fn a_diverging_state_is_reported_once_it_is_final() {
+    let (mut sim, tip) = running();
+    sim.states = false;
+    sim.run(BLOCK);
+    for i in 0..SEALERS {
+        sim.state(i, tip + 1, if i == 1 { "WRONG" } else { "RIGHT" });
+    }
+    assert!(sim.findings.is_empty(), "{:?}", sim.findings);
+    sim.run(3000);
+    assert_finding(&sim.finish(), "safety/app-state", Class::SafetyViolated, Some(1));
+}
+
+#[test]
+fn a_height_may_decrease_by_less_than_the_finality_depth() {
+    for (by, violated) in [(1, false), (2, true)] {
+        let (mut sim, tip) = running();
+        sim.at += 1;
+        sim.sample(2, tip - by);
+        sim.run(2000);
+        let report = sim.finish();
+        if violated {
+            let finding = assert_only_finding(&report, "safety/height-back", Class::SafetyViolated, Some(2));
+            assert!(
+                finding.expected.contains(&format!("height of {} or more", tip - 1)),
+                "{finding:?}"
+            );
+        } else {
+            assert_passed(&report);
+        }
+    }
+}
+
+/// Isolates all three sealers from each other, so that no side has a majority, and still adds `blocks` blocks.
+fn run_isolated(blocks: u64) -> Report {
+    let mut plan = clique();
+    let split = plan.with_split("split", &[&[0], &[1], &[2]]);
+    let heal = plan.with_heal("split");
+    let mut sim = Sim::up(&plan);
+    sim.run(3000);
+    sim.live = false;
+    sim.inject(split);
+    sim.run(2000);
+    sim.tip += blocks;
+    sim.run(1000);
+    sim.run(3000);
+    sim.began(heal);
+    sim.revert("split");
+    sim.live = true;
+    sim.ended(heal);
+    sim.run(3000);
+    sim.finish()
+}
+
+#[test]
+fn isolated_sealers_may_produce_only_a_few_blocks() {
+    assert_passed(&run_isolated(2));
+    assert_finding(
+        &run_isolated(3),
+        "safety/grew-without-quorum",
+        Class::SafetyViolated,
+        Some(0),
+    );
+}

@@ -1,0 +1,616 @@
+//! Forwards loopback ports to pod ports.
+//!
+//! Each TCP connection gets its own port-forward to the pod that currently has the name. After a pod is replaced, the
+//! next connection to the same local address reaches the new pod.
+//!
+//! Port-forward behavior, observed on Kubernetes 1.34 with containerd:
+//! - It opens even if nothing is listening. The pod's "connection refused" then arrives on the error channel.
+//! - It has no half-close. The pod's EOF is passed on, but the client's is not; the client can keep reading until the
+//!   pod is idle for [`LINGER`].
+//! - It dials from inside the pod's network namespace, so network faults on the pod do not affect it.
+//!
+//! A busy cluster may take seconds to open a port-forward, longer than a client's timeout. So the listener owns the
+//! attempts. Each opened port-forward goes to the most recent client, since earlier ones may have given up. A failed
+//! attempt is retried while the API server responds and reports the pod as running.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Api, Portforwarder};
+use kube::{Client, Error};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_chain::endpoint::{Endpoint, Tunnel};
+use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::record::RpcFailure;
+
+/// Timeout for one attempt to open a port-forward.
+pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to keep retrying while a busy cluster fails to open a port-forward.
+pub const OPEN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of concurrent attempts per port. More would only add load to a busy cluster.
+const MAX_CONCURRENT_OPENS: usize = 4;
+/// How long a half-closed connection stays open after the pod's last byte.
+pub const LINGER: Duration = Duration::from_secs(2);
+/// If opening takes longer, a waiting request's failure is attributed to the port-forward, not to the node.
+const SLOW_OPEN_THRESHOLD: Duration = Duration::from_millis(300);
+/// A refusal arrives within this time after opening. Without one, the pod is listening.
+const REFUSAL_WINDOW: Duration = Duration::from_millis(100);
+/// Timeout for fetching the pod of a broken port-forward.
+const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for a closed port-forward to report its error.
+const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(50);
+/// Delay before retrying to open a port-forward, or to accept after the host ran out of file descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The size of the copy buffer, in bytes.
+const CHUNK: usize = 32 * 1024;
+
+/// A loopback port that forwards to a pod's port. Dropping it closes all its connections.
+#[derive(Debug)]
+#[must_use = "dropping this closes the port-forward"]
+pub struct PortForward {
+    endpoint: Endpoint,
+    _accepting: AbortOnDropHandle<()>,
+}
+
+impl PortForward {
+    /// Returns the local address and the port-forward's status.
+    #[must_use]
+    pub fn endpoint(&self) -> Endpoint {
+        self.endpoint.clone()
+    }
+}
+
+/// Listens on a free loopback port and forwards each connection to `port` of the pod that has this name at the time.
+/// The pod need not exist yet. Must be called within a tokio runtime.
+///
+/// # Errors
+/// `infra/address` if there is no free port.
+pub fn open(client: Client, namespace: &str, pod: &str, port: u16) -> Result<PortForward, InfraError> {
+    let name = pod.to_owned();
+    open_dynamic(client, namespace, pod, port, move || name.clone())
+}
+
+/// Like [`open`], for a pod whose name changes: `pod` returns the name for each connection. `node` is the name used in
+/// messages.
+///
+/// # Errors
+/// `infra/address` if there is no free port.
+pub fn open_dynamic(
+    client: Client,
+    namespace: &str,
+    node: &str,
+    port: u16,
+    pod: impl Fn() -> String + Send + 'static,
+) -> Result<PortForward, InfraError> {
+    let bind = || {
+        let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+        Ok((listener.local_addr()?, listener))
+    };
+    let (address, listener) = bind().map_err(|error: io::Error| {
+        let expected = format!("a free loopback port for the port-forward to {node}:{port}");
+        infra_error("infra/address", expected, error.to_string())
+    })?;
+    let tunnel = Tunnel::default();
+    let pods = Api::namespaced(client, namespace);
+    let target = move || Target {
+        pods: pods.clone(),
+        pod: pod(),
+        port,
+    };
+    let accepting = tokio::spawn(accept(listener, target, tunnel.clone()));
+    Ok(PortForward {
+        endpoint: Endpoint {
+            address,
+            tunnel: Some(tunnel),
+            in_process: None,
+        },
+        _accepting: AbortOnDropHandle::new(accepting),
+    })
+}
+
+/// Opens one connection to a pod's port. Success does not mean that the pod is listening: a refusal is the error of the
+/// first read.
+///
+/// # Errors
+/// A message with one of these causes: [`RpcFailure::Refused`] if the pod does not exist or is not running;
+/// [`RpcFailure::Opening`] if a busy cluster did not open the port-forward, so a retry may succeed;
+/// [`RpcFailure::Tunnel`] if the API server does not respond or denies the request.
+pub async fn connect(client: Client, namespace: &str, pod: &str, port: u16) -> OpenResult {
+    let target = Target {
+        pods: Api::namespaced(client, namespace),
+        pod: pod.to_owned(),
+        port,
+    };
+    target.connect().await
+}
+
+/// The result of opening a port-forward.
+pub type OpenResult = Result<Connection, (RpcFailure, String)>;
+
+#[derive(Clone)]
+struct Target {
+    pods: Api<Pod>,
+    pod: String,
+    port: u16,
+}
+
+impl Target {
+    /// Opens a port-forward, retrying on transient failures.
+    async fn open(self) -> OpenResult {
+        let deadline = Instant::now() + OPEN_RETRY_TIMEOUT;
+        loop {
+            let opened = self.connect().await;
+            match &opened {
+                Err((RpcFailure::Opening, _)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                _ => return opened,
+            }
+        }
+    }
+
+    async fn connect(&self) -> OpenResult {
+        let Self { pods, pod, port } = self;
+        let ports = [*port];
+        let opening = Box::pin(timeout(OPEN_TIMEOUT, pods.portforward(pod, &ports)));
+        match opening.await {
+            Ok(Ok(forwarder)) => Connection::new(forwarder, *port).ok_or_else(|| {
+                (
+                    RpcFailure::Opening,
+                    format!("the port-forward to {pod}:{port} has no stream"),
+                )
+            }),
+            // A refusal here comes from the API server or the kubelet. The pod's own refusal arrives over the
+            // port-forward.
+            Ok(Err(error)) => {
+                let (cause, why) = self.classify_by_pod_state(&error_message(&error)).await;
+                // Retrying does not fix missing RBAC permissions.
+                let permanent = cause == RpcFailure::Opening && is_denied(&error);
+                Err((if permanent { RpcFailure::Tunnel } else { cause }, why))
+            }
+            Err(_) => Err(self
+                .classify_by_pod_state(&format!("not open within {} s", OPEN_TIMEOUT.as_secs()))
+                .await),
+        }
+    }
+
+    /// Attributes the failure of an open port-forward to the pod or to the port-forward itself.
+    async fn classify_failure(&self, why: &str) -> (RpcFailure, String) {
+        let Self { pod, port, .. } = self;
+        if is_refused(why) {
+            return (RpcFailure::Refused, format!("{pod}:{port}: {why}"));
+        }
+        self.classify_by_pod_state(why).await
+    }
+
+    /// Attributes a failure by the pod's state, as the API server reports it.
+    async fn classify_by_pod_state(&self, why: &str) -> (RpcFailure, String) {
+        let Self { pods, pod, port } = self;
+        let found = match timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await {
+            Ok(Ok(found)) => found,
+            Ok(Err(_)) | Err(_) => {
+                let why =
+                    format!("port-forward to {pod}:{port}: {why}, and the API server did not return the pod's status");
+                return (RpcFailure::Tunnel, why);
+            }
+        };
+        match found.as_ref().map(not_running_reason) {
+            None => (RpcFailure::Refused, format!("pod {pod} does not exist")),
+            Some(Some(state)) => (RpcFailure::Refused, format!("pod {pod} {state}")),
+            Some(None) => (RpcFailure::Opening, format!("port-forward to {pod}:{port}: {why}")),
+        }
+    }
+}
+
+/// Returns whether the API server denied the request, by a `Status` or a bare HTTP code.
+fn is_denied(error: &Error) -> bool {
+    match error {
+        Error::Api(status) => [401, 403].contains(&status.code),
+        other => ["401 ", "403 "].iter().any(|code| error_message(other).contains(code)),
+    }
+}
+
+/// Returns whether the message reports a refused connection inside the pod.
+fn is_refused(why: &str) -> bool {
+    why.to_ascii_lowercase().contains("connection refused")
+}
+
+/// Returns why the pod cannot be listening, or `None` if it can.
+fn not_running_reason(pod: &Pod) -> Option<String> {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return Some("is being deleted".to_owned());
+    }
+    let status = pod.status.as_ref()?;
+    let phase = status.phase.as_deref().unwrap_or("Unknown");
+    if phase != "Running" {
+        return Some(format!("is not running ({phase})"));
+    }
+    let containers = status.container_statuses.as_deref().unwrap_or_default();
+    let runs = |container: &k8s_openapi::api::core::v1::ContainerStatus| {
+        container.state.as_ref().is_some_and(|state| state.running.is_some())
+    };
+    (!containers.iter().any(runs)).then(|| "has no running container".to_owned())
+}
+
+/// Returns the API server's message without kube's prefix, or another error with its sources.
+fn error_message(error: &Error) -> String {
+    match error {
+        Error::Api(status) if !status.message.is_empty() => status.message.clone(),
+        Error::Api(status) => format!("HTTP status {}", status.code),
+        other => {
+            let mut text = other.to_string();
+            let mut source = std::error::Error::source(other);
+            while let Some(inner) = source {
+                let inner_text = inner.to_string();
+                if !text.contains(&inner_text) {
+                    text = format!("{text}: {inner_text}");
+                }
+                source = inner.source();
+            }
+            text
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, target: impl Fn() -> Target, tunnel: Tunnel) {
+    let (mut open, mut openings) = (JoinSet::new(), JoinSet::new());
+    // Waiting clients, the most recent last.
+    let mut waiting = Vec::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((local, _)) => {
+                    let (sender, opened) = oneshot::channel();
+                    waiting.push(sender);
+                    open.spawn(forward_connection(local, opened, target(), tunnel.clone()));
+                }
+                Err(error) => {
+                    tunnel.record_failure(RpcFailure::Tunnel, format!("could not accept a local connection: {error}"));
+                    sleep(RETRY_DELAY).await;
+                }
+            },
+            Some(opened) = openings.join_next() => {
+                if let Ok(opened) = opened {
+                    send_to_newest(&mut waiting, opened);
+                }
+            }
+            Some(_) = open.join_next() => {}
+        }
+        waiting.retain(|one| !one.is_closed());
+        while openings.len() < waiting.len().min(MAX_CONCURRENT_OPENS) {
+            openings.spawn(Box::pin(target().open()));
+        }
+    }
+}
+
+/// Sends the result to the most recent client that is still waiting.
+fn send_to_newest<T>(waiting: &mut Vec<oneshot::Sender<T>>, mut opened: T) {
+    while let Some(last) = waiting.pop() {
+        match last.send(opened) {
+            Ok(()) => return,
+            Err(back) => opened = back,
+        }
+    }
+}
+
+/// Forwards one local connection to the pod. On failure, records the reason before resetting the connection.
+async fn forward_connection(
+    mut local: TcpStream,
+    opened: oneshot::Receiver<OpenResult>,
+    target: Target,
+    tunnel: Tunnel,
+) {
+    // A failure only makes requests slower.
+    drop(local.set_nodelay(true));
+    let result = match wait_for_open(opened, &target, &tunnel).await {
+        Ok(connection) => relay(&mut local, connection, &target, &tunnel).await,
+        Err(failed) => Err(failed),
+    };
+    if let Err((cause, why)) = result {
+        tunnel.record_failure(cause, why);
+        // Reset the connection, so that the client sees an error rather than EOF.
+        drop(local.set_zero_linger());
+    }
+}
+
+/// Waits for a port-forward. Records a slow open early, so that a client that times out finds the reason.
+async fn wait_for_open(mut opened: oneshot::Receiver<OpenResult>, target: &Target, tunnel: &Tunnel) -> OpenResult {
+    let (pod, port) = (&target.pod, target.port);
+    let late = |after: Duration| format!("not open after {} ms", after.as_millis());
+    let never = || {
+        Err((
+            RpcFailure::Opening,
+            format!("port-forward to {pod}:{port}: {}", late(OPEN_RETRY_TIMEOUT)),
+        ))
+    };
+    if let Ok(opened) = timeout(SLOW_OPEN_THRESHOLD, &mut opened).await {
+        return opened.unwrap_or_else(|_| never());
+    }
+    if tunnel.last_failure().is_none() {
+        let why = format!("port-forward to {pod}:{port}: {}", late(SLOW_OPEN_THRESHOLD));
+        tunnel.record_failure(RpcFailure::Opening, why);
+    }
+    let diagnose = async {
+        // Distinguishes a busy cluster from an unreachable one.
+        let (cause, why) = target.classify_by_pod_state(&late(SLOW_OPEN_THRESHOLD)).await;
+        tunnel.record_failure(cause, why);
+        std::future::pending().await
+    };
+    let opened = tokio::select! {
+        opened = timeout(OPEN_RETRY_TIMEOUT, opened) => opened,
+        none = diagnose => none,
+    };
+    let opened = opened.map_or_else(|_| never(), |opened| opened.unwrap_or_else(|_| never()));
+    if opened.is_ok() {
+        tunnel.record_success();
+    }
+    opened
+}
+
+/// Copies bytes in both directions, with backpressure, until the pod or the client closes the connection.
+async fn relay(
+    local: &mut TcpStream,
+    connection: Connection,
+    target: &Target,
+    tunnel: &Tunnel,
+) -> Result<(), (RpcFailure, String)> {
+    let (mut from_pod, mut to_pod) = tokio::io::split(connection);
+    let (mut from_local, mut to_local) = local.split();
+    let ended = tokio_util::sync::CancellationToken::new();
+    let up = async {
+        let mut buffer = vec![0; CHUNK];
+        loop {
+            // A reset by the client counts as EOF.
+            let Ok(read @ 1..) = from_local.read(&mut buffer).await else {
+                ended.cancel();
+                // From here on, only the other direction ends the connection.
+                return std::future::pending().await;
+            };
+            if to_pod.write_all(&buffer[..read]).await.is_err() {
+                // The read side reports why the port-forward closed.
+                return std::future::pending().await;
+            }
+        }
+    };
+    let down = async {
+        let mut buffer = vec![0; CHUNK];
+        let mut settled = false;
+        loop {
+            let reading = from_pod.read(&mut buffer);
+            let read = if !settled {
+                settled = true;
+                match timeout(REFUSAL_WINDOW, reading).await {
+                    Ok(read) => read?,
+                    Err(_) => {
+                        tunnel.record_success();
+                        continue;
+                    }
+                }
+            } else {
+                tokio::select! {
+                    read = reading => read?,
+                    () = idle(&ended) => return Ok(()),
+                }
+            };
+            if read == 0 {
+                // The client may be gone already.
+                drop(to_local.shutdown().await);
+                return Ok(());
+            }
+            tunnel.record_success();
+            if to_local.write_all(&buffer[..read]).await.is_err() {
+                return Ok(());
+            }
+        }
+    };
+    let result: io::Result<()> = tokio::select! {
+        never = up => never,
+        result = down => result,
+    };
+    match result {
+        Ok(()) => Ok(()),
+        Err(error) => Err(target.classify_failure(&error.to_string()).await),
+    }
+}
+
+/// Resolves [`LINGER`] after the client has stopped sending.
+async fn idle(ended: &tokio_util::sync::CancellationToken) {
+    ended.cancelled().await;
+    sleep(LINGER).await;
+}
+
+/// A stream to a pod's port. Failures surface as read errors: [`io::ErrorKind::ConnectionRefused`] if nothing listens
+/// on the port, [`io::ErrorKind::ConnectionAborted`] if the port-forward broke. Shutting down the write side closes
+/// both directions.
+pub struct Connection {
+    stream: DuplexStream,
+    forwarder: Option<Portforwarder>,
+    /// The port's error channel, which yields at most one message.
+    error: Option<BoxFuture<'static, Option<String>>>,
+    /// Waits for the port-forward's own error after EOF.
+    ending: Option<BoxFuture<'static, Option<String>>>,
+    ended: Option<Option<(io::ErrorKind, String)>>,
+}
+
+impl Connection {
+    fn new(mut forwarder: Portforwarder, port: u16) -> Option<Self> {
+        let stream = forwarder.take_stream(port)?;
+        let error = forwarder.take_error(port)?.boxed();
+        Some(Self {
+            stream,
+            forwarder: Some(forwarder),
+            error: Some(error),
+            ending: None,
+            ended: None,
+        })
+    }
+
+    /// Polls the error channel, and records its message if there is one.
+    fn poll_error(&mut self, cx: &mut Context<'_>) {
+        let Some(error) = &mut self.error else { return };
+        if let Poll::Ready(text) = error.poll_unpin(cx) {
+            self.error = None;
+            if let Some(text) = text {
+                self.ended = Some(Some(classify_error(text)));
+            }
+        }
+    }
+
+    /// After EOF, determines whether the pod closed the connection or the port-forward broke.
+    fn poll_ending(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let ending = self.ending.get_or_insert_with(|| {
+            let forwarder = self.forwarder.take();
+            async move {
+                // A broken port-forward has finished by now. One that the pod closed runs until this side closes too.
+                match timeout(CLOSE_REASON_TIMEOUT, forwarder?.join()).await {
+                    Ok(Err(error)) => Some(error.to_string()),
+                    Ok(Ok(())) | Err(_) => None,
+                }
+            }
+            .boxed()
+        });
+        let why = std::task::ready!(ending.poll_unpin(cx));
+        self.poll_error(cx);
+        let broken = why.map(|why| (io::ErrorKind::ConnectionAborted, why));
+        self.ended.get_or_insert(broken);
+        Poll::Ready(())
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.abort();
+        }
+    }
+}
+
+fn classify_error(text: String) -> (io::ErrorKind, String) {
+    let kind = if is_refused(&text) {
+        io::ErrorKind::ConnectionRefused
+    } else {
+        io::ErrorKind::ConnectionAborted
+    };
+    (kind, text.trim().to_owned())
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        loop {
+            if let Some(ended) = &self.ended {
+                return Poll::Ready(match ended {
+                    None => Ok(()),
+                    Some((kind, why)) => Err(io::Error::new(*kind, why.clone())),
+                });
+            }
+            if self.ending.is_some() {
+                std::task::ready!(self.poll_ending(cx));
+                continue;
+            }
+            self.poll_error(cx);
+            if self.ended.is_some() {
+                continue;
+            }
+            let before = buf.filled().len();
+            std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            if buf.filled().len() > before {
+                return Poll::Ready(Ok(()));
+            }
+            std::task::ready!(self.poll_ending(cx));
+        }
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::mock::{MockResponse, server, status};
+    use super::*;
+
+    fn running_pod() -> MockResponse {
+        let container = json!({ "name": "core", "image": "", "imageID": "", "ready": true, "restartCount": 0,
+            "state": { "running": {} } });
+        let status = json!({ "phase": "Running", "containerStatuses": [container] });
+        MockResponse::Json(200, json!({ "metadata": { "name": "a-0" }, "status": status }))
+    }
+
+    fn forbidden() -> MockResponse {
+        status(
+            403,
+            "Forbidden",
+            "User \"x\" cannot create resource \"pods/portforward\"",
+        )
+    }
+
+    fn server_error() -> MockResponse {
+        status(500, "InternalError", "error dialing backend")
+    }
+
+    fn not_found() -> MockResponse {
+        status(404, "NotFound", "pods \"a-0\" not found")
+    }
+
+    fn connection_reset() -> MockResponse {
+        MockResponse::ConnectionError("connection reset")
+    }
+
+    fn hangs() -> MockResponse {
+        MockResponse::Hangs
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn port_forward_failures_are_not_blamed_on_the_node() {
+        // The API server's responses to the port-forward and to the pod lookup.
+        for (forward, pod, cause, message) in [
+            (
+                server_error as fn() -> MockResponse,
+                running_pod as fn() -> MockResponse,
+                RpcFailure::Opening,
+                "a-0:7",
+            ),
+            (hangs, running_pod, RpcFailure::Opening, "not open within"),
+            (forbidden, running_pod, RpcFailure::Tunnel, "cannot create"),
+            (
+                connection_reset,
+                connection_reset,
+                RpcFailure::Tunnel,
+                "did not return the pod's status",
+            ),
+            (not_found, not_found, RpcFailure::Refused, "pod a-0 does not exist"),
+        ] {
+            let (client, _) = server(move |request| {
+                let to_pod = request.path.contains("/portforward");
+                if to_pod { forward() } else { pod() }
+            });
+            let Err((observed, why)) = connect(client, "n", "a-0", 7).await else {
+                panic!("the port-forward should not open");
+            };
+            assert!(observed == cause && why.contains(message), "{observed:?}: {why}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Measures the throughput between local nodes. Trialnet sends its own bytes through the nodes' link proxies, which
+//! route them back to trialnet.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::{Instant, timeout, timeout_at};
+use trialnet_model::NodeName;
+use trialnet_model::error::InfraError;
+use trialnet_model::link::{DATAGRAM_HEADERS, PROBER, PacketEvidence, ProbeBurst, wire_size};
+use trialnet_model::spec::Addresses;
+
+use super::{address, infra_error};
+
+/// Timeout for the first byte. No working link is slower.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Sends the probe burst from the first node of each pair to the second, and counts the bytes that arrive within its
+/// duration, starting at the first byte.
+///
+/// # Errors
+/// If no byte arrives, or the nodes have no link.
+pub(super) async fn measure_throughput(
+    addresses: &Addresses,
+    pairs: &[(NodeName, NodeName)],
+    burst: ProbeBurst,
+) -> Result<Vec<PacketEvidence>, InfraError> {
+    let one = async |(from, to): &(NodeName, NodeName)| {
+        let (link, dials) = link_address(addresses, from, to)
+            .map(|link| (link, true))
+            .or_else(|| link_address(addresses, to, from).map(|link| (link, false)))
+            .ok_or_else(|| {
+                infra_error(
+                    "infra/io",
+                    "a link of the plan",
+                    format!("{from} and {to} have no link"),
+                )
+            })?;
+        let probe_error = |observed: String| {
+            infra_error(
+                PROBER,
+                format!("a throughput measurement from {from} to {to}"),
+                observed,
+            )
+        };
+        let ends = timeout(FIRST_BYTE_TIMEOUT, connect_pair(link)).await;
+        let (client, accepted) = ends
+            .map_err(|_| probe_error(format!("could not connect over the link within {FIRST_BYTE_TIMEOUT:?}")))?
+            .map_err(|error| probe_error(error.to_string()))?;
+        let (sender, receiver) = if dials { (client, accepted) } else { (accepted, client) };
+        let counted = measure(sender, receiver, burst).await;
+        let Measurement { bytes, took, since } = counted.map_err(probe_error)?;
+        let size = u64::from(burst.size + DATAGRAM_HEADERS);
+        Ok(PacketEvidence {
+            from: from.clone(),
+            to: to.clone(),
+            // Unsent bytes count as queued, not lost.
+            sent: burst.count,
+            received: u32::try_from(wire_size(bytes) / size).map_or(burst.count, |count| count.min(burst.count)),
+            took: took.into(),
+            counted: since.into(),
+        })
+    };
+    try_join_all(pairs.iter().map(one)).await
+}
+
+/// Returns the address of the link from one node to another.
+fn link_address(addresses: &Addresses, from: &str, to: &str) -> Option<SocketAddr> {
+    let mut links = addresses.links.iter();
+    let (_, address) = links.find(|(link, _)| link.from == from && link.to == to)?;
+    Some(*address)
+}
+
+/// Opens a connection over a link and returns both of its ends.
+async fn connect_pair(link: SocketAddr) -> std::io::Result<(TcpStream, TcpStream)> {
+    let meter = address::meter(link).ok_or(std::io::ErrorKind::Unsupported)?;
+    let listener = TcpListener::bind((meter.to, 0)).await?;
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(SocketAddr::new(meter.from, listener.local_addr()?.port()))?;
+    let client = socket.connect(link).await?;
+    let (accepted, _) = listener.accept().await?;
+    Ok((client, accepted))
+}
+
+struct Measurement {
+    bytes: u64,
+    /// The time that the bytes took to arrive.
+    took: Duration,
+    /// The time since sending began.
+    since: Duration,
+}
+
+/// Sends the probe burst and counts the bytes that arrive.
+///
+/// # Errors
+/// If none arrive or the connection fails.
+async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBurst) -> Result<Measurement, String> {
+    let all = u64::from(burst.count) * u64::from(burst.size + DATAGRAM_HEADERS);
+    let time = burst.spread.unwrap_or_default().duration();
+    let began = Instant::now();
+    let sending = async {
+        let (piece, mut left) = (vec![0; 64 << 10], all);
+        while left > 0 {
+            let next = usize::try_from(left).map_or(piece.len(), |left| left.min(piece.len()));
+            sender.write_all(&piece[..next]).await?;
+            left -= next as u64;
+        }
+        std::future::pending::<std::io::Result<()>>().await
+    };
+    let receiving = async {
+        let mut buffer = vec![0; 256 << 10];
+        // `first` is the size and arrival time of the first chunk.
+        let (mut bytes, mut first) = (0, None);
+        while bytes < all {
+            let until = first.map_or(began + FIRST_BYTE_TIMEOUT, |(_, first)| first + time);
+            match timeout_at(until, receiver.read(&mut buffer)).await {
+                Ok(Ok(0)) => return Err("the connection was closed".to_owned()),
+                Ok(Ok(count)) => bytes += count as u64,
+                Ok(Err(error)) => return Err(error.to_string()),
+                Err(_) => break,
+            }
+            first.get_or_insert_with(|| (bytes, Instant::now()));
+        }
+        let (piece, first) = first.ok_or_else(|| format!("no bytes arrived within {FIRST_BYTE_TIMEOUT:?}"))?;
+        let since = began.elapsed();
+        // Assume that the first chunk arrived at the same rate as the rest.
+        let took = match bytes - piece {
+            0 => since,
+            rest => first.elapsed().mul_f64(bytes as f64 / rest as f64).min(since),
+        };
+        Ok(Measurement { bytes, took, since })
+    };
+    tokio::select! {
+        counted = receiving => counted,
+        Err(error) = sending => Err(error.to_string()),
+    }
+}

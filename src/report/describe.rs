@@ -1,0 +1,621 @@
+//! Text formatting: counts, times, node lists, step descriptions and tables.
+
+use trialnet_model::membership::{ChangeMethod, PowerChange};
+use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
+use trialnet_model::verdict::{StepEnd, StepReport};
+use trialnet_model::{
+    Action, Bounds, Call, Condition, Expect, Fault, FaultDuration, FaultKind, Invariant, NodeName, OnRestart, Outage,
+    Plan, Removal, Snapshot, Start, StartCondition, Step, Stress, Targets, TxBody, Window, format_rate, format_size,
+};
+
+/// Approximate maximum width of a node list, in characters.
+const NAMES_WIDTH: usize = 60;
+
+/// Formats a number with its noun, pluralized as needed: `1 step`, `0 steps`.
+#[must_use]
+pub fn count(number: usize, noun: &str) -> String {
+    let plural = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{plural}")
+}
+
+/// Formats a time in milliseconds relative to *ready*: `12.3s after ready`, `0.4s before ready`.
+#[must_use]
+pub fn from_ready(ms: i64) -> String {
+    let side = if ms < 0 { "before" } else { "after" };
+    format!("{} {side} ready", format_seconds(ms.unsigned_abs()))
+}
+
+/// Formats milliseconds as seconds, truncated to one decimal: `12.3s`.
+#[must_use]
+pub fn format_seconds(ms: u64) -> String {
+    format!("{}.{}s", ms / 1000, ms % 1000 / 100)
+}
+
+/// Formats the time between two instants in milliseconds; `None` unless both are known.
+#[must_use]
+pub fn format_elapsed(from: Option<i64>, to: Option<i64>) -> Option<String> {
+    let ms = to?.saturating_sub(from?).max(0);
+    Some(format_seconds(ms.unsigned_abs()))
+}
+
+/// Formats node names with index ranges: `validator-0..3,7, full-0`. A long list is truncated and prefixed with its
+/// count.
+///
+/// Prefixes appear in the order of their first node, and indices ascend. Ranges are inclusive.
+#[must_use]
+pub fn format_node_names<N: AsRef<str>>(nodes: &[N]) -> String {
+    let mut groups: indexmap::IndexMap<&str, Vec<u64>> = indexmap::IndexMap::new();
+    for node in nodes {
+        let (prefix, index) = split_name(node.as_ref());
+        groups.entry(prefix).or_default().extend(index);
+    }
+    let parts: Vec<String> = groups
+        .into_iter()
+        .map(|(prefix, indices)| group_name(prefix, indices))
+        .collect();
+    let all = parts.join(", ");
+    if all.chars().count() <= NAMES_WIDTH {
+        return all;
+    }
+    format!("{} ({})", count(nodes.len(), "node"), ellipsize(&all, NAMES_WIDTH - 12))
+}
+
+/// Splits `validator-3` into `validator` and 3. Other names are returned whole, without an index.
+fn split_name(name: &str) -> (&str, Option<u64>) {
+    name.rsplit_once('-')
+        .and_then(|(prefix, digits)| {
+            let index: u64 = digits.parse().ok()?;
+            // Otherwise `node-007` would be indistinguishable from `node-7`.
+            (index.to_string() == digits).then_some((prefix, Some(index)))
+        })
+        .unwrap_or((name, None))
+}
+
+fn group_name(prefix: &str, mut indices: Vec<u64>) -> String {
+    if indices.is_empty() {
+        return prefix.to_owned();
+    }
+    indices.sort_unstable();
+    indices.dedup();
+    let ranges: Vec<String> = indices
+        .chunk_by(|a, b| b - a == 1)
+        .flat_map(|range| match range {
+            [first, .., last] if range.len() > 2 => vec![format!("{first}..{last}")],
+            few => few.iter().map(u64::to_string).collect(),
+        })
+        .collect();
+    format!("{prefix}-{}", ranges.join(","))
+}
+
+/// Truncates text to `width` characters, marking the cut with `…`. Removes escape sequences and control characters, so
+/// that node output cannot corrupt the terminal.
+#[must_use]
+pub fn ellipsize(text: &str, width: usize) -> String {
+    let text = strip_controls(text);
+    if text.chars().count() <= width {
+        return text;
+    }
+    let mut short: String = text.chars().take(width.saturating_sub(1)).collect();
+    short.truncate(short.trim_end().len());
+    short.push('…');
+    short
+}
+
+/// Removes escape sequences, and replaces control characters (including newlines) with spaces.
+#[must_use]
+pub fn strip_controls(text: &str) -> String {
+    let text = anstream::adapter::strip_str(text).to_string();
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Wraps text to at most `lines` lines of `width` characters, at spaces where possible. Marks truncation with `…`.
+#[must_use]
+pub fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
+    let mut wrapped = vec![String::new()];
+    for part in text.lines() {
+        if wrapped.last().is_some_and(|line| !line.is_empty()) {
+            wrapped.push(String::new());
+        }
+        for word in strip_controls(part).split_whitespace() {
+            push_word(&mut wrapped, word, width);
+        }
+    }
+    if wrapped.len() > lines {
+        wrapped.truncate(lines);
+        if let Some(last) = wrapped.last_mut() {
+            *last = ellipsize(&format!("{last} …"), width);
+        }
+    }
+    wrapped
+}
+
+fn push_word(lines: &mut Vec<String>, word: &str, width: usize) {
+    let used = lines.last().map_or(0, |line| line.chars().count());
+    let length = word.chars().count();
+    match lines.last_mut() {
+        Some(line) if used == 0 && length <= width => line.push_str(word),
+        Some(line) if used + 1 + length <= width => {
+            line.push(' ');
+            line.push_str(word);
+        }
+        _ if length <= width => lines.push(word.to_owned()),
+        _ => {
+            // A word longer than a line, such as a hash or a path, is split anywhere.
+            for piece in word.chars().collect::<Vec<_>>().chunks(width.max(1)) {
+                if lines.last().is_some_and(|line| !line.is_empty()) {
+                    lines.push(String::new());
+                }
+                if let Some(line) = lines.last_mut() {
+                    line.extend(piece);
+                }
+            }
+        }
+    }
+}
+
+/// Formats left-aligned columns, two spaces apart, with `indent` before each line. The last column is not padded.
+#[must_use]
+pub fn table<const N: usize>(indent: &str, rows: &[[String; N]]) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; N] = std::array::from_fn(width);
+    let lines: Vec<String> = rows
+        .iter()
+        .map(|row| {
+            let cells: Vec<String> = row
+                .iter()
+                .zip(widths)
+                // `format!` panics at a width above 65,535.
+                .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count()))
+                .collect();
+            format!("{indent}{}", cells.join("  ")).trim_end().to_owned()
+        })
+        .collect();
+    lines.join("\n")
+}
+
+/// Returns a step's title: its name, or else its ID and a description of its action.
+#[must_use]
+pub fn title(step: &Step) -> String {
+    match (&step.name, &step.id) {
+        (Some(name), _) => name.clone(),
+        (None, Some(id)) => format!("{id}: {}", describe_action(&step.action)),
+        (None, None) => describe_action(&step.action),
+    }
+}
+
+/// Returns the label for a step's result.
+#[must_use]
+pub const fn step_result(step: &StepReport) -> &'static str {
+    match step.state {
+        StepEnd::Ok => "ok",
+        StepEnd::Failed => "FAILED",
+        StepEnd::Inconclusive => "inconclusive",
+        StepEnd::NotReached if step.began_ms.is_some() => "incomplete",
+        StepEnd::NotReached => "not run",
+    }
+}
+
+/// Describes a step's start condition: `at height 40 (within 1m)`, `after 10s`.
+#[must_use]
+pub fn describe_when(when: &StartCondition) -> String {
+    match when {
+        StartCondition::Height { height, within } => format!("at height {height} (within {within})"),
+        StartCondition::After(duration) => format!("after {duration}"),
+        StartCondition::Moved { of, nodes, within } => {
+            format!("when {} of {of} are done (within {within})", count(*nodes, "node"))
+        }
+    }
+}
+
+/// Describes an action briefly, in terms close to the scenario language.
+#[must_use]
+pub fn describe_action(action: &Action) -> String {
+    match action {
+        Action::Fault(described) => describe_fault(described),
+        Action::Start { nodes } => format!("start {}", format_node_names(nodes)),
+        Action::Heal { faults } => format!("heal {}", faults.join(", ")),
+        Action::Wait(duration) => format!("wait {duration}"),
+        Action::Load(load) => {
+            let what = match &load.call {
+                Some(call) => format!("calls per second to the contract from {}", call.contract),
+                None => format!("transactions per second ({} bytes each)", load.size),
+            };
+            let lasts = load
+                .lasts
+                .map_or("until the steps end".to_owned(), |lasts| format!("for {lasts}"));
+            format!(
+                "load of {} {what} {lasts} on {}",
+                load.rate,
+                format_node_names(&load.nodes)
+            )
+        }
+        Action::Tx(tx) => match &tx.body {
+            TxBody::Raw(text) => format!("send `{}` to {}", ellipsize(text, 40), tx.node),
+            TxBody::Power { validator, power: 0 } => format!("remove validator {validator} through {}", tx.node),
+            TxBody::Power { validator, power } => format!("give {validator} power {power} through {}", tx.node),
+            TxBody::Code(code) => format!("deploy a contract of {} bytes through {}", code.len() / 2, tx.node),
+            TxBody::Call(Call { contract, input: _ }) => {
+                format!("call the contract from {contract} through {}", tx.node)
+            }
+        },
+        Action::Join { id, within } => format!("join {id} within {within}"),
+        Action::Evict { nodes, drain: false } => {
+            format!("expect eviction of {} to be blocked", format_node_names(nodes))
+        }
+        Action::Evict { nodes, drain: true } => format!(
+            "expect draining the cluster node of {} to be blocked",
+            format_node_names(nodes)
+        ),
+        Action::Corrupt(corrupt) => {
+            let bytes = usize::try_from(corrupt.bytes).unwrap_or(usize::MAX);
+            let (bytes, nodes) = (count(bytes, "byte"), format_node_names(&corrupt.nodes));
+            format!("corrupt {bytes} of {} on {nodes}", corrupt.file)
+        }
+        Action::Snapshot(Snapshot {
+            nodes, restore: false, ..
+        }) => format!("snapshot the data of {}", format_node_names(nodes)),
+        Action::Snapshot(Snapshot {
+            id,
+            nodes,
+            restore: true,
+        }) => {
+            format!("restore the data of {} from {id}", format_node_names(nodes))
+        }
+        Action::ApiOutage(time) => format!("API server outage for {time}"),
+        Action::Upgrade(moved) => describe_upgrade(moved),
+        Action::Membership(membership) => {
+            let changes: Vec<String> = membership.changes.iter().map(power_change).collect();
+            let how = match membership.by {
+                ChangeMethod::Request => "",
+                ChangeMethod::Jail => "jailed, ",
+                ChangeMethod::Unjail => "unjailed, ",
+            };
+            format!("validators: {how}{}", ellipsize(&changes.join(", "), 2 * NAMES_WIDTH))
+        }
+        Action::Expect(described) => describe_expectation(described),
+    }
+}
+
+/// Describes a power change: `full-0 with power 10`, `validator-3 removed`.
+#[must_use]
+pub fn power_change(PowerChange { validator, power }: &PowerChange) -> String {
+    match power {
+        0 => format!("{validator} removed"),
+        _ => format!("{validator} with power {power}"),
+    }
+}
+
+/// Describes an upgrade: its targets, version and strategy.
+fn describe_upgrade(upgrade: &Upgrade) -> String {
+    let moved: Vec<&NodeName> = upgrade.nodes().collect();
+    let how = match (upgrade.strategy, upgrade.halt) {
+        _ if let Some(Proposal { plan, height, .. }) = &upgrade.proposal => {
+            format!("after upgrade plan {plan} halts them at height {height}")
+        }
+        (_, Some(height)) => format!("after they exit at height {height}"),
+        (Strategy::Batch, _) => format!("{} at once", upgrade.max_batch_size()),
+        (Strategy::Canary, _) if upgrade.max_batch_size() > 1 => {
+            format!("canary, then {} at once", upgrade.max_batch_size())
+        }
+        (other, _) => other.as_str().to_owned(),
+    };
+    let failed = match upgrade.on_failure {
+        OnFailure::Stop => "",
+        OnFailure::Rollback => ", roll back on failure",
+        OnFailure::Restore => ", roll back and restore data on failure",
+    };
+    let Settings { config, env, args } = &upgrade.settings;
+    let config = config.iter().map(|(key, value)| format!("{key} = {value}"));
+    let env = env.iter().map(|(name, value)| format!("{name}={value}"));
+    let settings: Vec<String> = config.chain(env).chain(args.iter().cloned()).collect();
+    let settings = match settings.as_slice() {
+        [] => String::new(),
+        all => format!(" with {}", ellipsize(&all.join(", "), NAMES_WIDTH)),
+    };
+    if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
+        return format!("{to} replaces {from}, taking over its key");
+    }
+    let what = match &upgrade.undoes {
+        Some(of) => format!("roll back {of}: {}", format_node_names(&moved)),
+        None => format!("upgrade {}", format_node_names(&moved)),
+    };
+    format!("{what} to {}{settings}, {how}{failed}", upgrade.to)
+}
+
+/// Returns the display name of a fault's kind. The plan models a key move as an upgrade of two nodes, but it is shown
+/// as `key move`.
+#[must_use]
+pub fn fault_kind_name(plan: &Plan, fault: &Fault) -> &'static str {
+    let has = |upgrade: &Upgrade| upgrade.batches.iter().any(|batch| batch.forth.id == fault.id);
+    let moves_key = |(_, upgrade): (&Step, &Upgrade)| upgrade.keys.is_some() && has(upgrade);
+    if fault.kind == FaultKind::Upgrade && plan.upgrades().any(moves_key) {
+        "key move"
+    } else {
+        fault.kind.keyword()
+    }
+}
+
+/// Describes a fault: its kind, targets and duration.
+#[must_use]
+pub fn describe_fault(fault: &Fault) -> String {
+    let targets = match &fault.targets {
+        Targets::Nodes(nodes) => format_node_names(nodes),
+        Targets::Leader { among } => format!("the proposer among {}", format_node_names(among)),
+    };
+    let what = match &fault.kind {
+        FaultKind::Kill | FaultKind::Pause | FaultKind::Stop | FaultKind::Restart | FaultKind::Upgrade => {
+            let component = fault.component.as_ref().map(|name| format!("{name} of "));
+            format!("{} {}{targets}", fault.kind.keyword(), component.unwrap_or_default())
+        }
+        FaultKind::Remove(how) => match how {
+            Removal::Delete { grace: None } => format!("delete the pod of {targets}"),
+            Removal::Delete { grace: Some(grace) } => {
+                format!("delete the pod of {targets} with a grace period of {grace}")
+            }
+            Removal::Force => format!("force-delete the pod of {targets}"),
+            Removal::Evict => format!("evict the pod of {targets}"),
+        },
+        FaultKind::Halt(Proposal { plan, height, .. }) => {
+            format!("halt {targets} at height {height} for upgrade plan {plan}")
+        }
+        FaultKind::Drain => format!("drain the cluster node of {targets}"),
+        FaultKind::Cordon => format!("cordon the cluster node of {targets}"),
+        FaultKind::Machine(Outage::Stop) => format!("stop the cluster node of {targets}"),
+        FaultKind::Machine(Outage::Pause) => format!("pause the cluster node of {targets}"),
+        FaultKind::Partition { sides: parts, one_way } => {
+            let direction = if *one_way {
+                ", one-way from the first side to the second"
+            } else {
+                ""
+            };
+            format!("partition {}{direction}", describe_sides(parts))
+        }
+        FaultKind::Isolate => format!("isolate {targets}"),
+        kind @ FaultKind::Delay {
+            links,
+            latency,
+            jitter,
+            each: _,
+        } => {
+            let which = describe_links(links);
+            let least = kind.min_latency().filter(|least| least != latency);
+            let least = least.map(|least| format!("{least} to ")).unwrap_or_default();
+            let jitter = if jitter.0 == 0 {
+                String::new()
+            } else {
+                format!(" ± {jitter}")
+            };
+            format!("delay {which} by {least}{latency}{jitter} each way")
+        }
+        FaultKind::Bandwidth { links, rate } => format!(
+            "limit bandwidth to {} on {} each way",
+            format_rate(*rate),
+            describe_links(links)
+        ),
+        FaultKind::Loss { links, percent } => {
+            format!("drop {percent} % of packets on {} each way", describe_links(links))
+        }
+        FaultKind::ReadOnly => format!("start {targets} on a read-only volume"),
+        FaultKind::Fill(fill) => format!("fill the volume of {targets} to {} %", fill.percent),
+        FaultKind::Stress(Stress { cpu, memory, .. }) => {
+            let threads = usize::try_from(*cpu).unwrap_or(usize::MAX);
+            let threads = (*cpu > 0).then(|| count(threads, "thread"));
+            let memory_text = (*memory > 0).then(|| format!("{} of memory", format_size(*memory)));
+            let what: Vec<_> = threads.into_iter().chain(memory_text).collect();
+            format!("stress {targets} with {}", what.join(" and "))
+        }
+        FaultKind::Misbehave { how, .. } => format!("misbehave {how} on {targets}"),
+    };
+    let wiped = if fault.wipe { ", wiping data" } else { "" };
+    let until = match fault.lasts {
+        FaultDuration::Platform if matches!(fault.kind, FaultKind::Remove(_)) => String::new(),
+        FaultDuration::For(duration) => format!(" for {duration}"),
+        // No binary for the upgrade is available, so the halt never ends.
+        FaultDuration::UntilHealed if matches!(fault.kind, FaultKind::Halt(_)) => String::new(),
+        FaultDuration::UntilHealed => " until healed".to_owned(),
+        FaultDuration::Platform => ", restarted by the kubelet".to_owned(),
+        FaultDuration::Itself => String::new(),
+    };
+    let dropped = match fault.on_restart {
+        OnRestart::Reapply => "",
+        OnRestart::Drop => ", dropped if a pod or container is replaced",
+    };
+    format!("{what}{until}{wiped}{dropped}")
+}
+
+/// Describes links: `the link a to b`, `6 links`.
+fn describe_links(links: &[(NodeName, NodeName)]) -> String {
+    match links {
+        [(a, b)] => format!("the link {a} to {b}"),
+        _ => count(links.len(), "link"),
+    }
+}
+
+/// Describes partition sides: `validator-0,1 | validator-2,3`. More than two single-node sides are grouped.
+fn describe_sides(sides: &[Vec<NodeName>]) -> String {
+    let alone: Vec<&NodeName> = sides.iter().filter(|side| side.len() == 1).flatten().collect();
+    let group_singles = alone.len() > 2;
+    let mut parts: Vec<String> = sides
+        .iter()
+        .filter(|side| side.len() > 1 || !group_singles)
+        .map(|side| format_node_names(side))
+        .collect();
+    if group_singles {
+        parts.push(format!("each of {} alone", format_node_names(&alone)));
+    }
+    parts.join(" | ")
+}
+
+fn describe_expectation(expect: &Expect) -> String {
+    let what = match &expect.what {
+        Condition::Height(wanted) => format!("height {}", describe_bounds(*wanted)),
+        Condition::Progress { blocks } => format!(
+            "progress of {}",
+            count(usize::try_from(*blocks).unwrap_or(usize::MAX), "block")
+        ),
+        Condition::Halt { of } => format!("halt of {of}"),
+        Condition::Recovery { of } => format!("recovery of {of}"),
+        Condition::Lag(wanted) => format!("lag {}", describe_bounds(*wanted)),
+        Condition::Peers(wanted) => format!("peers {}", describe_bounds(*wanted)),
+        Condition::Version { is } => format!("version {is}"),
+        Condition::Validators { count: number, powers } => {
+            let number = number.map(|number| format!("{number} in total"));
+            let powers = powers.iter().map(|(node, power)| format!("{node} with {power}"));
+            let parts: Vec<String> = number.into_iter().chain(powers).collect();
+            format!("validators {}", ellipsize(&parts.join(", "), NAMES_WIDTH))
+        }
+        Condition::Log { contains } => format!("log line with `{}`", ellipsize(contains, 40)),
+        Condition::Restarts(wanted) => format!("restarts {}", describe_bounds(*wanted)),
+        Condition::Tx { of } => format!("transaction {of} committed on every node"),
+        Condition::Balances => "consistent balances on every node".to_owned(),
+    };
+    let nodes = expect
+        .nodes
+        .as_ref()
+        .map(|nodes| format!(" on {}", format_node_names(nodes)))
+        .unwrap_or_default();
+    match expect.window {
+        Window::Now => format!("expect {what}{nodes} now"),
+        Window::Within(limit) => format!("expect {what}{nodes} within {limit}"),
+        Window::For(duration) => format!("expect {what}{nodes} for {duration}"),
+        Window::Never => format!("expect never {what}{nodes}"),
+    }
+}
+
+fn describe_bounds(Bounds { at_least, at_most }: Bounds) -> String {
+    match (at_least, at_most) {
+        (Some(low), Some(high)) if low == high => format!("exactly {low}"),
+        (Some(low), Some(high)) => format!("from {low} to {high}"),
+        (Some(low), None) => format!("at least {low}"),
+        (None, Some(high)) => format!("at most {high}"),
+        (None, None) => "any".to_owned(),
+    }
+}
+
+/// Returns the keyword that disables an invariant in a scenario.
+#[must_use]
+pub const fn invariant_keyword(invariant: Invariant) -> &'static str {
+    match invariant {
+        Invariant::Fork => "fork",
+        Invariant::AppState => "app-state",
+        Invariant::HashChange => "hash-change",
+        Invariant::HeightBack => "height-back",
+        Invariant::ParentLink => "parent-link",
+        Invariant::Minority => "minority",
+        Invariant::MaxStall => "max-stall",
+        Invariant::MaxLag => "max-lag",
+        Invariant::Restarts => "restarts",
+        Invariant::Coverage => "coverage",
+    }
+}
+
+/// Describes when a node starts.
+#[must_use]
+pub const fn describe_start(start: Start) -> &'static str {
+    match start {
+        Start::Auto => "with the network",
+        Start::Manual => "by a step",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::Ms;
+
+    use super::*;
+
+    fn nodes(prefix: &str, indices: impl IntoIterator<Item = u32>) -> Vec<String> {
+        indices.into_iter().map(|index| format!("{prefix}-{index}")).collect()
+    }
+
+    #[test]
+    fn node_names_collapse_into_ranges() {
+        assert_eq!(format_node_names(&nodes("validator", 0..4)), "validator-0..3");
+        assert_eq!(format_node_names(&nodes("validator", [3, 0, 1])), "validator-0,1,3");
+        assert_eq!(
+            format_node_names(&["validator-0", "full-0", "validator-1", "validator-2"]),
+            "validator-0..2, full-0"
+        );
+        assert_eq!(format_node_names(&["validator-0"]), "validator-0");
+        assert_eq!(format_node_names::<&str>(&[]), "");
+        assert_eq!(
+            format_node_names(&["alone", "node-007", "node-7"]),
+            "alone, node-007, node-7"
+        );
+        let mut many = nodes("validator", 0..10);
+        many.extend(nodes("full", 0..90));
+        assert_eq!(format_node_names(&many), "validator-0..9, full-0..89");
+        let odd = format_node_names(&nodes("validator", (0..100).step_by(2)));
+        assert!(
+            odd.starts_with("50 nodes (validator-0,2,4,") && odd.ends_with("…)"),
+            "{odd}"
+        );
+        assert!(odd.chars().count() <= NAMES_WIDTH + 2, "{odd}");
+    }
+
+    #[test]
+    fn formats_counts_and_times() {
+        assert_eq!(count(1, "step"), "1 step");
+        assert_eq!(count(0, "step"), "0 steps");
+        assert_eq!(from_ready(12_399), "12.3s after ready");
+        assert_eq!(from_ready(-400), "0.4s before ready");
+        assert_eq!(format_elapsed(Some(100), Some(5_250)).as_deref(), Some("5.1s"));
+        assert_eq!(format_elapsed(None, Some(1)), None);
+    }
+
+    #[test]
+    fn truncates_wraps_and_sanitizes_text() {
+        assert_eq!(ellipsize("abcdef", 4), "abc…");
+        assert_eq!(ellipsize("a\u{1b}[31mb\u{1b}[0m\tc\n", 9), "ab c ");
+        assert_eq!(wrap("one two three", 7, 5), ["one two", "three"]);
+        assert_eq!(wrap("one two three four", 7, 2), ["one two", "three …"]);
+        assert_eq!(wrap("x 0123456789", 4, 9), ["x", "0123", "4567", "89"]);
+        assert_eq!(wrap("first\nsecond", 20, 5), ["first", "second"]);
+        assert_eq!(wrap("", 20, 5), [""]);
+    }
+
+    #[test]
+    fn describes_faults() {
+        let split = |parts: Vec<Vec<String>>| {
+            describe_fault(&Fault {
+                id: "split".into(),
+                targets: Targets::Nodes(parts.concat()),
+                kind: FaultKind::Partition {
+                    sides: parts,
+                    one_way: false,
+                },
+                lasts: FaultDuration::UntilHealed,
+                component: None,
+                wipe: false,
+                on_restart: trialnet_model::OnRestart::Reapply,
+            })
+        };
+        assert_eq!(
+            split(vec![nodes("v", 0..2), nodes("v", 2..4)]),
+            "partition v-0,1 | v-2,3 until healed"
+        );
+        let alone = nodes("full", 0..90).into_iter().map(|node| vec![node]);
+        assert_eq!(
+            split(std::iter::once(nodes("v", 0..4)).chain(alone).collect()),
+            "partition v-0..3 | each of full-0..89 alone until healed"
+        );
+        let leader = Fault {
+            id: "gone".into(),
+            kind: FaultKind::Pause,
+            targets: Targets::Leader {
+                among: nodes("v", 0..4),
+            },
+            lasts: FaultDuration::For(Ms::secs(5)),
+            component: None,
+            wipe: false,
+            on_restart: trialnet_model::OnRestart::Reapply,
+        };
+        assert_eq!(describe_fault(&leader), "pause the proposer among v-0..3 for 5s");
+    }
+
+    #[test]
+    fn a_table_is_aligned_without_trailing_spaces() {
+        let rows = [["a", "b", ""], ["long", "c", "d"]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(" ", &rows), " a     b\n long  c  d");
+    }
+}

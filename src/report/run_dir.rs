@@ -1,0 +1,734 @@
+//! The run directory. It is written during the run, survives a SIGKILL, and is enough to judge the run again.
+//!
+//! | file | content |
+//! |---|---|
+//! | `scenario.toml`, `scenario.sha256` | the scenario's text, and its hash in `sha256sum --check` format |
+//! | `plan.json` | the resolved plan |
+//! | `records.jsonl` | one record per line, written unbuffered |
+//! | `verdict.json`, `junit.xml`, `report.html` | written atomically at the end |
+//! | `logs/` | node output, as `<node>.<component>.log` |
+
+use std::collections::BTreeSet;
+use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use fs_err as fs;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, Error as _};
+use sha2::{Digest, Sha256};
+use trialnet_judge::Judge;
+use trialnet_model::record::{Event, Record, TimedRecord};
+use trialnet_model::verdict::Report;
+use trialnet_model::{FORMAT, Plan};
+
+use super::describe::strip_controls;
+use super::lines::Lines;
+use super::{junit, page};
+
+/// The scenario's text.
+pub const SCENARIO: &str = "scenario.toml";
+/// The scenario's hash.
+pub const SCENARIO_HASH: &str = "scenario.sha256";
+/// The plan.
+pub const PLAN: &str = "plan.json";
+/// The records.
+pub const RECORDS: &str = "records.jsonl";
+/// The report.
+pub const VERDICT: &str = "verdict.json";
+/// The JUnit report.
+pub const JUNIT: &str = "junit.xml";
+/// The directory of node logs.
+pub const LOGS: &str = "logs";
+
+/// The default parent of run directories, relative to the current directory.
+pub const HOME: &str = ".trialnet";
+
+/// Maximum number of bytes read from the end of a log to find its last lines.
+const TAIL_BYTES: u64 = 64 * 1024;
+
+/// An error while writing or reading a run directory.
+#[derive(Debug, thiserror::Error)]
+pub enum RunDirError {
+    /// The directory does not exist.
+    #[error("no run directory at {}", .0.display())]
+    Missing(PathBuf),
+    /// The directory for a new run is not empty.
+    #[error("{} is not empty", .0.display())]
+    Exists(PathBuf),
+    /// The plan file is missing.
+    #[error("{} contains no {PLAN}", .0.display())]
+    NoPlan(PathBuf),
+    /// The plan or verdict file is invalid.
+    #[error("{} is invalid", .path.display())]
+    BadPlan {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: serde_json::Error,
+    },
+    /// The records file is missing.
+    #[error("{} contains no {RECORDS}", .0.display())]
+    NoRecords(PathBuf),
+    /// A line is not a valid record.
+    #[error("line {line} of {} is not a valid record", .path.display())]
+    BadRecord {
+        /// The file.
+        path: PathBuf,
+        /// The line number, from 1.
+        line: usize,
+        /// The cause.
+        source: serde_json::Error,
+    },
+    /// A file was written by an incompatible version.
+    #[error("{} has format {found}, this version reads format {FORMAT}", .path.display())]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// Its format.
+        found: u64,
+    },
+    /// An I/O error; the source names the file.
+    #[error("cannot access the run directory")]
+    Io(#[from] std::io::Error),
+    /// A value cannot be written as JSON or XML.
+    #[error("cannot write {file}")]
+    Serialize {
+        /// The file.
+        file: &'static str,
+        /// The cause.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
+impl RunDirError {
+    /// Returns the stable error code, which `trialnet explain` describes.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Missing(_) => "folder/missing",
+            Self::Exists(_) => "folder/exists",
+            Self::NoPlan(_) => "folder/no-plan",
+            Self::BadPlan { .. } => "folder/bad-plan",
+            Self::NoRecords(_) => "folder/no-records",
+            Self::BadRecord { .. } => "folder/bad-record",
+            Self::Format { .. } => "folder/format",
+            Self::Io(_) | Self::Serialize { .. } => "folder/io",
+        }
+    }
+
+    /// Returns the explanation and remedy.
+    #[must_use]
+    pub fn help(&self) -> &'static str {
+        trialnet_model::codes::find(self.code()).map_or("", |(_, _, text)| text)
+    }
+}
+
+/// The writer for the directory of a run in progress.
+#[derive(Debug)]
+pub struct RunDir {
+    path: PathBuf,
+    records: fs::File,
+    line: Vec<u8>,
+}
+
+impl RunDir {
+    /// Creates the directory and writes the scenario and the plan.
+    ///
+    /// # Errors
+    /// If the directory is not empty, or on an I/O error.
+    pub fn create(path: &Path, plan: &Plan, scenario: &str) -> Result<Self, RunDirError> {
+        match fs::read_dir(path).map(|mut entries| entries.next().is_some()) {
+            Ok(true) => return Err(RunDirError::Exists(path.to_owned())),
+            Ok(false) => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
+        }
+        fs::create_dir_all(path.join(LOGS))?;
+        fs::write(path.join(SCENARIO), scenario)?;
+        let hash = hex::encode(Sha256::digest(scenario));
+        fs::write(path.join(SCENARIO_HASH), format!("{hash}  {SCENARIO}\n"))?;
+        write_atomically(&path.join(PLAN), &json(PLAN, plan)?)?;
+        let records = fs::OpenOptions::new()
+            .append(true)
+            .create_new(true)
+            .open(path.join(RECORDS))?;
+        // The lock tells other processes that the run is in progress. On a file system without locks, they keep
+        // waiting.
+        if let Err(error) = records.file().lock() {
+            tracing::debug!("cannot lock {}: {error}", path.display());
+        }
+        Ok(Self {
+            path: path.to_owned(),
+            records,
+            line: Vec::new(),
+        })
+    }
+
+    /// Returns the directory's path.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the directory for node logs.
+    #[must_use]
+    pub fn logs(&self) -> PathBuf {
+        self.path.join(LOGS)
+    }
+
+    /// Stores an event.
+    ///
+    /// # Errors
+    /// On an I/O error.
+    pub fn event(&mut self, event: &Event) -> Result<(), RunDirError> {
+        match event {
+            Event::Record(stamped) => self.record(stamped),
+            // Findings follow from the records; the report holds them.
+            Event::Finding(_) => Ok(()),
+            Event::Done(report) => self.report(report),
+        }
+    }
+
+    /// Appends a record without buffering. One write per line costs microseconds, and a SIGKILL can truncate only the
+    /// line being written.
+    fn record(&mut self, stamped: &TimedRecord) -> Result<(), RunDirError> {
+        self.line.clear();
+        serde_json::to_writer(&mut self.line, stamped).map_err(|error| serialize(RECORDS, error))?;
+        self.line.push(b'\n');
+        Ok(self.records.write_all(&self.line)?)
+    }
+
+    /// Writes the JSON, JUnit and HTML reports.
+    fn report(&self, report: &Report) -> Result<(), RunDirError> {
+        write_atomically(&self.path.join(VERDICT), &json(VERDICT, report)?)?;
+        let xml = junit::xml(&[report]).map_err(|error| serialize(JUNIT, error))?;
+        write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
+        // The HTML report is built from the records and logs, which are complete by now.
+        Ok(write_atomically(
+            &self.path.join(page::FILE),
+            page::page(&self.path)?.as_bytes(),
+        )?)
+    }
+}
+
+/// Returns the default run directory, `.trialnet/runs/<scenario>-<UTC time>-<short id>` under `base`. Creates
+/// `.trialnet` with a `.gitignore`, so that runs are not committed by accident.
+///
+/// # Errors
+/// On an I/O error.
+pub fn default_path(base: &Path, scenario: &str, now: SystemTime, run: &str) -> Result<PathBuf, RunDirError> {
+    let home = base.join(HOME);
+    fs::create_dir_all(home.join("runs"))?;
+    create_git_ignored(&home)?;
+    let time: String = humantime::format_rfc3339_seconds(now)
+        .to_string()
+        .chars()
+        .filter(|c| !matches!(c, '-' | ':'))
+        .collect();
+    let short: String = run.chars().take(6).collect();
+    Ok(home.join("runs").join(format!("{scenario}-{time}-{short}")))
+}
+
+/// Creates a directory with a `.gitignore` that ignores all of its contents.
+///
+/// # Errors
+/// On an I/O error.
+pub fn create_git_ignored(dir: &Path) -> Result<(), RunDirError> {
+    fs::create_dir_all(dir)?;
+    let ignore = dir.join(".gitignore");
+    if !ignore.exists() {
+        fs::write(ignore, "*\n")?;
+    }
+    Ok(())
+}
+
+/// Allocates run directories for `--run-dir`.
+#[derive(Clone, Debug)]
+pub struct RunDirAllocator {
+    base: PathBuf,
+    several: bool,
+    allocated: BTreeSet<PathBuf>,
+}
+
+impl RunDirAllocator {
+    /// Creates an allocator. A single run uses `base` itself; with `several`, each run gets a subdirectory.
+    #[must_use]
+    pub fn new(base: &Path, several: bool) -> Self {
+        Self {
+            base: base.to_owned(),
+            several,
+            allocated: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the next run's directory, named after its scenario, with a numeric suffix if the name is taken.
+    pub fn allocate(&mut self, scenario: &str) -> PathBuf {
+        if !self.several {
+            return self.base.clone();
+        }
+        let mut path = self.base.join(scenario);
+        let mut number = 2;
+        while !self.allocated.insert(path.clone()) {
+            path = self.base.join(format!("{scenario}-{number}"));
+            number += 1;
+        }
+        path
+    }
+}
+
+/// Returns a run's plan and an iterator over its records. The run may be in progress or incomplete.
+///
+/// # Errors
+/// If `path` is not a run directory, or has an unsupported format.
+pub fn read(path: &Path) -> Result<(Plan, Records), RunDirError> {
+    if !path.is_dir() {
+        return Err(RunDirError::Missing(path.to_owned()));
+    }
+    let plan: Plan = read_json(&path.join(PLAN))?.ok_or_else(|| RunDirError::NoPlan(path.to_owned()))?;
+    // The judge uses a step's index as its position.
+    if let Some((position, step)) = plan.steps.iter().enumerate().find(|(at, step)| step.index != *at) {
+        return Err(RunDirError::BadPlan {
+            path: path.join(PLAN),
+            source: serde_json::Error::custom(format!("the step at position {position} has index {}", step.index)),
+        });
+    }
+    let file = path.join(RECORDS);
+    let records = match fs::File::open(&file) {
+        Ok(opened) => Records {
+            path: file,
+            lines: Lines::new(opened),
+            number: 0,
+            truncated: false,
+            finished: false,
+        },
+        Err(error) if error.kind() == ErrorKind::NotFound => return Err(RunDirError::NoRecords(path.to_owned())),
+        Err(error) => return Err(error.into()),
+    };
+    Ok((plan, records))
+}
+
+/// Reads the run's final report; `None` if it has not been written.
+///
+/// # Errors
+/// If the file exists but cannot be read.
+pub fn verdict(path: &Path) -> Result<Option<Report>, RunDirError> {
+    read_json(&path.join(VERDICT))
+}
+
+/// Recomputes a run's report from only its plan and records.
+///
+/// # Errors
+/// If the run directory cannot be read.
+pub fn judge_again(path: &Path) -> Result<Report, RunDirError> {
+    let (plan, records) = read(path)?;
+    let mut judge = Judge::new(&plan);
+    for record in records {
+        judge.feed(&record?);
+    }
+    Ok(judge.report())
+}
+
+/// An iterator over a run's records, in written order. A truncated last line ends it without an error.
+#[derive(Debug)]
+pub struct Records {
+    path: PathBuf,
+    lines: Lines,
+    number: usize,
+    truncated: bool,
+    finished: bool,
+}
+
+impl Records {
+    /// Returns the next record of a run that may still be writing; `None` if there is none yet.
+    ///
+    /// # Errors
+    /// If a complete line is not a valid record.
+    pub fn read_next(&mut self) -> Result<Option<TimedRecord>, RunDirError> {
+        let bad = |source| RunDirError::BadRecord {
+            path: self.path.clone(),
+            line: self.number + 1,
+            source,
+        };
+        let parsed = match self.lines.next() {
+            Ok(None) => return Ok(None),
+            Ok(Some(line)) => serde_json::from_str(line).map_err(bad)?,
+            Err(error) if error.kind() == ErrorKind::InvalidData => return Err(bad(serde_json::Error::custom(error))),
+            Err(error) => return Err(error.into()),
+        };
+        self.number += 1;
+        self.check_format(parsed).map(Some)
+    }
+
+    /// Returns whether the run still holds its lock on the file.
+    #[must_use]
+    pub fn is_being_written(&self) -> bool {
+        let file = self.lines.file().file();
+        match file.try_lock_shared() {
+            Ok(()) => {
+                // If unlocking fails, closing the file releases the lock.
+                drop(file.unlock());
+                false
+            }
+            Err(_) => true,
+        }
+    }
+
+    /// Returns whether the last line was truncated because trialnet was killed while writing it. Valid once iteration
+    /// has ended.
+    #[must_use]
+    pub const fn is_truncated(&self) -> bool {
+        self.truncated
+    }
+
+    /// Rejects a `Begin` record with an unsupported format; passes other records through.
+    fn check_format(&self, stamped: TimedRecord) -> Result<TimedRecord, RunDirError> {
+        match stamped.record {
+            Record::Begin { format, .. } if format != FORMAT => Err(RunDirError::Format {
+                path: self.path.clone(),
+                found: format.into(),
+            }),
+            _ => Ok(stamped),
+        }
+    }
+
+    /// Parses the bytes after the last newline: a record that lacks only its newline, or a truncated one.
+    fn parse_remainder(&mut self) -> Option<Result<TimedRecord, RunDirError>> {
+        let rest = self.lines.take_remainder();
+        let parsed = serde_json::from_slice(&rest).ok();
+        self.truncated = parsed.is_none() && !rest.is_empty();
+        parsed.map(|stamped| self.check_format(stamped))
+    }
+}
+
+impl Iterator for Records {
+    type Item = Result<TimedRecord, RunDirError>;
+
+    /// Returns the next record. Iteration ends after an error.
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.finished {
+            return None;
+        }
+        let next = match self.read_next().transpose() {
+            Some(Ok(stamped)) => return Some(Ok(stamped)),
+            Some(error) => Some(error),
+            None => self.parse_remainder(),
+        };
+        self.finished = true;
+        next
+    }
+}
+
+/// The last lines of a node's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogTail {
+    /// The file.
+    pub path: PathBuf,
+    /// The last non-blank lines, without control characters.
+    pub lines: Vec<String>,
+}
+
+/// Returns up to `lines` last lines of each of a node's component logs. Skips unreadable logs, because the result is
+/// only for display.
+#[must_use]
+pub fn log_tails(path: &Path, node: &str, lines: usize) -> Vec<LogTail> {
+    let Ok(entries) = fs::read_dir(path.join(LOGS)) else {
+        return Vec::new();
+    };
+    let prefix = format!("{node}.");
+    let mut files: Vec<PathBuf> = entries
+        .filter_map(Result::ok)
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+        .map(|entry| entry.path())
+        .collect();
+    files.sort();
+    files.into_iter().filter_map(|path| tail(path, lines).ok()).collect()
+}
+
+fn tail(path: PathBuf, lines: usize) -> std::io::Result<LogTail> {
+    let mut file = fs::File::open(&path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let mut last: Vec<String> = text
+        .lines()
+        .rev()
+        .map(strip_controls)
+        .filter(|line| !line.trim().is_empty())
+        .take(lines)
+        .collect();
+    last.reverse();
+    Ok(LogTail { path, lines: last })
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RunDirError> {
+    #[derive(Deserialize)]
+    struct Head {
+        format: u64,
+    }
+
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let bad = |source| RunDirError::BadPlan {
+        path: path.to_owned(),
+        source,
+    };
+    // Check the format first: another version may differ in any other field.
+    let Head { format } = serde_json::from_slice(&bytes).map_err(bad)?;
+    if format != u64::from(FORMAT) {
+        return Err(RunDirError::Format {
+            path: path.to_owned(),
+            found: format,
+        });
+    }
+    serde_json::from_slice(&bytes).map(Some).map_err(bad)
+}
+
+fn json(file: &'static str, value: &impl serde::Serialize) -> Result<Vec<u8>, RunDirError> {
+    let mut bytes = serde_json::to_vec_pretty(value).map_err(|error| serialize(file, error))?;
+    bytes.push(b'\n');
+    Ok(bytes)
+}
+
+fn serialize(file: &'static str, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> RunDirError {
+    RunDirError::Serialize {
+        file,
+        source: error.into(),
+    }
+}
+
+/// Writes a file atomically.
+fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let mut new = path.as_os_str().to_owned();
+    new.push(".new");
+    fs::write(&new, bytes)?;
+    fs::rename(&new, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::sample;
+    use super::*;
+
+    fn written() -> (tempfile::TempDir, PathBuf) {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("run");
+        let mut dir = RunDir::create(&path, &sample::plan(), "format = 1\n").unwrap();
+        for event in sample::events() {
+            dir.event(&event).unwrap();
+        }
+        (temp, path)
+    }
+
+    fn records(path: &Path) -> Result<Vec<TimedRecord>, RunDirError> {
+        read(path)?.1.collect()
+    }
+
+    fn append(path: &Path, text: &str) {
+        let mut file = fs::OpenOptions::new().append(true).open(path.join(RECORDS)).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+    }
+
+    #[test]
+    fn written_files_round_trip() {
+        let (_temp, path) = written();
+        let (plan, read_records) = read(&path).unwrap();
+        assert_eq!(plan, sample::plan());
+        let read_records: Vec<TimedRecord> = read_records.map(Result::unwrap).collect();
+        assert_eq!(read_records, sample::records());
+        assert_eq!(verdict(&path).unwrap(), Some(sample::violated()));
+        assert!(fs::read_to_string(path.join(JUNIT)).unwrap().contains("safety/fork"));
+        assert_eq!(
+            fs::read_to_string(path.join(SCENARIO_HASH)).unwrap(),
+            "a1af1bccf46862c1ce45d1064094b00a0808329540e06a44bcedd8c921849f1e  scenario.toml\n"
+        );
+        assert!(path.join(LOGS).is_dir());
+        assert!(!path.join("verdict.json.new").exists());
+    }
+
+    #[test]
+    fn a_plan_with_a_wrong_step_index_is_rejected() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut plan = sample::plan();
+        plan.steps[0].index = plan.steps.len();
+        RunDir::create(temp.path(), &plan, "").unwrap();
+        assert_eq!(judge_again(temp.path()).unwrap_err().code(), "folder/bad-plan");
+    }
+
+    #[test]
+    fn records_are_written_unbuffered() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("run");
+        let mut dir = RunDir::create(&path, &sample::plan(), "").unwrap();
+        for (number, record) in sample::records().into_iter().enumerate() {
+            dir.event(&Event::Record(record)).unwrap();
+            assert_eq!(records(&path).unwrap().len(), number + 1);
+        }
+        assert_eq!(verdict(&path).unwrap(), None, "there is no verdict before the end");
+    }
+
+    #[test]
+    fn records_can_be_read_during_a_run() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("run");
+        let mut dir = RunDir::create(&path, &sample::plan(), "").unwrap();
+        let (_, mut followed) = read(&path).unwrap();
+        for record in sample::records() {
+            assert_eq!(followed.read_next().unwrap(), None);
+            dir.event(&Event::Record(record.clone())).unwrap();
+            assert_eq!(followed.read_next().unwrap(), Some(record));
+        }
+        append(&path, "{\"at\":99000,\"rec");
+        assert_eq!(followed.read_next().unwrap(), None, "a partial line is not returned");
+        append(&path, "ord\":\"tick\"}\n");
+        assert_eq!(followed.read_next().unwrap(), Some(sample::at(99_000, Record::Tick)));
+        assert!(followed.is_being_written());
+        drop(dir);
+        assert!(!followed.is_being_written(), "the writer has released its lock");
+    }
+
+    #[test]
+    fn last_line_may_be_truncated_at_any_byte() {
+        let (_temp, path) = written();
+        let whole = fs::read(path.join(RECORDS)).unwrap();
+        let all = sample::records();
+        let last = whole[..whole.len() - 1]
+            .iter()
+            .rposition(|&byte| byte == b'\n')
+            .unwrap()
+            + 1;
+        for end in last..whole.len() {
+            fs::write(path.join(RECORDS), &whole[..end]).unwrap();
+            let (_, mut left) = read(&path).unwrap();
+            let number = left.by_ref().map(Result::unwrap).count();
+            // A record that lacks only its newline is complete.
+            let complete = end == whole.len() - 1;
+            assert_eq!(number, if complete { all.len() } else { all.len() - 1 }, "cut at {end}");
+            assert_eq!(left.is_truncated(), !complete && end > last, "cut at {end}");
+        }
+    }
+
+    #[test]
+    fn error_names_invalid_line() {
+        let (_temp, path) = written();
+        append(&path, "{\"at\":1}\n");
+        let error = records(&path).unwrap_err();
+        assert_eq!(error.code(), "folder/bad-record");
+        let line = sample::records().len() + 1;
+        assert!(error.to_string().starts_with(&format!("line {line} of ")), "{error}");
+    }
+
+    #[test]
+    fn records_before_invalid_utf8_are_read() {
+        let (_temp, path) = written();
+        // Longer than one read chunk.
+        let long = Record::Interrupted {
+            signal: "x".repeat(3 << 20),
+        };
+        let long = sample::at(99_000, long);
+        append(
+            &path,
+            &String::from_utf8(trialnet_model::record::json_line(&long).unwrap()).unwrap(),
+        );
+        let mut file = fs::OpenOptions::new().append(true).open(path.join(RECORDS)).unwrap();
+        file.write_all(b"{\"at\":99001,\"record\":{\"interrupted\":{\"signal\":\"\xff\"}}}\n")
+            .unwrap();
+        append(&path, "{\"at\":99002,\"record\":\"tick\"}\n");
+        let mut records = read(&path).unwrap().1;
+        let good = sample::records().len();
+        assert_eq!(records.by_ref().take(good + 1).map(Result::unwrap).last(), Some(long));
+        let error = records.next().unwrap().unwrap_err();
+        assert!(
+            error.to_string().starts_with(&format!("line {} of ", good + 2)),
+            "{error}"
+        );
+        assert!(records.next().is_none(), "iteration ends after an error");
+    }
+
+    #[test]
+    fn other_formats_are_rejected() {
+        let (_temp, path) = written();
+        let text = fs::read_to_string(path.join(RECORDS)).unwrap();
+        fs::write(path.join(RECORDS), text.replacen("\"format\":1", "\"format\":2", 1)).unwrap();
+        assert_eq!(records(&path).unwrap_err().code(), "folder/format");
+        fs::write(path.join(PLAN), "{\"format\": 9, \"new\": true}").unwrap();
+        let error = records(&path).unwrap_err();
+        assert_eq!(error.code(), "folder/format");
+        assert!(
+            error.to_string().ends_with("has format 9, this version reads format 1"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn invalid_run_directory_is_rejected() {
+        let temp = tempfile::tempdir().unwrap();
+        let code = |path: &Path| records(path).unwrap_err().code();
+        assert_eq!(code(&temp.path().join("none")), "folder/missing");
+        assert_eq!(code(temp.path()), "folder/no-plan");
+        let (_temp, path) = written();
+        fs::remove_file(path.join(RECORDS)).unwrap();
+        assert_eq!(code(&path), "folder/no-records");
+        fs::write(path.join(PLAN), "{\"format\": 1}").unwrap();
+        assert_eq!(code(&path), "folder/bad-plan");
+    }
+
+    #[test]
+    fn evidence_is_never_overwritten() {
+        let (_temp, path) = written();
+        let error = RunDir::create(&path, &sample::plan(), "").unwrap_err();
+        assert_eq!(error.code(), "folder/exists");
+        assert!(error.help().contains("--run-dir"));
+    }
+
+    #[test]
+    fn run_directories_have_readable_names() {
+        let temp = tempfile::tempdir().unwrap();
+        let then = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_795_000_000);
+        let path = default_path(temp.path(), "kill-one", then, "0123456789").unwrap();
+        assert_eq!(
+            path.strip_prefix(temp.path()).unwrap(),
+            Path::new(".trialnet/runs/kill-one-20261118T110640Z-012345")
+        );
+        assert_eq!(
+            fs::read_to_string(temp.path().join(".trialnet/.gitignore")).unwrap(),
+            "*\n"
+        );
+        assert_eq!(
+            RunDirAllocator::new(Path::new("out"), false).allocate("a"),
+            Path::new("out")
+        );
+        let mut several = RunDirAllocator::new(Path::new("out"), true);
+        let given = ["a", "b", "a", "a-2", "a"].map(|name| several.allocate(name));
+        let names = ["out/a", "out/b", "out/a-2", "out/a-2-2", "out/a-3"];
+        assert_eq!(given, names.map(PathBuf::from));
+    }
+
+    #[test]
+    fn log_tails_returns_last_lines() {
+        let (_temp, path) = written();
+        let logs = path.join(LOGS);
+        fs::write(
+            logs.join("validator-1.devnode.log"),
+            "one\n\ntwo\n\u{1b}[31mthree\u{1b}[0m\n",
+        )
+        .unwrap();
+        fs::write(logs.join("validator-10.devnode.log"), "other\n").unwrap();
+        fs::write(logs.join("validator-2.devnode.log"), vec![b'x'; 200_000]).unwrap();
+        let tails = log_tails(&path, "validator-1", 2);
+        assert_eq!(tails.len(), 1);
+        assert_eq!(tails[0].lines, ["two", "three"]);
+        assert_eq!(log_tails(&path, "validator-2", 2)[0].lines[0].len(), 64 * 1024);
+        assert!(log_tails(&path, "full-0", 2).is_empty());
+    }
+
+    #[test]
+    fn every_code_is_documented_once() {
+        assert!(RunDirError::Missing(PathBuf::new()).help().contains(".trialnet/runs"));
+    }
+}

@@ -1,0 +1,161 @@
+//! Validates moving a validator's key to another node. The move is planned as an upgrade of both nodes that changes
+//! only their keys.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::upgrade::{Gate, KeyMove, OnFailure, Settings, Strategy, Upgrade};
+use trialnet_model::{Action, Keys, Ms, Step};
+
+use super::upgrade::{DEFAULT_GATE_BLOCKS, batch};
+use super::{Checker, StepContext};
+use crate::raw;
+use crate::raw::At;
+use crate::select::Nodes;
+
+impl Checker<'_> {
+    pub(super) fn move_key(
+        &mut self,
+        here: &StepContext,
+        membership: &raw::Membership,
+        key: &At<raw::MoveKey>,
+    ) -> Option<Action> {
+        let raw::MoveKey { from, to, table: _ } = &key.value;
+        let (from_at, to_at) = (from.as_ref()?, to.as_ref()?);
+        let other = |(word, _): &&(String, _)| !["move", "within"].contains(&word.as_str());
+        if let Some((word, at)) = membership.table.iter().find(other) {
+            let message = format!("`{word}` cannot be combined with `move`, which does not change the validator set");
+            return self.reject(
+                code::VALIDATORS,
+                at,
+                message,
+                "conflicting key",
+                "use a separate step for each change",
+            );
+        }
+        let within = match &membership.within {
+            Some(_) => self.check_timeout(membership.within.as_ref()),
+            None => Some(self.plan.limits.start),
+        };
+        self.require_movable_key(&key.key)?;
+        let (from, to) = (self.resolve_node(from_at)?, self.resolve_node(to_at)?);
+        self.check_move_roles(from_at, to_at, (from, to))?;
+        let nodes = Nodes::from([from, to]);
+        let place = |at: &At<String>| At {
+            key: at.key.clone(),
+            at: at.at.clone(),
+            value: Vec::new(),
+        };
+        for (node, at) in [(from, from_at), (to, to_at)] {
+            if !self.require_started(&Nodes::from([node]), &place(at)) {
+                return None;
+            }
+            self.require_up(&Nodes::from([node]), &place(at), true)?;
+        }
+        if !self.require_persistent_data(here) {
+            return None;
+        }
+        let moves = |step: &&Step| match &step.action {
+            Action::Upgrade(upgrade) => upgrade
+                .nodes()
+                .any(|node| [from_at, to_at].iter().any(|at| at.value == *node)),
+            _ => false,
+        };
+        let between = self.unjoined_steps().find(moves).map(|step| step.index + 1);
+        if let Some(at) = between {
+            let message =
+                format!("step {at} may still be upgrading one of these nodes, which would restore its old key");
+            return self.reject(
+                code::VALIDATORS,
+                &key.key,
+                message,
+                "conflicts with a background upgrade",
+                "wait for it with `join`",
+            );
+        }
+        let version = self.common_version(here, &nodes)?;
+        let expect_version = self.expected_version(&version, None)?;
+        let power = std::mem::take(&mut self.powers[from]);
+        self.powers[to] = power;
+        let name = |node: usize| self.plan.network.nodes[node].name.clone();
+        // The engine starts the nodes in this order, so the key's previous owner comes first.
+        let names = [name(from), name(to)];
+        Some(Action::Upgrade(Upgrade {
+            id: here.id.clone(),
+            to: version.value,
+            settings: Settings::default(),
+            undoes: None,
+            keys: Some(KeyMove {
+                from: name(from),
+                to: name(to),
+                power,
+            }),
+            halt: None,
+            proposal: None,
+            strategy: Strategy::AllAtOnce,
+            batches: vec![batch(&here.id, 0, &names)],
+            pause: Ms(0),
+            gate: Gate {
+                grow: DEFAULT_GATE_BLOCKS,
+                within: within?,
+            },
+            on_failure: OnFailure::Stop,
+            expect_version,
+            max_unavailable: None,
+        }))
+    }
+
+    /// Checks that a key can move to another node together with its signing state.
+    fn require_movable_key(&mut self, at: &std::ops::Range<usize>) -> Option<()> {
+        let adapter = self.adapter?;
+        let help = "replace the validator instead: `validators = { add = [\"full-0\"], remove = [\"validator-0\"] }`";
+        if adapter.files_moved_with_key().is_none() {
+            let message = format!(
+                "cannot move a key on {}: its signing state cannot be separated from the node's other data, so it \
+                 could double-sign",
+                adapter.name()
+            );
+            return self.reject(code::NOT_OFFERED, at, message, "not supported on this chain", help);
+        }
+        if self.plan.network.keys == Keys::InPlace {
+            let message = "cannot move a key with `keys = \"in-place\"`: the only copy is on its node's volume";
+            return self.reject(
+                code::VALIDATORS,
+                at,
+                message,
+                "cannot be moved",
+                "use `keys = \"seed\"`",
+            );
+        }
+        Some(())
+    }
+
+    /// Checks that `from` is a validator and `to` is not.
+    fn check_move_roles(&mut self, from_at: &At<String>, to_at: &At<String>, (from, to): (usize, usize)) -> Option<()> {
+        self.require_not_jailed(from, &from_at.at)?;
+        self.require_not_jailed(to, &to_at.at)?;
+        let (at, message, help) = if from == to {
+            (
+                to_at,
+                format!("`{}` already has this key", to_at.value),
+                "choose a different node",
+            )
+        } else if self.powers[from] == 0 {
+            (
+                from_at,
+                format!("`{}` is not a validator at this step", from_at.value),
+                "set `from` to the validator to replace",
+            )
+        } else if self.powers[to] > 0 {
+            (
+                to_at,
+                format!("`{}` is already a validator with its own key", to_at.value),
+                "choose a full node, or remove this node from the validator set first",
+            )
+        } else {
+            return Some(());
+        };
+        if self.may_have_rejected(&["validators", "tx"]) {
+            return None;
+        }
+        self.reject(code::VALIDATORS, &at.at, message, "invalid node for `move`", help)
+    }
+}

@@ -1,0 +1,202 @@
+//! Detects vacuous expectations. They have the same result in every run, so they cannot tell a healthy network from a
+//! broken one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Bounds, Condition, Expect, FaultKind, NodeName, Window};
+
+use super::{Checker, StepContext};
+use crate::diag::{Problem, list};
+
+impl Checker<'_> {
+    /// Returns a message and help if the expectation can never pass or never fail.
+    pub(super) fn detect_vacuous(&self, here: &StepContext, expect: &Expect) -> Option<(String, String)> {
+        if !self.nodes_known || self.plan.network.attach.is_some() {
+            return None;
+        }
+        // Later steps can also affect the result.
+        let later = here.background || expect.window == Window::Never;
+        let first = self.plan.network.initial_height.unwrap_or(1);
+        match &expect.what {
+            Condition::Peers(Bounds {
+                at_least: Some(least), ..
+            }) => {
+                let others = self.plan.network.nodes.len() as u64 - 1;
+                (*least > others).then(|| {
+                    let message = format!("a node cannot have {least} peers: there are only {others} other nodes");
+                    (message, "lower `at_least`".to_owned())
+                })
+            }
+            Condition::Peers(Bounds {
+                at_least: None,
+                at_most: Some(most),
+            }) => {
+                let others = self.plan.network.nodes.len() as u64 - 1;
+                (*most >= others).then(|| {
+                    let message = format!("a node can never exceed {most} peers: there are only {others} other nodes");
+                    (message, "lower `at_most`, or use `at_least`".to_owned())
+                })
+            }
+            // The network only becomes ready once it has its first block.
+            Condition::Height(Bounds {
+                at_least: Some(least),
+                at_most: None,
+            }) if expect.nodes.is_none() && (1..=first).contains(least) => Some((
+                format!("this can never fail: a ready network already has height {first}"),
+                format!("use a height of {} or more, or expect `progress`", first + 1),
+            )),
+            Condition::Lag(bounds) | Condition::Restarts(bounds) if expect.window == Window::Never => {
+                (bounds.at_least.unwrap_or(0) == 0).then(|| {
+                    (
+                        "this always fails: every node starts at 0, which `never` forbids here".to_owned(),
+                        "set `at_least` to the lowest forbidden value".to_owned(),
+                    )
+                })
+            }
+            Condition::Version { is } if !later => self.impossible_version(is, expect.nodes.as_deref()),
+            Condition::Validators { count, powers } if !later => self.impossible_validator_set(*count, powers),
+            _ => None,
+        }
+    }
+
+    /// Reports `never` expectations on a version that no node can report, which is probably a typo. Call it after all
+    /// steps are planned.
+    pub(super) fn check_never_versions(&mut self) {
+        if self.plan.network.attach.is_some() || self.may_misbehave() {
+            return;
+        }
+        let reported: Option<Vec<BTreeSet<String>>> = (0..self.plan.network.nodes.len())
+            .map(|node| self.possible_versions(node))
+            .collect();
+        let Some(reported) = reported else { return };
+        let reported: BTreeSet<String> = reported.into_iter().flatten().collect();
+        let known = |is: &String| reported.contains(is) || self.plan.versions.contains_key(is);
+        let mut problems = Vec::new();
+        for step in &self.plan.steps {
+            let Action::Expect(Expect {
+                what: Condition::Version { is },
+                window: Window::Never,
+                ..
+            }) = &step.action
+            else {
+                continue;
+            };
+            if !known(is) {
+                let at = self.spans.get(step.index).cloned().unwrap_or(0..0);
+                let names: Vec<String> = reported.iter().cloned().collect();
+                let problem = Problem::new(
+                    code::BOUNDS,
+                    &at,
+                    format!("this can never fail: no node can report version \"{is}\""),
+                )
+                .label("same result in every run")
+                .help(format!("possible versions: {}", list(&names, 6)));
+                problems.push(problem);
+            }
+        }
+        self.problems.append(&mut problems);
+    }
+
+    /// Returns whether a node may misbehave and report false values.
+    fn may_misbehave(&self) -> bool {
+        let network = &self.plan.network;
+        let misbehaves = |config: &BTreeMap<String, serde_json::Value>| config.contains_key("misbehave");
+        misbehaves(&network.config)
+            || network.nodes.iter().any(|node| misbehaves(&node.config))
+            || (self.plan.upgrades()).any(|(_, upgrade)| misbehaves(&upgrade.settings.config))
+            || (self.plan.faults()).any(|(_, fault)| matches!(fault.kind, FaultKind::Misbehave { .. }))
+    }
+
+    fn impossible_version(&self, is: &str, queried: Option<&[NodeName]>) -> Option<(String, String)> {
+        let network = &self.plan.network;
+        if self.may_misbehave() {
+            return None;
+        }
+        let reports = self.plan.versions.get(is).and_then(|version| version.reports.as_ref());
+        let fits = |names: &BTreeSet<String>| names.contains(is) || reports.is_some_and(|name| names.contains(name));
+        let never = |node: usize| self.possible_versions(node).filter(|names| !fits(names));
+        let all: Vec<Option<BTreeSet<String>>> = (0..network.nodes.len()).map(never).collect();
+        let (words, names) = match all.iter().cloned().collect::<Option<Vec<_>>>() {
+            Some(all) => (
+                ["no node can", "possible versions"].map(str::to_owned),
+                all.into_iter().flatten().collect(),
+            ),
+            // Every queried node must be able to report the version.
+            None => queried?.iter().find_map(|name| {
+                let names = all[self.plan.node_index(name)?].clone()?;
+                Some((
+                    [format!("`{name}` cannot"), "possible versions for this node".to_owned()],
+                    names,
+                ))
+            })?,
+        };
+        let names: Vec<String> = names.into_iter().collect();
+        let [subject, heading] = words;
+        Some((
+            format!("{subject} report version \"{is}\" at this step"),
+            format!("{heading}: {}", list(&names, 6)),
+        ))
+    }
+
+    /// Returns the versions that a node may report at this step, or `None` if they are unknown.
+    fn possible_versions(&self, node: usize) -> Option<BTreeSet<String>> {
+        let name = &self.plan.network.nodes[node].name;
+        let mut names = BTreeSet::new();
+        let mut versions = vec![&self.plan.network.nodes[node].version, &self.node_versions[node]];
+        for (_, upgrade) in self.plan.upgrades() {
+            if upgrade.nodes().any(|moved| moved == name) {
+                names.insert(upgrade.expect_version.clone());
+                versions.push(&upgrade.to);
+            }
+        }
+        for version in versions {
+            names.insert(self.plan.versions.get(version)?.reports.clone()?);
+        }
+        Some(names)
+    }
+
+    fn impossible_validator_set(
+        &self,
+        count: Option<u64>,
+        powers: &BTreeMap<NodeName, u64>,
+    ) -> Option<(String, String)> {
+        let list_of = |powers: &BTreeSet<u64>| {
+            let powers: Vec<String> = powers.iter().map(u64::to_string).collect();
+            powers.join(" or ")
+        };
+        for (name, power) in powers {
+            let known = self.possible_powers(self.plan.node_index(name)?);
+            if !known.contains(power) {
+                return Some((
+                    format!("`{name}` cannot have voting power {power} at this step"),
+                    format!("its voting power is {}", list_of(&known)),
+                ));
+            }
+        }
+        let known: Vec<BTreeSet<u64>> = (0..self.plan.network.nodes.len())
+            .map(|node| self.possible_powers(node))
+            .collect();
+        let sure = known.iter().filter(|powers| !powers.contains(&0)).count() as u64;
+        let most = known
+            .iter()
+            .filter(|powers| powers.iter().any(|power| *power > 0))
+            .count() as u64;
+        let count = count.filter(|count| !(sure..=most).contains(count))?;
+        let there = if sure == most {
+            format!("the validator count is {sure}")
+        } else {
+            format!("the validator count is between {sure} and {most}")
+        };
+        Some((format!("there cannot be {count} validators at this step"), there))
+    }
+
+    /// Returns the voting powers that a node may have at this step: its genesis power and any that steps have set.
+    fn possible_powers(&self, node: usize) -> BTreeSet<u64> {
+        let first = &self.plan.network.nodes[node];
+        let given = (self.plan.power_changes())
+            .filter(|(_, validator, _)| **validator == first.name)
+            .map(|(.., power)| power);
+        given.chain([first.power, self.powers[node]]).collect()
+    }
+}

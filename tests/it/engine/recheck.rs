@@ -1,0 +1,243 @@
+//! Tests of probing active faults. An effect that is removed externally is an infrastructure error, never a failure of
+//! the chain. A node's state depends only on the set of active faults, not on the order of injections and reverts.
+
+use trialnet_engine::backend::Deployer as _;
+
+use super::*;
+
+fn isolate(id: &str, node: &str, lasts: FaultDuration) -> Action {
+    fault(id, FaultKind::Isolate, &[node], lasts)
+}
+
+fn heal(id: &str) -> Action {
+    Action::Heal {
+        faults: vec![id.to_owned()],
+    }
+}
+
+fn halt(of: &str) -> Action {
+    expect(Condition::Halt { of: of.to_owned() }, Window::For(Ms(2000)))
+}
+
+/// Runs a plan and calls `then` whenever a fault is verified, bypassing the fault controller.
+async fn run_then(plan: Plan, then: impl Fn(&Memory) + Send + Sync) -> EndedRun {
+    run_with(plan, Tamper::None, |memory, _, event| {
+        let verified =
+            |record: &Record| matches!(record, Record::Fault { state, .. } if *state == FaultState::Verified);
+        if matches!(event, Event::Record(stamped) if verified(&stamped.record)) {
+            then(memory);
+        }
+    })
+    .await
+}
+
+fn details(ended: &EndedRun, fault: &str, wanted: FaultState) -> Vec<String> {
+    let detail = |stamped: &TimedRecord| match &stamped.record {
+        Record::Fault { id, state, detail, .. } if id == fault && *state == wanted => Some(detail.clone()),
+        _ => None,
+    };
+    ended.records.iter().filter_map(detail).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_under_an_externally_removed_cut_is_an_infra_error() {
+    let steps = || vec![("split", two_against_two("split")), ("", halt("split"))];
+    let ended = run_then(plan(steps()), Memory::open_links).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    let codes = ended.codes();
+    assert!(codes.contains(&("infra/fault-no-effect", None)), "{codes:?}");
+    // The finding may name any node.
+    let grew = codes.iter().any(|(code, _)| *code == "safety/grew-without-quorum");
+    assert!(grew, "{codes:?}");
+    // The cut holds, but the chain makes progress anyway.
+    let ended = run_then(plan(steps()), Memory::ignore_quorum).await;
+    ended.assert_verdict(Verdict::SafetyViolated);
+    assert_eq!(ended.codes().len(), 1, "{:?}", ended.codes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timed_fault_that_loses_its_effect_is_detected() {
+    for restarted in [true, false] {
+        let kill = fault(
+            "victim",
+            FaultKind::Kill,
+            &["validator-1"],
+            FaultDuration::For(Ms(3500)),
+        );
+        let steps = vec![("victim", kill), ("", progress(2)), ("", recovery("victim"))];
+        let ended = run_then(plan(steps), |memory| {
+            let ops = memory.ops();
+            if restarted {
+                tokio::spawn(async move { ops.start("validator-1").await.unwrap() });
+            }
+        })
+        .await;
+        if !restarted {
+            ended.assert_verdict(Verdict::Passed);
+            continue;
+        }
+        ended.assert_verdict(Verdict::Infrastructure);
+        assert_eq!(ended.codes()[0], ("infra/fault-no-effect", Some("validator-1")));
+        let recorded = details(&ended, "victim", FaultState::NoEffect);
+        assert!(
+            recorded[0].starts_with("its effect vanished while it was active"),
+            "{recorded:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_without_a_duration_is_probed_periodically() {
+    let steps = vec![
+        ("alone", isolate("alone", "validator-3", FaultDuration::UntilHealed)),
+        ("", Action::Wait(Ms::secs(25))),
+    ];
+    let ended = run_then(plan(steps), Memory::open_links).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert!(ended.codes().contains(&("infra/fault-no-effect", Some("validator-3"))));
+    assert!(
+        ended.finished.report.timings["run"] < 20_000,
+        "{:?}",
+        ended.finished.report.timings
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
+    let slow = |latency| {
+        let kind = FaultKind::Delay {
+            links: vec![("validator-0".to_owned(), "validator-1".to_owned())],
+            latency: Ms(latency),
+            jitter: Ms(0),
+            each: Vec::new(),
+        };
+        fault("f", kind, &["validator-0", "validator-1"], FaultDuration::UntilHealed)
+    };
+    let cut = || isolate("f", "validator-3", FaultDuration::UntilHealed);
+    for (step, tamper, affected) in [
+        (
+            cut(),
+            Tamper::CutMore,
+            ["validator-0", "validator-1", "validator-2"].as_slice(),
+        ),
+        (slow(100), Tamper::DelayMore, &["validator-0", "validator-1"]),
+        (slow(100), Tamper::DelayOthers, &["validator-2", "validator-3"]),
+    ] {
+        let ended = run(plan(vec![("", progress(2)), ("f", step.clone())]), tamper).await;
+        ended.assert_verdict(Verdict::Infrastructure);
+        let mut findings = ended.finished.report.findings.iter();
+        let finding = findings.find(|finding| finding.code == "infra/fault-stronger");
+        let finding = finding.unwrap_or_else(|| panic!("{tamper:?}: {:?}", ended.codes()));
+        assert!(
+            affected.contains(&finding.node.as_deref().unwrap()),
+            "{tamper:?}: {finding:?}"
+        );
+        assert!(finding.height.is_some_and(|height| height > 0), "{finding:?}");
+        run(plan(vec![("f", step), ("", progress(2))]), Tamper::None)
+            .await
+            .assert_verdict(Verdict::Passed);
+    }
+}
+
+/// This holds for both injection orders.
+#[tokio::test(start_paused = true)]
+async fn reverting_a_kill_keeps_an_overlapping_pause_active() {
+    let both = || {
+        [("frozen", FaultKind::Pause), ("victim", FaultKind::Kill)]
+            .map(|(id, kind)| (id, fault(id, kind, &["validator-1"], FaultDuration::UntilHealed)))
+    };
+    for killed_first in [false, true] {
+        let mut steps = both().to_vec();
+        if killed_first {
+            steps.reverse();
+        }
+        steps.extend([
+            ("", heal("victim")),
+            ("", progress(5)),
+            ("", heal("frozen")),
+            ("", recovery("frozen")),
+        ]);
+        let ended = run(plan(steps), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        for id in ["victim", "frozen"] {
+            assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
+        }
+        let recorded = details(&ended, "victim", FaultState::RevertVerified);
+        assert!(recorded[0].contains("paused, no RPC response"), "{recorded:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_halt_is_confirmed_when_all_nodes_are_down() {
+    let all = ["validator-0", "validator-1", "validator-2", "validator-3"];
+    let steps = vec![
+        (
+            "night",
+            fault("night", FaultKind::Kill, &all, FaultDuration::UntilHealed),
+        ),
+        ("", halt("night")),
+        ("", heal("night")),
+        ("", recovery("night")),
+    ];
+    run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn chaos_restarts_respect_the_fault_budget() {
+    let restart = |id: &str, node: &str| {
+        let Action::Fault(fault) = fault(id, FaultKind::Restart, &[node], FaultDuration::Itself) else {
+            unreachable!("it is a fault")
+        };
+        ScheduledFault { at: Ms(100), fault }
+    };
+    let mut plan = plan(vec![("", progress(2))]);
+    plan.chaos = Some(Chaos {
+        schedule: vec![restart("chaos-1", "validator-1"), restart("chaos-2", "validator-2")],
+        recovery: Ms::secs(5),
+        halts: false,
+        most: None,
+        margin: Ms(0),
+    });
+    let ended = run(plan, Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("chaos-1"), FULL_LIFECYCLE);
+    assert_eq!(ended.states("chaos-2"), [FaultState::Skipped]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chaos_fault_on_unobservable_targets_is_an_infra_error() {
+    // These faults are verified by comparison with the target's state before the injection.
+    for (kind, lasts, backend) in [
+        (FaultKind::Restart, FaultDuration::Itself, BackendKind::Memory),
+        (FaultKind::Kill, FaultDuration::Platform, BackendKind::Kubernetes),
+    ] {
+        let Action::Fault(fault) = fault("chaos-1", kind, &["validator-1"], lasts) else {
+            unreachable!("it is a fault")
+        };
+        let mut plan = plan(vec![("", progress(2))]);
+        plan.backend = backend;
+        plan.chaos = Some(Chaos {
+            schedule: vec![ScheduledFault { at: Ms(100), fault }],
+            recovery: Ms::secs(5),
+            halts: false,
+            most: None,
+            margin: Ms(0),
+        });
+        let ended = run_with(plan, Tamper::None, |memory, _, event| {
+            if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
+                memory.tamper(Tamper::StateFails);
+            }
+        })
+        .await;
+        ended.assert_verdict(Verdict::Infrastructure);
+        assert_eq!(ended.codes(), [("infra/fault-failed", None)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_teardown_panic_is_an_internal_error_and_leaks_nothing() {
+    let ended = run(plan(vec![("", progress(1))]), Tamper::PanicAtEnd).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert_eq!(ended.codes(), [("infra/internal", None)]);
+    assert_eq!(trialnet_cli::exit::for_report(&ended.finished.report), 1);
+}

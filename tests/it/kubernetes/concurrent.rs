@@ -1,0 +1,95 @@
+//! Ten concurrent scenarios on one cluster must not interfere with each other.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use k8s_openapi::api::core::v1::Namespace;
+use kube::ResourceExt;
+use serde_json::Value;
+use trialnet_kubernetes::objects::OWNER;
+
+use super::cluster::wait_until;
+use super::harness::ForeignObjects;
+use super::opt_in::{cluster, trialnet};
+use crate::killed::find_processes;
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn ten_concurrent_scenarios_do_not_interfere() {
+    let api = cluster().await;
+    let foreign = ForeignObjects::create(&api).await;
+    let dir = tempfile::tempdir().unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files: Vec<PathBuf> = std::fs::read_dir(root.join("scenarios"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
+        // `rehearsal` and `flapping` inject faults on a fixed schedule regardless of load, and `rehearsal` has seven
+        // nodes. `sizes` expands to several runs, and `narrow-links` measures throughput.
+        .filter(|path| {
+            let stem = path.file_stem().unwrap();
+            !["rehearsal", "flapping", "sizes", "narrow-links"]
+                .iter()
+                .any(|other| stem == *other)
+        })
+        .collect();
+    files.sort();
+    assert_eq!(files.len(), 10, "{files:?}");
+    // Forty pods run at once on a host that may have only two CPUs. Longer timeouts and slower blocks prevent
+    // starvation; this test does not measure speed.
+    let pace = ("chain = \"devnode\"\n", "chain = \"devnode\"\nblock_time = \"500ms\"\n");
+    let limits = "\n[limits]\nstart = \"4m\"\nsettle = \"60s\"\n";
+    let files: Vec<PathBuf> = files
+        .iter()
+        .map(|file| {
+            let text = std::fs::read_to_string(file).unwrap();
+            assert!(!text.contains("[limits]"), "{file:?} already sets `[limits]`");
+            assert!(
+                text.contains(pace.0) && !text.contains("block_time"),
+                "{file:?} sets `block_time` or does not use the devnode"
+            );
+            let copy = dir.path().join(file.file_name().unwrap());
+            std::fs::write(&copy, text.replace(pace.0, pace.1) + limits).unwrap();
+            copy
+        })
+        .collect();
+    let start = Instant::now();
+    let child = trialnet(dir.path())
+        .args(["run", "--jobs", "10", "--backend", "kubernetes", "--run-dir"])
+        .arg(dir.path().join("runs"))
+        .args(&files)
+        .stdout(std::process::Stdio::piped())
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let pid = child.id();
+    let output = tokio::task::spawn_blocking(move || child.wait_with_output().unwrap())
+        .await
+        .unwrap();
+    println!("ten scenarios took {:?}", start.elapsed());
+    let output_text = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
+    let verdicts: Vec<Value> = files
+        .iter()
+        .filter_map(|file| std::fs::read(dir.path().join("runs").join(file.file_stem()?).join("verdict.json")).ok())
+        .map(|verdict| serde_json::from_slice(&verdict).unwrap())
+        .collect();
+    let not_passed: Vec<&Value> = verdicts
+        .iter()
+        .filter(|verdict| verdict["verdict"] != "passed")
+        .collect();
+    // Print the findings last, because a truncated log keeps its end.
+    assert!(not_passed.is_empty(), "{output_text}\n{not_passed:#?}");
+    assert_eq!(verdicts.len(), files.len(), "{output_text}");
+    assert_eq!(output.status.code(), Some(0), "{output_text}");
+    // If the API server was overloaded, the reapers finish the cleanup after trialnet exits.
+    wait_until("all runs are cleaned up", async || {
+        let all = api.list::<Namespace>(None, "").await.unwrap();
+        let mine = |namespace: &Namespace| {
+            let owner = namespace.annotations().get(OWNER);
+            owner.is_some_and(|owner| owner.ends_with(&format!(" {pid}")))
+        };
+        !all.iter().any(mine) && find_processes(dir.path()).is_empty()
+    })
+    .await;
+    foreign.assert_unchanged().await;
+}

@@ -1,0 +1,215 @@
+//! Sessions on a cluster. Each command is a separate process, and no trialnet process runs between commands.
+
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::Pod;
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::containers::supervisor_in;
+use super::harness::CLEANUP_TIMEOUT;
+use super::opt_in::{test_cluster, tool, trialnet};
+use crate::support::with_hang_guards;
+
+const SCENARIO: &str = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
+                        = \"validator\"\ncount = 4\n[[steps]]\nexpect.height = { at_least = 2, within = \"2m\" }\n";
+
+struct Session {
+    dir: tempfile::TempDir,
+    name: String,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.trialnet(&["down", &self.name]);
+    }
+}
+
+impl Session {
+    /// Starts a session with `trialnet up`.
+    fn up(prefix: &str) -> Self {
+        // Fail before the session exists, because its `drop` would panic again.
+        test_cluster();
+        let name = format!("{prefix}-{:06x}", rand::random::<u32>() & 0x00ff_ffff);
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("desk.toml");
+        std::fs::write(&file, with_hang_guards(&SCENARIO.replace("NAME", &name))).unwrap();
+        let session = Self { dir, name };
+        session.run_ok(&["up", file.to_str().unwrap(), "--backend", "kubernetes", "--for", "10m"]);
+        session
+    }
+
+    /// Runs trialnet with a fresh registry directory, as if on another host.
+    fn trialnet(&self, arguments: &[&str]) -> (Option<i32>, String) {
+        let elsewhere = tempfile::tempdir().unwrap();
+        let output = trialnet(elsewhere.path())
+            .args(arguments)
+            .current_dir(self.dir.path())
+            .env("NO_COLOR", "1")
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+        (output.status.code(), text)
+    }
+
+    #[track_caller]
+    fn run_ok(&self, arguments: &[&str]) -> String {
+        let (code, text) = self.trialnet(arguments);
+        assert_eq!(code, Some(0), "{arguments:?}: {text}");
+        text
+    }
+
+    #[track_caller]
+    fn status(&self) -> Value {
+        serde_json::from_str(&self.run_ok(&["status", &self.name, "--output", "json"])).unwrap()
+    }
+}
+
+fn state<'a>(status: &'a Value, name: &str) -> &'a Value {
+    let mut nodes = status["nodes"].as_array().unwrap().iter();
+    &nodes.find(|node| node["name"] == name).unwrap()["state"]
+}
+
+fn namespaces() -> String {
+    let output = tool("kubectl")
+        .args(["get", "namespaces", "-o", "name"])
+        .output()
+        .unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn kubectl(arguments: &[&str]) -> String {
+    let output = tool("kubectl").args(arguments).output().unwrap();
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the namespace of a session.
+fn namespace(name: &str) -> String {
+    let all = namespaces();
+    let mut found = all.lines().filter_map(|line| line.strip_prefix("namespace/"));
+    found.find(|one| one.contains(name)).unwrap().to_owned()
+}
+
+/// Asserts that the seed, from which all keys derive, is stored in a Secret and in no ConfigMap.
+fn assert_seed_is_secret(name: &str) {
+    let namespace = namespace(name);
+    let maps = kubectl(&["get", "configmaps", "-n", &namespace, "-o", "json"]);
+    assert!(
+        !maps.contains("\\\"seed\\\"") && !maps.contains("trialnet-desk"),
+        "{maps}"
+    );
+    let state = kubectl(&["get", "secret", "trialnet-desk", "-n", &namespace, "-o", "json"]);
+    let state: Value = serde_json::from_str(&state).unwrap();
+    assert_eq!(state["metadata"]["labels"]["trialnet.dev/desk"], "true");
+    assert!(state["data"]["desk.json"].is_string(), "{state}");
+}
+
+/// Kills PID 1 of a node's container from its cluster node, which is impossible from inside the pod.
+fn kill_container(namespace: &str, pod: &str) {
+    let pod: Pod = serde_json::from_str(&kubectl(&["get", "pod", pod, "-n", namespace, "-o", "json"])).unwrap();
+    assert!(supervisor_in(&pod).signal(Signal::SIGKILL));
+}
+
+/// Returns a node's height, queried through the API server proxy instead of trialnet.
+fn height(namespace: &str, pod: &str) -> Option<u64> {
+    let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:26657/proxy/status");
+    let output = tool("kubectl").args(["get", "--raw", &path]).output().unwrap();
+    let status: Value = serde_json::from_slice(&output.stdout).ok()?;
+    let height = &status["result"]["sync_info"]["latest_block_height"];
+    height.as_str()?.parse().ok()
+}
+
+/// Polls until `look` returns a value.
+fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(started.elapsed() < CLEANUP_TIMEOUT, "{what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+#[ignore = "needs a cluster"]
+fn a_partition_survives_a_container_restart_between_commands() {
+    let session = Session::up("it-cut");
+    let name = session.name.as_str();
+    let partition = r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3"]] }"#;
+    session.run_ok(&["inject", name, partition, "--id", "cut"]);
+    let namespace = namespace(name);
+    let restarts = || {
+        let path = "jsonpath={.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
+        kubectl(&["get", "pod", "validator-0-0", "-n", &namespace, "-o", path])
+    };
+    assert_eq!(restarts(), "0 true");
+    kill_container(&namespace, "validator-0-0");
+    wait_until("the kubelet restarts the container", || {
+        (restarts() == "1 true").then_some(())
+    });
+    let isolated = wait_until("the isolated node reports its height", || {
+        height(&namespace, "validator-0-0")
+    });
+    // The other nodes have a quorum and make progress. Without the partition, the node would catch up quickly.
+    let others = wait_until("another node reports its height", || {
+        height(&namespace, "validator-1-0")
+    });
+    wait_until("the other nodes make progress", || {
+        height(&namespace, "validator-1-0").filter(|now| *now >= others + 5)
+    });
+    assert_eq!(
+        height(&namespace, "validator-0-0"),
+        Some(isolated),
+        "no block may cross the partition"
+    );
+
+    let text = session.run_ok(&["heal", name, "--all"]);
+    assert!(text.contains("cut: revert verified"), "{text}");
+    wait_until("the node catches up", || {
+        height(&namespace, "validator-0-0").filter(|now| *now > others + 5)
+    });
+    session.run_ok(&["down", name]);
+}
+
+#[test]
+#[ignore = "needs a cluster"]
+fn a_session_is_controlled_from_several_processes() {
+    let session = Session::up("it-desk");
+    let name = session.name.as_str();
+    assert!(namespaces().contains(name));
+    assert_seed_is_secret(name);
+    let status = session.status();
+    assert!(
+        (0..4).all(|index| state(&status, &format!("validator-{index}")) == "running"),
+        "{status:#}"
+    );
+
+    let partition = r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3"]] }"#;
+    let text = session.run_ok(&["inject", name, partition, "--id", "cut"]);
+    assert!(text.contains("cut: verified: no bytes on"), "{text}");
+    let text = session.run_ok(&["inject", name, "kill = { nodes = [\"validator-3\"] }"]);
+    assert!(text.contains("kill-1: verified"), "{text}");
+    let status = session.status();
+    assert_eq!(status["faults"].as_array().unwrap().len(), 2, "{status:#}");
+    assert_eq!(state(&status, "validator-3"), "down");
+    let (code, text) = session.trialnet(&["inject", name, "kill = { nodes = [\"validator-9\"] }"]);
+    assert!(code == Some(2) && text.contains("validator-9"), "{text}");
+
+    let text = session.run_ok(&["heal", name, "--all"]);
+    assert!(
+        text.contains("cut: revert verified") && text.contains("kill-1: revert verified"),
+        "{text}"
+    );
+    let status = session.status();
+    assert_eq!(status["faults"].as_array().unwrap().len(), 0, "{status:#}");
+    assert_eq!(state(&status, "validator-3"), "running");
+    let text = session.run_ok(&["logs", name, "validator-3", "--tail", "2"]);
+    assert_eq!(text.lines().count(), 2, "{text}");
+
+    session.run_ok(&["down", name]);
+    assert!(!namespaces().contains(name), "{}", namespaces());
+}

@@ -1,0 +1,344 @@
+//! Tests local sessions (`trialnet up`). Each command runs as a separate process.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::support;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn scenario(name: &str) -> String {
+    format!(
+        "format = 1\nname = \"{name}\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+         \"validator\"\ncount = 4\n[network.groups.late]\nrole = \"full\"\ncount = 1\nstart = \"manual\"\n[[steps]]\n\
+         start = {{ nodes = [\"late\"] }}\n"
+    )
+}
+
+/// A temporary directory with its own run registry. Dropping it removes any networks that are still running.
+struct Sandbox {
+    dir: tempfile::TempDir,
+}
+
+impl Drop for Sandbox {
+    fn drop(&mut self) {
+        self.trialnet(&["down", "--all"]);
+    }
+}
+
+impl Sandbox {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self { dir }
+    }
+
+    fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = support::trialnet(self.path());
+        // With `kind` and `docker` on PATH, `gc` would also remove expired kind clusters of the user.
+        command.env("PATH", self.path().join("no-binaries"));
+        command.args(arguments).env("NO_COLOR", "1").stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a command and returns its exit code and combined output.
+    fn trialnet(&self, arguments: &[&str]) -> (Option<i32>, String) {
+        let output = self.command(arguments).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+        (output.status.code(), text)
+    }
+
+    #[track_caller]
+    fn run_ok(&self, arguments: &[&str]) -> String {
+        let (code, text) = self.trialnet(arguments);
+        assert_eq!(code, Some(0), "{arguments:?}: {text}");
+        text
+    }
+
+    #[track_caller]
+    fn up(&self, name: &str) -> PathBuf {
+        let file = self.path().join(format!("{name}.toml"));
+        fs::write(&file, scenario(name)).unwrap();
+        let dir = self.path().join(format!("run-{name}"));
+        let text = self.run_ok(&["up", file.to_str().unwrap(), "--run-dir", dir.to_str().unwrap()]);
+        assert!(text.contains("trialnet down"), "{text}");
+        dir
+    }
+
+    #[track_caller]
+    fn status(&self, name: &str) -> Value {
+        serde_json::from_str(&self.run_ok(&["status", name, "--output", "json"])).unwrap()
+    }
+
+    /// Polls the status until `condition` holds, and returns that status.
+    #[track_caller]
+    fn wait_for_status(&self, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let status = self.status(name);
+            if condition(&status) {
+                return status;
+            }
+            assert!(Instant::now() < deadline, "timed out; last status: {status:#}");
+        }
+    }
+
+    /// Describes the processes, node home directories and registry entries that remain.
+    fn leftovers(&self) -> Vec<String> {
+        let mut left: Vec<String> = processes(self.path())
+            .into_iter()
+            .map(|pid| format!("process {pid}"))
+            .collect();
+        for dir in [self.path().to_owned(), self.path().join("state/runs")] {
+            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+                let homes = entry.path().join("homes");
+                if homes.exists() {
+                    left.push(homes.display().to_string());
+                }
+            }
+        }
+        for entry in fs::read_dir(self.path().join("state/runs"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            left.push(entry.path().display().to_string());
+        }
+        left
+    }
+
+    #[track_caller]
+    fn wait_for_cleanup(&self) {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let left = self.leftovers();
+            if left.is_empty() {
+                return;
+            }
+            assert!(Instant::now() < deadline, "not cleaned up: {}", left.join("\n"));
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+/// Returns the processes whose environment or arguments contain this directory.
+fn processes(dir: &Path) -> Vec<u32> {
+    let mine = std::process::id();
+    let dir = dir.to_str().unwrap().as_bytes();
+    let mut pids = Vec::new();
+    for entry in fs::read_dir("/proc").unwrap().flatten() {
+        let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else {
+            continue;
+        };
+        let mentions_dir = ["cmdline", "environ"].iter().any(|file| {
+            let text = fs::read(entry.path().join(file)).unwrap_or_default();
+            text.windows(dir.len()).any(|part| part == dir)
+        });
+        if mentions_dir && pid != mine {
+            pids.push(pid);
+        }
+    }
+    pids
+}
+
+fn node<'a>(status: &'a Value, name: &str) -> &'a Value {
+    let nodes = status["nodes"].as_array().unwrap();
+    nodes.iter().find(|node| node["name"] == name).unwrap()
+}
+
+fn faults(status: &Value) -> Vec<&str> {
+    let faults = status["faults"].as_array().unwrap();
+    faults.iter().map(|fault| fault["id"].as_str().unwrap()).collect()
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_session_is_controlled_from_several_processes() {
+    let sandbox = Sandbox::new();
+    let dir = sandbox.up("bench");
+    // A network is ready at its first block, which needs only two thirds of the links and validators.
+    let status = sandbox.wait_for_status("bench", |status| {
+        let mut validators = (0..4).map(|index| node(status, &format!("validator-{index}")));
+        validators.all(|node| node["peers"] == 3 && node["height"].as_u64() > Some(0))
+    });
+    for index in 0..4 {
+        assert_eq!(
+            node(&status, &format!("validator-{index}"))["state"],
+            "running",
+            "{status:#}"
+        );
+    }
+    assert_eq!(node(&status, "late-0")["state"], "not started");
+    assert!(sandbox.run_ok(&["ps"]).contains("bench"));
+    assert_eq!(sandbox.run_ok(&["gc"]).trim(), "nothing to remove");
+
+    let partition =
+        r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3", "late-0"]] }"#;
+    let text = sandbox.run_ok(&["inject", "bench", partition]);
+    assert!(text.contains("partition-1: verified: no bytes on"), "{text}");
+    let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-3\"] }", "--id", "dead"]);
+    assert!(
+        text.contains("dead: verified:") && text.contains("RPC port closed"),
+        "{text}"
+    );
+    let status = sandbox.status("bench");
+    assert_eq!(faults(&status), ["partition-1", "dead"]);
+    assert_eq!(node(&status, "validator-3")["state"], "down");
+
+    // The `heal` process did not inject these faults, so it has to load them from the session state.
+    let text = sandbox.run_ok(&["heal", "partition-1"]);
+    assert!(text.contains("partition-1: revert verified: bytes on"), "{text}");
+    let text = sandbox.run_ok(&["inject", "bandwidth = { rate = \"1mbit\" }"]);
+    assert!(text.contains("bandwidth-1: verified:"), "{text}");
+    let text = sandbox.run_ok(&["heal", "bandwidth-1"]);
+    assert!(text.contains("bandwidth-1: revert verified:"), "{text}");
+    let text = sandbox.run_ok(&["inject", "start = { nodes = [\"validator-3\"] }"]);
+    assert!(text.contains("dead: revert verified"), "{text}");
+    let status = sandbox.status("bench");
+    assert!(faults(&status).is_empty(), "{status:#}");
+    assert_eq!(node(&status, "validator-3")["state"], "running");
+    sandbox.run_ok(&["inject", "start = { nodes = [\"late\"] }"]);
+    assert_eq!(node(&sandbox.status("bench"), "late-0")["state"], "running");
+    let text = sandbox.run_ok(&["inject", "tx = { value = \"a=1\" }"]);
+    assert!(text.contains("committed at height"), "{text}");
+
+    let text = sandbox.run_ok(&["logs", "validator-3", "--tail", "3"]);
+    assert_eq!(text.lines().count(), 3, "{text}");
+    assert!(
+        sandbox
+            .run_ok(&["logs", "validator-3.devnode"])
+            .contains("generation 2"),
+        "{text}"
+    );
+
+    sandbox.run_ok(&["down"]);
+    sandbox.wait_for_cleanup();
+    assert!(dir.join("records.jsonl").exists() && dir.join("logs/validator-0.devnode.log").exists());
+    let (code, text) = sandbox.trialnet(&["status"]);
+    assert_eq!(code, Some(2), "{text}");
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_timed_fault_is_reverted_before_inject_exits() {
+    let sandbox = Sandbox::new();
+    sandbox.up("timed");
+    let begin = Instant::now();
+    let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-0\"], down = \"1s\" }"]);
+    assert!(begin.elapsed() >= Duration::from_secs(1));
+    assert!(text.contains("kill-1: revert verified"), "{text}");
+    // Ctrl-C reverts the fault early.
+    let mut command = sandbox.command(&["inject", "pause = { nodes = [\"validator-1\"], for = \"10m\" }"]);
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    sandbox.wait_for_status("timed", |status| node(status, "validator-1")["state"] == "paused");
+    let pid = nix::unistd::Pid::from_raw(child.id().try_into().unwrap());
+    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{text}");
+    let status = sandbox.status("timed");
+    assert!(faults(&status).is_empty(), "{status:#}\n{text}");
+    assert_eq!(node(&status, "validator-1")["state"], "running");
+    sandbox.run_ok(&["down", "timed"]);
+    sandbox.wait_for_cleanup();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn invalid_session_commands_are_rejected_with_a_reason() {
+    let sandbox = Sandbox::new();
+    let (code, text) = sandbox.trialnet(&["inject", "kill = { nodes = [\"validator-0\"] }"]);
+    assert!(code == Some(2) && text.contains("none is running"), "{text}");
+    sandbox.up("odd");
+    for (step, fragment) in [
+        (
+            "kill = { nodes = [\"validator-9\"] }",
+            "unknown node or group `validator-9`",
+        ),
+        ("kil = { nodes = [\"validator-0\"] }", "did you mean"),
+        (
+            "expect.progress = { blocks = 1, within = \"1s\" }",
+            "`expect` is only supported in scenario files",
+        ),
+        ("start = { nodes = [\"validator-0\"] }", "already running at this step"),
+        ("kill = { nodes = [\"validator-0\"]", "the step:1"),
+    ] {
+        let (code, text) = sandbox.trialnet(&["inject", step]);
+        assert_eq!(code, Some(2), "{step}: {text}");
+        assert!(text.contains(fragment), "{step}: {text}");
+    }
+    let (code, text) = sandbox.trialnet(&["heal", "nothing"]);
+    assert!(code == Some(2) && text.contains("active faults: none"), "{text}");
+    sandbox.run_ok(&["inject", "pause = { nodes = [\"validator-0\"] }", "--id", "p"]);
+    let (code, text) = sandbox.trialnet(&["inject", "stop = { nodes = [\"validator-1\"] }", "--id", "p"]);
+    assert!(
+        code == Some(2) && text.contains("an active fault already has the ID `p`"),
+        "{text}"
+    );
+    sandbox.run_ok(&["down", "odd"]);
+    sandbox.wait_for_cleanup();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn concurrent_sessions_are_independent() {
+    let sandbox = Sandbox::new();
+    let (first, second) = (sandbox.up("first"), sandbox.up("second"));
+    let (code, text) = sandbox.trialnet(&["status"]);
+    assert_eq!(code, Some(2), "{text}");
+    assert!(text.contains("first") && text.contains("second"), "{text}");
+    sandbox.run_ok(&["inject", "first", "kill = { nodes = [\"validator-0\"] }"]);
+    assert_eq!(faults(&sandbox.status("first")), ["kill-1"]);
+    assert!(faults(&sandbox.status("second")).is_empty());
+    sandbox.run_ok(&["down", "first"]);
+    assert!(!first.join("homes").exists() && second.join("homes").exists());
+    assert_eq!(node(&sandbox.status("second"), "validator-0")["state"], "running");
+    sandbox.run_ok(&["down", "--all"]);
+    sandbox.wait_for_cleanup();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn no_process_outlives_a_killed_local_supervisor() {
+    let sandbox = Sandbox::new();
+    sandbox.up("struck");
+    let runs = sandbox.path().join("state/runs");
+    let mut files = fs::read_dir(runs).unwrap().flatten().map(|file| file.path());
+    let entry = files
+        .find(|path| path.extension().is_some_and(|e| e == "json"))
+        .unwrap();
+    let entry: Value = serde_json::from_slice(&fs::read(entry).unwrap()).unwrap();
+    let supervisor = i32::try_from(entry["guard"]["pid"].as_i64().unwrap()).unwrap();
+    assert!(processes(sandbox.path()).len() > 4);
+    nix::sys::signal::kill(
+        nix::unistd::Pid::from_raw(supervisor),
+        nix::sys::signal::Signal::SIGKILL,
+    )
+    .unwrap();
+    let deadline = Instant::now() + TIMEOUT;
+    while !processes(sandbox.path()).is_empty() {
+        assert!(Instant::now() < deadline, "{:?}", processes(sandbox.path()));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let (code, text) = sandbox.trialnet(&["status", "struck"]);
+    assert_eq!(code, Some(2), "{text}");
+    sandbox.run_ok(&["gc"]);
+    sandbox.wait_for_cleanup();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_session_expires_after_its_duration() {
+    let sandbox = Sandbox::new();
+    let file = sandbox.path().join("short.toml");
+    fs::write(&file, scenario("short")).unwrap();
+    sandbox.run_ok(&["up", file.to_str().unwrap(), "--for", "2s"]);
+    sandbox.wait_for_cleanup();
+}
