@@ -1,9 +1,9 @@
-# A job to copy into .github/workflows/ of the repository that holds your scenarios: each pull request brings the networks up on a
-# kind cluster, makes them suffer and judges them. What it keeps: junit.xml of every scenario, and the run folders (records, verdicts,
-# the nodes' logs), which `trialnet judge` judges again anywhere.
+# Copy this workflow to .github/workflows/ in the repository that contains your scenarios. It runs them on a kind
+# cluster for each pull request, and uploads the JUnit reports and the run directories (records, verdicts and node
+# logs). `trialnet judge` can recompute a verdict from a run directory on any host.
 #
-# To set: TRIALNET_SOURCE and SCENARIOS below. The chain's programs or images are named by the scenarios ([versions]: `image`, or
-# `binary`, which has to be on PATH by then; trialnet makes an image of it and loads it into kind).
+# Set TRIALNET_SOURCE and SCENARIOS below. The scenarios name the chain's `image` or `binary` in [versions]. A binary
+# must be on PATH before the scenarios run; trialnet builds an image from it and loads the image into kind.
 name: trialnet
 
 on:
@@ -12,9 +12,9 @@ on:
     branches: [main]
 
 env:
-  # Where trialnet is installed from: a Git URL.
+  # The Git URL to install trialnet from.
   TRIALNET_SOURCE: ${{ vars.TRIALNET_SOURCE }}
-  # Files and folders.
+  # Scenario files and directories.
   SCENARIOS: scenarios
 
 jobs:
@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
 
-      - name: Keep the built program
+      - name: Cache trialnet
         uses: actions/cache@v4
         with:
           path: |
@@ -34,7 +34,7 @@ jobs:
             ~/.cargo/.crates2.json
           key: trialnet-${{ runner.os }}-${{ env.TRIALNET_SOURCE }}
 
-      # Does nothing where the same revision is installed already.
+      # Does nothing if the same revision is already installed.
       - name: Install trialnet from source
         run: cargo install --locked --git "$TRIALNET_SOURCE" trialnet
 
@@ -42,14 +42,14 @@ jobs:
       - name: Start a kind cluster
         run: kind create cluster --wait 120s
 
-      - name: What the cluster offers
+      - name: Check the cluster
         run: trialnet doctor --backend kubernetes
 
-      # An exit code other than 0 fails the job: 100 a scenario failed, 102 inconclusive, 96 infrastructure, 94 an invalid file.
+      # Exit codes: 0 passed, 100 failed, 102 inconclusive, 96 infrastructure error, 94 invalid scenario.
       - name: Run the scenarios
         run: trialnet run $SCENARIOS --backend kubernetes --run-dir trialnet-run
 
-      - name: Keep JUnit
+      - name: Upload the JUnit reports
         if: always()
         uses: actions/upload-artifact@v4
         with:
@@ -57,7 +57,7 @@ jobs:
           path: trialnet-run/**/junit.xml
           if-no-files-found: error
 
-      - name: Keep the run folders
+      - name: Upload the run directories
         if: always()
         uses: actions/upload-artifact@v4
         with:

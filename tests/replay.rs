@@ -91,7 +91,7 @@ fn summarize(report: &Report) -> Result<String, Failed> {
     let millis = |time: Option<i64>| time.map_or_else(|| "-".to_owned(), |time| format!("{time} ms"));
     let mut text = format!("verdict: {}\n", report.verdict);
     let coverage = report.coverage;
-    writeln!(text, "heights compared: {} of {}", coverage.compared, coverage.of)?;
+    writeln!(text, "heights compared: {} of {}", coverage.compared, coverage.total)?;
     writeln!(text, "application states compared: {}", coverage.app_states)?;
     for step in &report.steps {
         writeln!(

@@ -16,6 +16,6 @@ fn main() -> std::process::ExitCode {
             "set TRIALNET_TEST_CONTEXT to the current context of the kubeconfig; see CONTRIBUTING.md"
         );
     }
-    let paths = std::env::var("TRIALNET_SCENARIOS").unwrap_or_else(|_| "scenarios".to_owned());
+    let paths = std::env::var("TRIALNET_SCENARIOS").unwrap_or_else(|_| "scenarios:fixtures/scenarios".to_owned());
     trialnet::libtest_main(&paths.split(':').collect::<Vec<_>>())
 }

@@ -54,11 +54,7 @@ impl MissedTargets {
 /// Runs the named benchmarks, or the default set if none is named.
 pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
     let quick = arguments.contains(&"--quick");
-    let names: Vec<_> = arguments
-        .iter()
-        .copied()
-        .filter(|word| !word.starts_with("--"))
-        .collect();
+    let names: Vec<_> = arguments.iter().copied().filter(|arg| !arg.starts_with("--")).collect();
     let is_selected = |name: &str| names.is_empty() || names.contains(&name);
     let mut misses = MissedTargets::default();
     command::run(&mut cargo(&["build", "--release", "--bin", "trialnet"]))?;
@@ -88,7 +84,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
     }
     // Takes several minutes, so it runs only when named.
     if names.contains(&"faults") {
-        let write = arguments.contains(&"--write").then_some("docs/faults.md");
+        let write = arguments.contains(&"--write").then_some("docs/fault-measurements.md");
         faults::bench_faults(repeats, write, &mut misses)?;
     }
     match misses.into_result() {
@@ -276,14 +272,14 @@ fn devnode_scenario(validators: usize, full: usize, wait: &str) -> String {
         format!("[network.groups.full]\nrole = \"full\"\ncount = {full}\n")
     };
     format!(
-        "format = 1\nname = \"bench\"\n[network]\nchain = \"devnode\"\nblock_time = \"200ms\"\n\
+        "format = 2\nname = \"bench\"\n[network]\nchain = \"devnode\"\nblock_time = \"200ms\"\n\
          [network.groups.validator]\nrole = \"validator\"\ncount = {validators}\n{group}[[steps]]\nexpect.height = {{ \
          nodes = [\"all\"], at_least = 3, within = \"60s\" }}\n[[steps]]\nwait = \"{wait}\"\n"
     )
 }
 
 const COMET_SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "bench"
 [network]
 chain = "cometbft"

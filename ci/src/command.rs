@@ -14,8 +14,8 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
 /// # Errors
 /// If it cannot be started or does not exit with code 0.
 pub(crate) fn run(command: &mut Command) -> Result<(), String> {
-    let words = std::iter::once(command.get_program()).chain(command.get_args());
-    let line = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    let args = std::iter::once(command.get_program()).chain(command.get_args());
+    let line = args.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ");
     println!("+ {line}");
     match command.status() {
         Ok(status) if status.success() => Ok(()),

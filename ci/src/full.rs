@@ -22,7 +22,18 @@ const PARTS: &[Part] = &[
     Part {
         name: "seeded",
         description: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
-        run: |seed| run_tests(seeded_tests(seed).args(&["--cargo-profile=checked"])),
+        run: |seed| {
+            // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are
+            // reused.
+            let crates = ["model", "judge", "engine", "scenario", "chain"];
+            let checks =
+                crates.map(|name| format!("--config=profile.release.package.trialnet-{name}.overflow-checks=true"));
+            run_tests(
+                seeded_tests(seed)
+                    .args(&["--release"])
+                    .args(&checks.each_ref().map(String::as_str)),
+            )
+        },
     },
     Part {
         name: "local",
@@ -47,7 +58,7 @@ const PARTS: &[Part] = &[
         description: "all scenarios on the Kubernetes backend, except those of multi-node-scenarios",
         // The chain of `custom/majority` is a Python script, from which trialnet cannot build an image.
         run: |_| {
-            let filter = "not (test(scenarios/machines/) | test(scenarios/custom/majority))";
+            let filter = "not (test(scenarios/cluster/) | test(scenarios/custom/majority))";
             run_on_cluster(scenario_tests("kubernetes", "chains,cluster", filter))
         },
     },
@@ -60,8 +71,8 @@ const PARTS: &[Part] = &[
         name: "multi-node-scenarios",
         description: "scenarios that drain and stop cluster nodes; needs three workers",
         run: |_| {
-            let filter = "test(scenarios/machines/)";
-            run_on_cluster(scenario_tests("kubernetes", "chains,cluster,machines", filter))
+            let filter = "test(scenarios/cluster/)";
+            run_on_cluster(scenario_tests("kubernetes", "chains,cluster,multi-node", filter))
         },
     },
     Part {

@@ -12,30 +12,30 @@ use super::process_table;
 /// A queue of outgoing requests, each with a channel for its response.
 pub type RequestSender<Ask, Reply> = mpsc::UnboundedSender<(Ask, oneshot::Sender<Result<Reply, InfraError>>)>;
 
-/// Sends a request to process `pid` and waits up to `limit` for the response. `gone` is the error text if the process
+/// Sends a request to process `pid` and waits up to `timeout` for the response. `gone` is the error text if the process
 /// has exited.
 ///
 /// # Errors
-/// `infra/guard-died`, `infra/guard-silent`, or the error in the response.
+/// `infra/supervisor-exited`, `infra/supervisor-timeout`, or the error in the response.
 pub async fn send_request<Ask, Reply>(
     requests: &RequestSender<Ask, Reply>,
     request: Ask,
     pid: u32,
-    limit: Duration,
+    timeout: Duration,
     gone: &str,
 ) -> Result<Reply, InfraError> {
-    let dead = || infra_error("infra/guard-died", "a running local supervisor or reaper", gone);
+    let dead = || infra_error("infra/supervisor-exited", "a running local supervisor or reaper", gone);
     let (response, receiver) = oneshot::channel();
     if requests.send((request, response)).is_err() {
         return Err(dead());
     }
-    match tokio::time::timeout(limit, receiver).await {
+    match tokio::time::timeout(timeout, receiver).await {
         Ok(response) => response.unwrap_or_else(|_| Err(dead())),
         Err(_) => Err(infra_error(
-            "infra/guard-silent",
+            "infra/supervisor-timeout",
             format!(
                 "a response from the local supervisor or reaper within {}",
-                Ms::from(limit)
+                Ms::from(timeout)
             ),
             format!(
                 "no response; process {pid} is {:?}",

@@ -80,18 +80,18 @@ fn matching_files(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
     while let Some(part) = parts.next() {
         let last = parts.peek().is_none();
         let mut next = Vec::new();
-        for folder in found {
-            for entry in entries(&root.join(&folder))? {
+        for directory in found {
+            for entry in entries(&root.join(&directory))? {
                 let (Ok(name), kind) = (entry.file_name().into_string(), entry.file_type()?) else {
                     continue;
                 };
                 let fits = if last { kind.is_file() } else { kind.is_dir() };
-                let data = !(folder.is_empty() && NOT_DATA.contains(&name.as_str()));
+                let data = !(directory.is_empty() && NOT_DATA.contains(&name.as_str()));
                 if fits && data && matches_glob(part, &name) {
-                    next.push(if folder.is_empty() {
+                    next.push(if directory.is_empty() {
                         name
                     } else {
-                        format!("{folder}/{name}")
+                        format!("{directory}/{name}")
                     });
                 }
             }

@@ -96,14 +96,14 @@ fn mount_point(path: &Path) -> PathBuf {
 }
 
 /// Reports the first of `directories` whose file system is full. Otherwise reports this process, the local supervisor
-/// (`guard`) or a descendant of it (a node of `run`), if it has reached its limit of open files.
-pub async fn check(directories: Vec<PathBuf>, guard: Option<(u32, String)>) -> Option<InfraError> {
+/// (`supervisor`) or a descendant of it (a node of `run`), if it has reached its limit of open files.
+pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>) -> Option<InfraError> {
     let measure = move || {
         let disk = directories.iter().find_map(|directory| check_disk(directory));
         disk.or_else(|| check_descriptors(std::process::id(), || None))
             .or_else(|| {
-                let (guard, run) = guard?;
-                let mut processes = std::iter::once(guard).chain(process_table::descendants(guard));
+                let (supervisor, run) = supervisor?;
+                let mut processes = std::iter::once(supervisor).chain(process_table::descendants(supervisor));
                 processes.find_map(|pid| {
                     let node = || {
                         process_table::members(&run, &[])
@@ -134,13 +134,13 @@ fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<
         Err(_) => return None,
     };
     let node = node();
-    let seen = format!(
+    let observed = format!(
         "{} is out of file descriptors; {details}; raise the limit with `ulimit -n`",
         node.as_deref().unwrap_or("trialnet")
     );
     Some(InfraError {
         node,
-        ..infra_error(Resource::FileDescriptors.code(), "enough file descriptors", seen)
+        ..infra_error(Resource::FileDescriptors.code(), "enough file descriptors", observed)
     })
 }
 
@@ -173,7 +173,7 @@ pub struct OomKills {
 }
 
 impl OomKills {
-    /// Reads the count and returns whether it has risen in the last few seconds. Call it about once a second.
+    /// Reads the count and returns whether it has increased in the last few seconds. Call it about once a second.
     pub fn poll(&mut self) -> bool {
         let vmstat = std::fs::read_to_string("/proc/vmstat").unwrap_or_default();
         self.update(number_after("oom_kill ", &vmstat))
@@ -191,14 +191,14 @@ impl OomKills {
 /// Reports that the OOM killer has killed a process of `node`, or of trialnet itself.
 #[must_use]
 pub fn oom_killed(node: Option<&str>) -> InfraError {
-    let seen = format!(
+    let observed = format!(
         "the host is out of memory and its OOM killer killed a process of {}; run fewer nodes, or raise the memory \
          limit",
         node.unwrap_or("trialnet")
     );
     InfraError {
         node: node.map(str::to_owned),
-        ..infra_error(Resource::Memory.code(), "enough memory", seen)
+        ..infra_error(Resource::Memory.code(), "enough memory", observed)
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
     fn a_failed_write_names_the_file_system_only_if_it_is_full() {
         let check = |kind: io::ErrorKind| check_write_error(Path::new("/proc/self"), &kind.into());
         let full = check(io::ErrorKind::StorageFull).unwrap();
-        assert!(full.seen.starts_with("the file system /proc is full;"), "{full:?}");
+        assert!(full.observed.starts_with("the file system /proc is full;"), "{full:?}");
         assert_eq!(check(io::ErrorKind::PermissionDenied), None);
     }
 

@@ -73,21 +73,21 @@ pub(super) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
     }
 }
 
-/// The absolute path of `program` in this container. The current directory must still be the image's.
+/// The absolute path of `binary` in this container. The current directory must still be the image's.
 ///
 /// # Errors
 /// Where it was searched for, and which key of `table` fixes that.
-pub(super) fn find_binary(program: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, String> {
+pub(super) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, String> {
     let path = env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
     let working_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
-    search(program, &path.unwrap_or_default(), &working_dir).map_err(|denied| {
-        let places = match program.components().count() {
+    search(binary, &path.unwrap_or_default(), &working_dir).map_err(|denied| {
+        let places = match binary.components().count() {
             1 => "on the image's PATH, in its working directory or in /",
             _ => "in the image",
         };
         let mut reason = format!(
             "there is no executable `{}` {places}; set `program` in {table} to the binary's name or path",
-            program.display()
+            binary.display()
         );
         if let Some((path, owner)) = denied {
             reason = format!(
@@ -106,13 +106,13 @@ pub(super) fn find_binary(program: &Path, env: &BTreeMap<String, String>, table:
 
 /// Searches `path` for a bare name, then the working directory and `/`, where scratch images keep their binary. The
 /// error is the first file or directory that this user may not execute or enter, with its owner.
-fn search(program: &Path, path: &std::ffi::OsStr, working_dir: &Path) -> Result<PathBuf, Option<(PathBuf, u32)>> {
+fn search(binary: &Path, path: &std::ffi::OsStr, working_dir: &Path) -> Result<PathBuf, Option<(PathBuf, u32)>> {
     let mut directories = vec![working_dir.to_owned()];
-    if program.components().count() == 1 {
+    if binary.components().count() == 1 {
         directories.splice(..0, std::env::split_paths(path).map(|dir| working_dir.join(dir)));
         directories.push("/".into());
     }
-    let candidates: Vec<PathBuf> = directories.iter().map(|dir| dir.join(program)).collect();
+    let candidates: Vec<PathBuf> = directories.iter().map(|dir| dir.join(binary)).collect();
     let executable = |path: &Path| access(path, AccessFlags::X_OK).is_ok();
     if let Some(found) = candidates.iter().find(|path| path.is_file() && executable(path)) {
         return Ok(found.clone());
@@ -146,7 +146,7 @@ mod tests {
             fs::write(dir.join(name), "").unwrap();
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode)).unwrap();
         }
-        let find = |program: &str| search(Path::new(program), bin.as_os_str(), &app);
+        let find = |binary: &str| search(Path::new(binary), bin.as_os_str(), &app);
         assert_eq!(find("both"), Ok(bin.join("both")));
         assert_eq!(find("./both"), Ok(app.join("both")));
         assert_eq!(find("chaind"), Ok(app.join("chaind")));

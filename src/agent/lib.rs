@@ -65,7 +65,7 @@ pub const FILL: [&str; 2] = ["--fill", "--size"];
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
 /// The arguments that start the lease holder for cluster node faults, followed by the run's namespace.
-pub const HOLD_MACHINES: [&str; 2] = ["hold-machines", "--namespace"];
+pub const HOLD_KUBE_NODES: [&str; 2] = ["hold-kube-nodes", "--namespace"];
 
 /// Returns whether `args` (without the binary name) invoke an internal subcommand such as a supervisor or the shim. A
 /// binary that embeds trialnet must handle these first, because trialnet re-executes itself for all of them.
@@ -74,9 +74,9 @@ pub fn is_hidden_call(args: &[&str]) -> bool {
     matches!(
         args,
         ["guard" | "guard-kubernetes", "--protocol", ..]
-            | ["hold-machines", "--namespace", ..]
+            | ["hold-kube-nodes", "--namespace", ..]
             | ["launch-job", "--home", ..]
-            | ["shim", "--guard", ..]
+            | ["shim", "--supervisor", ..]
             | ["supervise", "--spec", ..]
             | ["supervise-install", _]
             | ["agent", "--key", ..]
@@ -94,7 +94,7 @@ mod tests {
     fn test_filter_is_not_a_hidden_call() {
         assert!(is_hidden_call(&["guard", "--protocol", "1"]));
         assert!(is_hidden_call(&["guard-kubernetes", "--protocol", "1"]));
-        assert!(is_hidden_call(&["shim", "--guard", "7", "--", "true"]));
+        assert!(is_hidden_call(&["shim", "--supervisor", "7", "--", "true"]));
         assert!(is_hidden_call(&[
             SUPERVISE[0],
             SUPERVISE[1],
@@ -114,7 +114,11 @@ mod tests {
             "10.0.0.1"
         ]));
         assert!(is_hidden_call(&[STRESS[0], STRESS[1], "1", STRESS[2], "0"]));
-        assert!(is_hidden_call(&[HOLD_MACHINES[0], HOLD_MACHINES[1], "trialnet-a-1"]));
+        assert!(is_hidden_call(&[
+            HOLD_KUBE_NODES[0],
+            HOLD_KUBE_NODES[1],
+            "trialnet-a-1"
+        ]));
         assert!(!is_hidden_call(&["stress"]));
         assert!(!is_hidden_call(&["guard"]));
         assert!(!is_hidden_call(&["agent"]));

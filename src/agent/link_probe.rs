@@ -30,23 +30,29 @@ pub struct LinkProbe {
     /// The address that the dialing node connects to.
     pub address: SocketAddr,
     /// The dialed node's own `host:port`, to also probe the path that bypasses the injector.
-    pub past: Option<String>,
+    pub direct: Option<String>,
     /// The handshake bytes that make the dialed node respond.
-    pub knock: Vec<u8>,
+    pub handshake: Vec<u8>,
     /// The dialed node's listen address and the source address that it sees, if its end of the connections is visible
     /// too.
     pub accepts: Option<(SocketAddr, IpAddr)>,
 }
 
-/// Probes links. The kernel counters are read first, so that two consecutive samples of a cut link are at least `limit`
-/// apart.
+/// Probes links. The kernel counters are read first, so that two consecutive samples of a cut link are at least
+/// `timeout` apart.
 ///
 /// # Errors
 /// Only on an internal failure; an unresponsive link is a valid result.
-pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, limit: Ms) -> Result<Vec<LinkEvidence>, InfraError> {
+pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, timeout: Ms) -> Result<Vec<LinkEvidence>, InfraError> {
     let connections = tokio::task::spawn_blocking(move || connections(source))
         .await
-        .map_err(|error| infra_error("infra/internal", "the connections to be listed", error.to_string()))?;
+        .map_err(|error| {
+            infra_error(
+                "infra/internal",
+                "a list of the node's open connections",
+                error.to_string(),
+            )
+        })?;
     let attempts = probes.into_iter().map(|probe| {
         let (open, accepted) = match &connections {
             Some(all) => (
@@ -58,20 +64,23 @@ pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, limit: Ms) -> R
         let LinkProbe {
             link,
             address,
-            past,
-            knock,
+            direct,
+            handshake,
             ..
         } = probe;
         async move {
-            let past = async {
-                let past = tokio::net::lookup_host(past?).await.ok()?.next()?;
-                time_to_first_byte(past, source(past), &knock, limit).await
+            let direct = async {
+                let direct = tokio::net::lookup_host(direct?).await.ok()?.next()?;
+                time_to_first_byte(direct, source(direct), &handshake, timeout).await
             };
-            let (first_byte, past) = tokio::join!(time_to_first_byte(address, source(address), &knock, limit), past);
+            let (first_byte, direct) = tokio::join!(
+                time_to_first_byte(address, source(address), &handshake, timeout),
+                direct
+            );
             LinkEvidence {
                 link,
                 first_byte,
-                past,
+                baseline: direct,
                 open,
                 accepted,
             }
@@ -143,8 +152,8 @@ mod tests {
         let probe = LinkProbe {
             link,
             address,
-            past: Some(address.to_string()),
-            knock: b"?".to_vec(),
+            direct: Some(address.to_string()),
+            handshake: b"?".to_vec(),
             accepts: Some((address, address.ip())),
         };
         let run_probe = async |limit| probe_links(vec![probe.clone()], |_| None, limit).await.unwrap();
@@ -156,7 +165,7 @@ mod tests {
         server.read_exact(&mut [0; 3]).await.unwrap();
 
         let unanswered = run_probe(Ms(50)).await;
-        assert_eq!((unanswered[0].first_byte, unanswered[0].past), (None, None));
+        assert_eq!((unanswered[0].first_byte, unanswered[0].baseline), (None, None));
         let port = client.local_addr().unwrap().port();
         let open = unanswered[0]
             .open
@@ -178,7 +187,7 @@ mod tests {
             }
         });
         let answered = run_probe(HANG_GUARD).await;
-        assert!(answered[0].first_byte.is_some() && answered[0].past.is_some());
+        assert!(answered[0].first_byte.is_some() && answered[0].baseline.is_some());
         greeter.abort();
     }
 

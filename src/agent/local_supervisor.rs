@@ -117,24 +117,28 @@ async fn serve(proxies: Handle) -> io::Result<()> {
     };
     let outbox = Outbox::new(output.clone());
     let mut clients = Clients::new(outbox.clone());
-    let mut guard = match LocalSupervisor::new(setup, proxies, outbox) {
-        Ok(guard) => guard,
+    let mut supervisor = match LocalSupervisor::new(setup, proxies, outbox) {
+        Ok(supervisor) => supervisor,
         Err(error) => {
-            send_message(&output, &LocalMessage::Answer { id, result: Err(error) });
+            send_message(&output, &LocalMessage::Response { id, result: Err(error) });
             drop((output, clients));
             return flush(writer).await;
         }
     };
-    guard.respond(id, Ok(Reply::Done));
+    supervisor.respond(id, Ok(Reply::Done));
 
     let mut parent_connected = true;
     let options = loop {
-        let (lease_ends, stay_ends, events) = (guard.lease.deadline(), guard.session_deadline, &mut guard.events);
+        let (lease_ends, session_ends, events) = (
+            supervisor.lease.deadline(),
+            supervisor.session_deadline,
+            &mut supervisor.events,
+        );
         let next_call = tokio::select! {
             line = requests.next_line(), if parent_connected => match line.ok().flatten().map(|line| serde_json::from_str::<Call>(&line)) {
                 Some(Ok(call)) => Some(call),
                 // A detached local supervisor outlives its parent.
-                None | Some(Err(_)) if stay_ends.is_some() => {
+                None | Some(Err(_)) if session_ends.is_some() => {
                     parent_connected = false;
                     None
                 }
@@ -143,21 +147,21 @@ async fn serve(proxies: Handle) -> io::Result<()> {
             },
             Some(call) = clients.next() => Some(call),
             Some(event) = events.recv() => {
-                guard.handle_event(event);
+                supervisor.handle_event(event);
                 None
             }
             () = sleep_until(lease_ends) => {
-                guard.on_lease_expiry();
+                supervisor.on_lease_expiry();
                 None
             }
-            () = sleep_until(stay_ends) => break TeardownOptions::default(),
+            () = sleep_until(session_ends) => break TeardownOptions::default(),
             _ = term.recv() => break TeardownOptions::default(),
             () = discard_signal(&mut ignored) => None,
         };
         match next_call {
             Some(Call {
                 id,
-                ask: LocalRequest::Teardown { grace, keep_homes },
+                request: LocalRequest::Teardown { grace, keep_homes },
             }) => {
                 break TeardownOptions {
                     request_id: Some(id),
@@ -167,17 +171,17 @@ async fn serve(proxies: Handle) -> io::Result<()> {
             }
             Some(Call {
                 id,
-                ask: LocalRequest::Stay(time),
+                request: LocalRequest::Detach(time),
             }) => {
-                let result = guard.detach(time, &mut clients);
-                guard.respond(id, result);
+                let result = supervisor.detach(time, &mut clients);
+                supervisor.respond(id, result);
             }
-            Some(Call { id, ask }) => guard.handle(id, ask),
+            Some(Call { id, request }) => supervisor.handle(id, request),
             None => {}
         }
     };
-    guard.teardown(options).await;
-    drop(guard);
+    supervisor.teardown(options).await;
+    drop(supervisor);
     drop(output);
     clients.close(FLUSH_TIMEOUT).await;
     if !parent_connected {
@@ -229,7 +233,7 @@ async fn read_setup(requests: &mut RequestLines) -> io::Result<Option<(u64, Setu
     match serde_json::from_str(&line)? {
         Call {
             id,
-            ask: LocalRequest::Setup(setup),
+            request: LocalRequest::Setup(setup),
         } => Ok(Some((id, setup))),
         Call { .. } => Err(io::Error::other("the first request must be `Setup`")),
     }
@@ -319,11 +323,11 @@ struct LocalSupervisor {
 impl LocalSupervisor {
     /// Registers the run and creates the directory for the node homes.
     fn new(mut setup: Setup, proxies: Handle, outbox: Outbox) -> Result<Self, InfraError> {
-        let failed = |what: &str, error: io::Error| infra_error("infra/guard-setup", what, error.to_string());
+        let failed = |what: &str, error: io::Error| infra_error("infra/supervisor-setup", what, error.to_string());
         if setup.tamper.is_none() {
             let value = std::env::var(tamper::VARIABLE).unwrap_or_default();
             setup.tamper = Tamper::parse(&value)
-                .map_err(|error| infra_error("infra/guard-setup", "a known tamper mode", error.to_string()))?;
+                .map_err(|error| infra_error("infra/supervisor-setup", "a known tamper mode", error.to_string()))?;
         }
         let me = |pid| {
             ProcessId::from_pid(pid).ok_or_else(|| {
@@ -337,16 +341,16 @@ impl LocalSupervisor {
             run: setup.run.clone(),
             scenario: setup.scenario.clone(),
             owner: me(setup.owner)?,
-            guard: me(std::process::id())?,
+            supervisor: me(std::process::id())?,
             run_dir: setup.run_dir.clone(),
             homes: setup.homes.clone(),
             slot: None,
-            began: std::time::SystemTime::now()
+            started_at: std::time::SystemTime::now()
                 .duration_since(std::time::UNIX_EPOCH)
                 .map_or(0, |since| Ms::from(since).0),
-            space: registry::pid_namespace(),
+            pid_namespace: registry::pid_namespace(),
             cluster: None,
-            stays: false,
+            session: false,
         };
         registry::write_entry(&setup.state_dir, &entry).map_err(|error| failed("a writable run registry", error))?;
         registry::create_homes(&setup.homes, &setup.run)
@@ -368,13 +372,13 @@ impl LocalSupervisor {
     }
 
     fn respond(&self, id: u64, result: Result<Reply, InfraError>) {
-        self.outbox.send(&LocalMessage::Answer { id, result });
+        self.outbox.send(&LocalMessage::Response { id, result });
     }
 
     fn handle(&mut self, id: u64, request: LocalRequest) {
         let result = match request {
-            LocalRequest::Setup(_) | LocalRequest::Teardown { .. } | LocalRequest::Stay(_) => Err(infra_error(
-                "infra/guard-protocol",
+            LocalRequest::Setup(_) | LocalRequest::Teardown { .. } | LocalRequest::Detach(_) => Err(infra_error(
+                "infra/supervisor-protocol",
                 "a single setup request",
                 "a second setup request",
             )),
@@ -394,7 +398,7 @@ impl LocalSupervisor {
             LocalRequest::Pause(name) => self.pause(&name),
             LocalRequest::Resume(name) => self.resume(&name),
             LocalRequest::Shape(shapes) => self.shape_links(&shapes),
-            LocalRequest::Bound(bounds) => self.set_rate_limits(&bounds),
+            LocalRequest::LimitRates(bounds) => self.set_rate_limits(&bounds),
             LocalRequest::Renew => {
                 if self.lease.deadline().is_some() {
                     self.renew_lease();
@@ -409,12 +413,12 @@ impl LocalSupervisor {
     /// Detaches from the parent: accepts clients on the run's socket, and tears down after `time`. The fault lease gets
     /// the same duration.
     fn detach(&mut self, time: Ms, clients: &mut Clients) -> Result<Reply, InfraError> {
-        let failed = |what: &str, error: io::Error| infra_error("infra/guard-setup", what, error.to_string());
+        let failed = |what: &str, error: io::Error| infra_error("infra/supervisor-setup", what, error.to_string());
         let path = registry::socket_path(&self.setup.state_dir, &self.setup.run);
         clients
             .open(&path)
             .map_err(|error| failed(&format!("a socket at {}", path.display()), error))?;
-        self.entry.stays = true;
+        self.entry.session = true;
         registry::write_entry(&self.setup.state_dir, &self.entry)
             .map_err(|error| failed("a writable run registry", error))?;
         self.session_deadline = Some(Instant::now() + time.duration());
@@ -443,7 +447,7 @@ impl LocalSupervisor {
         self.slot = Slot::take(except);
         self.entry.slot = self.slot.as_ref().map(|slot| slot.number);
         registry::write_entry(&self.setup.state_dir, &self.entry)
-            .map_err(|error| infra_error("infra/guard-setup", "a writable run registry", error.to_string()))?;
+            .map_err(|error| infra_error("infra/supervisor-setup", "a writable run registry", error.to_string()))?;
         Ok(Reply::Slot(self.entry.slot))
     }
 
@@ -453,7 +457,7 @@ impl LocalSupervisor {
             match self.nodes.get_mut(&name) {
                 Some(node) if node.is_running() => {
                     return Err(node_infra_error(
-                        "infra/node-runs",
+                        "infra/node-running",
                         &name,
                         "a node that is down",
                         "the node is running; stop it before redefining it",
@@ -487,7 +491,7 @@ impl LocalSupervisor {
             let down: Vec<usize> = (0..node.processes.len()).filter(down).collect();
             if down.is_empty() {
                 return Err(node_infra_error(
-                    "infra/node-runs",
+                    "infra/node-running",
                     name,
                     "a node with at least one component down",
                     "the node is already running",
@@ -500,7 +504,7 @@ impl LocalSupervisor {
                     node_infra_error(
                         "infra/start-failed",
                         name,
-                        format!("{} to start", component.program.display()),
+                        format!("{} to start", component.binary.display()),
                         error.to_string(),
                     )
                 })?;
@@ -597,7 +601,7 @@ impl LocalSupervisor {
         if node.is_running() {
             let expected = format!("the node to be down before its files are {how}");
             return Err(node_infra_error(
-                "infra/node-runs",
+                "infra/node-running",
                 name,
                 expected,
                 "the node is running",
@@ -738,7 +742,7 @@ impl LocalSupervisor {
             names(&down.iter().map(String::as_str).collect::<Vec<_>>()),
         );
         let expected = format!("a lease renewal within {}", self.setup.lease);
-        self.outbox.send(&LocalMessage::Trouble(infra_error(
+        self.outbox.send(&LocalMessage::InfraError(infra_error(
             "infra/lease-lost",
             expected,
             observed,
@@ -751,7 +755,7 @@ impl LocalSupervisor {
         // Keep going if one node fails to start.
         for name in down {
             if let Err(error) = self.start(&[name]) {
-                self.outbox.send(&LocalMessage::Trouble(error));
+                self.outbox.send(&LocalMessage::InfraError(error));
             }
         }
     }
@@ -852,7 +856,7 @@ impl LocalSupervisor {
             generation: process.generation,
             code,
             signal,
-            asked: process.exit_requested,
+            requested: process.exit_requested,
             tail: log.tail(),
             cause: log.cause_of_exit(signal),
         };
@@ -866,7 +870,7 @@ impl LocalSupervisor {
         }
         for id in node.take_completed_requests() {
             let result = Ok(Reply::Done);
-            self.outbox.send(&LocalMessage::Answer { id, result });
+            self.outbox.send(&LocalMessage::Response { id, result });
         }
     }
 
@@ -876,7 +880,7 @@ impl LocalSupervisor {
         let outbox = self.outbox.clone();
         // Spawn from the main thread, as for nodes.
         let spawned = (|| {
-            tokio::process::Command::from(nodes::shim_command(&exe, &[], &job.program, &job.args))
+            tokio::process::Command::from(nodes::shim_command(&exe, &[], &job.binary, &job.args))
                 .env_clear()
                 .envs(&job.env)
                 .current_dir(&job.home)
@@ -887,24 +891,27 @@ impl LocalSupervisor {
         let mut child = match spawned {
             Ok(child) => child,
             Err(error) => {
-                let expected = format!("{} to start for job {}", job.program.display(), job.name);
+                let expected = format!("{} to start for job {}", job.binary.display(), job.name);
                 return self.respond(id, Err(infra_error("infra/start-failed", expected, error.to_string())));
             }
         };
         tokio::spawn(async move {
             let pid = child.id();
-            let ended = tokio::time::timeout(job.limit.duration(), child.wait()).await;
+            let ended = tokio::time::timeout(job.timeout.duration(), child.wait()).await;
             if let Some(pid) = pid {
                 process_table::signal_group(pid, Signal::SIGKILL);
             }
             let reply = match ended {
                 Ok(status) => Reply::Job {
                     code: status.ok().and_then(|status| status.code()),
-                    late: false,
+                    timed_out: false,
                 },
-                Err(_) => Reply::Job { code: None, late: true },
+                Err(_) => Reply::Job {
+                    code: None,
+                    timed_out: true,
+                },
             };
-            outbox.send(&LocalMessage::Answer { id, result: Ok(reply) });
+            outbox.send(&LocalMessage::Response { id, result: Ok(reply) });
         });
     }
 
@@ -912,7 +919,7 @@ impl LocalSupervisor {
     async fn teardown(
         &mut self,
         TeardownOptions {
-            request_id: asked_by,
+            request_id,
             grace,
             keep_homes,
         }: TeardownOptions,
@@ -948,13 +955,13 @@ impl LocalSupervisor {
             registry::remove_entry(state_dir, run);
         }
         self.slot = None;
-        if let Some(id) = asked_by {
-            self.respond(id, Ok(Reply::Left(left)));
+        if let Some(id) = request_id {
+            self.respond(id, Ok(Reply::Leftovers(left)));
         }
     }
 
-    async fn wait_for_exits(&mut self, limit: Duration) {
-        let deadline = Instant::now() + limit;
+    async fn wait_for_exits(&mut self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         while self.nodes.values().any(Node::is_running) {
             match tokio::time::timeout_at(deadline, self.events.recv()).await {
                 Ok(Some(event)) => self.handle_event(event),

@@ -1,6 +1,6 @@
 //! The node agent: a privileged process on each cluster node where a run needs it. It drops and delays packets into a
 //! pod and rate-limits packets out of it, which a stream-level link proxy cannot do. Attached pods have no supervisor,
-//! so there it also pauses (`halts`) and kills processes, stresses CPUs (`stresses`), and runs probes (`looks`).
+//! so there it also pauses (`pause`) and kills processes, stresses CPUs (`stressors`), and runs probes (`probes`).
 //!
 //! The agent persists nothing: the client repeatedly sends all rules for the run's pods on this cluster node, and the
 //! kernel expires rules that are not renewed (see `nft`). No fault remains if the agent, trialnet, or both exit.
@@ -234,8 +234,8 @@ mod server {
         drop(tokio::time::timeout(LINGER, rest).await);
     }
 
-    async fn write_response(to: &mut (impl AsyncWriteExt + Unpin), answer: &AgentResponse) -> io::Result<()> {
-        to.write_all(&json_line(answer)?).await
+    async fn write_response(to: &mut (impl AsyncWriteExt + Unpin), response: &AgentResponse) -> io::Result<()> {
+        to.write_all(&json_line(response)?).await
     }
 
     async fn serve_connection(mut stream: TcpStream, peer: SocketAddr, key: &[u8], agent: &Arc<Agent>) {
@@ -314,20 +314,20 @@ mod server {
         drop(stream.set_nodelay(true));
         let (reader, mut writer) = stream.into_split();
         let FeatureSupport {
-            loss_error: cannot,
-            delay_error: undelayed,
-            rate_limit_error: unbound,
-            pause_error: unhalted,
-            stress_error: unstressed,
+            loss_error: loss_unsupported,
+            delay_error: delay_unsupported,
+            rate_limit_error: rate_limit_unsupported,
+            pause_error: pause_unsupported,
+            stress_error: stress_unsupported,
         } = agent.support.clone();
         let hello = Ok(Reply::Hello {
             protocol: PROTOCOL,
             incarnation: agent.incarnation,
-            cannot,
-            undelayed,
-            unbound,
-            unhalted,
-            unstressed,
+            loss_unsupported,
+            delay_unsupported,
+            rate_limit_unsupported,
+            pause_unsupported,
+            stress_unsupported,
         });
         write_response(&mut writer, &hello).await?;
         let refused = |reason: String| {
@@ -340,7 +340,7 @@ mod server {
         };
         let mut lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST));
         while let Some(line) = lines.next().await {
-            let answer = match serde_json::from_str(&line.map_err(io::Error::other)?) {
+            let response = match serde_json::from_str(&line.map_err(io::Error::other)?) {
                 Ok(greeting @ AgentRequest::Hello { .. }) => {
                     authenticate(Some(greeting), key).map_or_else(refused, |pods| {
                         allowed = pods;
@@ -353,7 +353,7 @@ mod server {
                 },
                 Err(error) => refused(error.to_string()),
             };
-            write_response(&mut writer, &answer).await?;
+            write_response(&mut writer, &response).await?;
         }
         Ok(())
     }
@@ -370,7 +370,7 @@ mod server {
         };
         match request {
             AgentRequest::Hello { .. } => Err(infra_error("infra/agent-refused", "a command", "a second hello")),
-            AgentRequest::Hold { lease, pods, tamper } => apply_rules(agent, lease, pods, tamper).await,
+            AgentRequest::Apply { lease, pods, tamper } => apply_rules(agent, lease, pods, tamper).await,
             AgentRequest::Mount {
                 pod,
                 path,
@@ -386,18 +386,19 @@ mod server {
                 let result = tokio::task::spawn_blocking(move || probes::processes(&containers)).await;
                 to_response(result.map_err(io::Error::other).flatten().map(Reply::Processes))
             }
-            AgentRequest::Stressed { containers, fault } => {
-                to_response(agent.stressors.measure(&containers, &fault).await.map(Reply::Stressed))
-            }
+            AgentRequest::MeasureStress { containers, fault } => to_response(
+                agent
+                    .stressors
+                    .measure(&containers, &fault)
+                    .await
+                    .map(Reply::StressUsage),
+            ),
             AgentRequest::Listen { pod } => to_response(agent.probes.listen(pod).await),
-            AgentRequest::Heard { pod, port } => to_response(agent.probes.take_counts(pod, port).await),
-            AgentRequest::Send {
-                pod,
-                to,
-                sender,
-                volley,
-            } => to_response(probes::send(pod, &to, sender, volley).await),
-            AgentRequest::Reach { pod, to, limit } => to_response(probes::probe_connections(pod, to, limit).await),
+            AgentRequest::ReadCounts { pod, port } => to_response(agent.probes.take_counts(pod, port).await),
+            AgentRequest::Send { pod, to, sender, burst } => to_response(probes::send(pod, &to, sender, burst).await),
+            AgentRequest::ProbeConnections { pod, to, timeout } => {
+                to_response(probes::probe_connections(pod, to, timeout).await)
+            }
         }
     }
 
@@ -408,13 +409,13 @@ mod server {
         tamper: Option<Tamper>,
     ) -> AgentResponse {
         match tamper {
-            Some(Tamper::CutNothing) => return Ok(Reply::Held { absent: Vec::new() }),
-            Some(Tamper::PauseNothing) => pods.iter_mut().for_each(|pod| pod.rules.halted.clear()),
+            Some(Tamper::CutNothing) => return Ok(Reply::Applied { absent: Vec::new() }),
+            Some(Tamper::PauseNothing) => pods.iter_mut().for_each(|pod| pod.rules.paused.clear()),
             _ => {}
         }
         // Start stressors on this thread, because a process is killed when its spawning thread exits.
         for PodRules { pod, rules } in &pods {
-            if let Err(error) = agent.stressors.set(pod, &rules.busy, lease.duration()) {
+            if let Err(error) = agent.stressors.set(pod, &rules.stressors, lease.duration()) {
                 let expected = "a CPU stressor to start in the container";
                 return Err(infra_error("infra/agent-failed", expected, error.to_string()));
             }
@@ -424,7 +425,7 @@ mod server {
         result
             .map_err(io::Error::other)
             .flatten()
-            .map(|absent| Reply::Held { absent })
+            .map(|absent| Reply::Applied { absent })
             .map_err(|error| {
                 log(format_args!("cannot apply rules: {error}"));
                 let expected = "packet and process rules to be applied to the pods";
@@ -434,12 +435,12 @@ mod server {
 
     async fn handle_kill(pod: String, containers: Vec<String>, tamper: Option<Tamper>) -> AgentResponse {
         if tamper == Some(Tamper::KillNothing) {
-            return Ok(Reply::Held { absent: Vec::new() });
+            return Ok(Reply::Applied { absent: Vec::new() });
         }
         let expected = format!("no process of pod {pod} left in {}", containers.join(", "));
         let done = tokio::task::spawn_blocking(move || kill_containers(&containers));
         match done.await.map_err(io::Error::other).flatten() {
-            Ok(found_any) => Ok(Reply::Held {
+            Ok(found_any) => Ok(Reply::Applied {
                 absent: if found_any { Vec::new() } else { vec![pod] },
             }),
             Err(error) => Err(infra_error("infra/agent-failed", expected, error.to_string())),
@@ -479,7 +480,7 @@ mod server {
 
     async fn remount((pod, path): (String, PathBuf), read_only: bool, tamper: Option<Tamper>) -> AgentResponse {
         if tamper == Some(Tamper::CutNothing) {
-            return Ok(Reply::Held { absent: Vec::new() });
+            return Ok(Reply::Applied { absent: Vec::new() });
         }
         let expected = format!("{} in pod {pod} to be remounted", path.display());
         let done = tokio::task::spawn_blocking(move || {
@@ -487,7 +488,7 @@ mod server {
             Ok(if found_any { Vec::new() } else { vec![pod] })
         });
         (done.await.map_err(io::Error::other).flatten())
-            .map(|absent| Reply::Held { absent })
+            .map(|absent| Reply::Applied { absent })
             .map_err(|error: io::Error| {
                 log(format_args!("{expected}: {error}"));
                 infra_error("infra/agent-failed", expected, error.to_string())
@@ -509,7 +510,7 @@ mod server {
             let pids = found.get(pod.as_str()).map(Vec::as_slice).unwrap_or_default();
             let (packets, delays, uid) = (rules.clone(), delays.clone(), pod.clone());
             let act = move || {
-                let rates: Vec<u64> = packets.bounds.iter().map(|bound| bound.rate).collect();
+                let rates: Vec<u64> = packets.rate_limits.iter().map(|bound| bound.rate).collect();
                 // Create the classes before packets are assigned to them, and delete them afterwards.
                 if !rates.is_empty() {
                     tc::set(&rates)?;
@@ -522,7 +523,7 @@ mod server {
                 Err(error) if rules.has_no_packet_rules() && error.kind() == io::ErrorKind::Unsupported => Some(()),
                 done => done?,
             };
-            halts.set(pod, &rules.halted, lease.duration())?;
+            halts.set(pod, &rules.paused, lease.duration())?;
             if passes.is_none() {
                 absent.push(pod.clone());
             }
@@ -567,16 +568,16 @@ mod server {
             let greeting = hello(PROTOCOL, "cafe", "mine");
             let send = async |request: Value| last_response(&format!("{greeting}{request}\n")).await;
             let own = send(json!({ "Kill": { "pod": "mine", "containers": [] } })).await;
-            assert!(matches!(own, Ok(Reply::Held { .. })), "{own:?}");
+            assert!(matches!(own, Ok(Reply::Applied { .. })), "{own:?}");
             for request in [
                 json!({ "Kill": { "pod": "other", "containers": [] } }),
                 json!({ "Processes": { "pod": "mine", "containers": ["not-an-id"] } }),
                 json!({ "Listen": { "pod": "other" } }),
                 json!({ "Mount": { "pod": "other", "path": "/data", "read_only": true } }),
-                json!({ "Hold": { "lease": 1, "pods": [{ "pod": "other", "rules": { "lost": [], "bounds": [] } }] } }),
+                json!({ "Apply": { "lease": 1, "pods": [{ "pod": "other", "rules": { "losses": [], "rate_limits": [] } }] } }),
             ] {
                 let error = send(request).await.unwrap_err();
-                assert!(error.seen.starts_with("the token does not allow"), "{error}");
+                assert!(error.observed.starts_with("the token does not allow"), "{error}");
             }
         }
 
@@ -585,7 +586,7 @@ mod server {
             let _frozen = freeze_clock();
             let good = last_response(&hello(PROTOCOL, "cafe", "mine")).await;
             assert!(matches!(good, Ok(Reply::Hello { .. })), "{good:?}");
-            let command = "{\"Hold\":{\"lease\":1,\"pods\":[]}}\n".to_owned();
+            let command = "{\"Apply\":{\"lease\":1,\"pods\":[]}}\n".to_owned();
             let other = hello(PROTOCOL, "beef", "mine");
             let stolen = hello(PROTOCOL, "cafe", "other");
             let later = hello(PROTOCOL + 1, "cafe", "mine");

@@ -167,7 +167,7 @@ impl Node {
         let component = &self.def.components[index];
         let process = &mut self.processes[index];
         let (log, log_from) = open_log(component, process.generation + 1)?;
-        let child = tokio::process::Command::from(shim_command(exe, &[], &component.program, &component.args))
+        let child = tokio::process::Command::from(shim_command(exe, &[], &component.binary, &component.args))
             .env_clear()
             .envs(&component.env)
             .current_dir(&self.def.home)
@@ -200,14 +200,14 @@ impl Node {
     }
 }
 
-/// Builds a command that runs `program` in its own process group and is killed when this process's main thread exits.
+/// Builds a command that runs `binary` in its own process group and is killed when this process's main thread exits.
 /// `exe` and `first` are the command that runs trialnet itself.
-pub(super) fn shim_command(exe: &Path, first: &[String], program: &Path, args: &[String]) -> std::process::Command {
+pub(super) fn shim_command(exe: &Path, first: &[String], binary: &Path, args: &[String]) -> std::process::Command {
     let mut command = std::process::Command::new(exe);
     command
         .args(first)
-        .args(["shim", "--guard", &std::process::id().to_string(), "--"])
-        .arg(program)
+        .args(["shim", "--supervisor", &std::process::id().to_string(), "--"])
+        .arg(binary)
         .args(args)
         .stdin(Stdio::null())
         .process_group(0);
@@ -253,7 +253,7 @@ mod tests {
         ComponentDef {
             name: name.to_owned(),
             version: "1.0".to_owned(),
-            program: "p".into(),
+            binary: "p".into(),
             args: Vec::new(),
             env: std::collections::BTreeMap::default(),
             log: log.to_path_buf(),

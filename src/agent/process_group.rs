@@ -16,7 +16,7 @@ fn termination_signals() -> SigSet {
         .collect()
 }
 
-/// Spawns `command` in a new process group. The child must call [`reset_signals`] first.
+/// Spawns `command` in a new process group. The child must call `reset_signals` first.
 ///
 /// # Errors
 /// If the signal mask cannot be set or the process cannot be spawned.
@@ -28,11 +28,11 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
     child
 }
 
-/// Runs `life`, the main future of a process started by [`spawn`], on a single-threaded runtime.
-pub fn run(life: impl Future<Output = io::Result<()>>) -> ExitCode {
+/// Runs `task`, the main future of a process started by [`spawn`], on a single-threaded runtime.
+pub fn run(task: impl Future<Output = io::Result<()>>) -> ExitCode {
     let outcome = reset_signals().and_then(|()| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let result = runtime.block_on(life);
+        let result = runtime.block_on(task);
         runtime.shutdown_background();
         result
     });

@@ -185,23 +185,23 @@ pub fn group_of(pid: u32) -> Option<u32> {
     Some(group.as_raw().cast_unsigned())
 }
 
-/// Kills all processes of a run and blocks for up to `limit` until they have exited. Returns the survivors.
+/// Kills all processes of a run and blocks for up to `timeout` until they have exited. Returns the survivors.
 #[must_use]
-pub fn kill_run(run: &str, limit: Duration) -> Vec<u32> {
-    kill_with_env(&[format!("{RUN_VARIABLE}={run}")], limit)
+pub fn kill_run(run: &str, timeout: Duration) -> Vec<u32> {
+    kill_with_env(&[format!("{RUN_VARIABLE}={run}")], timeout)
 }
 
 /// Like [`kill_run`], but for one node of the run.
 #[must_use]
-pub fn kill_node(run: &str, node: &str, limit: Duration) -> Vec<u32> {
+pub fn kill_node(run: &str, node: &str, timeout: Duration) -> Vec<u32> {
     kill_with_env(
         &[format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}={node}")],
-        limit,
+        timeout,
     )
 }
 
-fn kill_with_env(variables: &[String], limit: Duration) -> Vec<u32> {
-    let deadline = Instant::now() + limit;
+fn kill_with_env(variables: &[String], timeout: Duration) -> Vec<u32> {
+    let deadline = Instant::now() + timeout;
     loop {
         let left = pids_with_env(variables);
         if left.is_empty() || Instant::now() >= deadline {

@@ -14,7 +14,7 @@ use trialnet_model::{Ms, NodeName};
 use super::tamper::Tamper;
 
 /// The protocol version. Both ends run the same executable, unless it was replaced during a run.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
 
 /// A request with its ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Call {
     /// Echoed in the response.
     pub id: u64,
     /// The request.
-    pub ask: LocalRequest,
+    pub request: LocalRequest,
 }
 
 /// A request to the local supervisor.
@@ -56,17 +56,17 @@ pub enum LocalRequest {
     /// Sets the state of all links.
     Shape(Vec<LinkShape>),
     /// Sets all rate limits between nodes.
-    Bound(Vec<LinkRateLimit>),
+    LimitRates(Vec<LinkRateLimit>),
     /// Renews the fault lease.
     Renew,
     /// Detaches: the local supervisor outlives its parent for at most this long, and also serves this protocol on the
     /// run's Unix socket.
-    Stay(Ms),
+    Detach(Ms),
     /// Lists the node processes. Returns [`Reply::Nodes`].
     Describe,
     /// Runs a job to completion. Returns [`Reply::Job`].
     Job(JobDef),
-    /// Cleans up and exits. Returns [`Reply::Left`].
+    /// Cleans up and exits. Returns [`Reply::Leftovers`].
     Teardown {
         /// The time between SIGTERM and SIGKILL.
         grace: Ms,
@@ -120,7 +120,7 @@ pub struct ComponentDef {
     /// The version name, for records.
     pub version: String,
     /// The path of the binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
     /// Its complete environment.
@@ -141,7 +141,7 @@ pub struct LinkDef {
     /// The source address that the dialed node sees.
     pub source: Option<IpAddr>,
     /// The addresses for throughput probes; `None` if the link cannot be measured.
-    pub meter: Option<ThroughputProbe>,
+    pub throughput_probe: Option<ThroughputProbe>,
 }
 
 /// The addresses of a throughput probe. Its connections are shaped like the nodes', but the proxy routes them back to
@@ -184,7 +184,7 @@ pub struct JobDef {
     /// The job name, for messages.
     pub name: String,
     /// The path of the binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
     /// Its complete environment.
@@ -192,7 +192,7 @@ pub struct JobDef {
     /// Its working directory.
     pub home: PathBuf,
     /// Its timeout.
-    pub limit: Ms,
+    pub timeout: Ms,
     /// The file for its standard output.
     pub stdout: PathBuf,
     /// The file for its standard error.
@@ -203,7 +203,7 @@ pub struct JobDef {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LocalMessage {
     /// The response to a request.
-    Answer {
+    Response {
         /// The request ID.
         id: u64,
         /// The result.
@@ -217,7 +217,7 @@ pub enum LocalMessage {
         event: NodeEvent,
     },
     /// An infrastructure error.
-    Trouble(InfraError),
+    InfraError(InfraError),
 }
 
 /// A successful response from the local supervisor.
@@ -232,12 +232,12 @@ pub enum Reply {
         /// Its exit code; `None` if a signal terminated it.
         code: Option<i32>,
         /// Whether it timed out.
-        late: bool,
+        timed_out: bool,
     },
     /// Every component of every node.
     Nodes(Vec<ComponentProcess>),
     /// Descriptions of the resources that teardown could not remove.
-    Left(Vec<String>),
+    Leftovers(Vec<String>),
 }
 
 #[cfg(test)]
@@ -248,11 +248,11 @@ mod tests {
     fn responses_round_trip_through_json() {
         let error = trialnet_model::error::node_infra_error("infra/x", "a", "one", "two");
         for message in [
-            LocalMessage::Answer {
+            LocalMessage::Response {
                 id: 7,
                 result: Ok(Reply::Slot(Some(3))),
             },
-            LocalMessage::Answer {
+            LocalMessage::Response {
                 id: 8,
                 result: Err(error),
             },

@@ -224,7 +224,7 @@ impl Links {
             listen,
             target,
             source,
-            meter,
+            throughput_probe: meter,
         } = def;
         let route = Route {
             target: Target::Address(target),
@@ -547,7 +547,7 @@ async fn forward(
         }
         let due = queued.chunks.front().map(|chunk| chunk.due);
         let is_due = due.is_some_and(|due| due <= Instant::now());
-        let room = lane.read_budget(state, queued.bytes);
+        let budget = lane.read_budget(state, queued.bytes);
         tokio::select! {
             biased;
             changed = shape.changed() => {
@@ -560,9 +560,9 @@ async fn forward(
                 queued.write(&to)?;
             }
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !is_due && !state.cut => {}
-            readable = from.readable(), if !eof && !state.cut && room > 0 => {
+            readable = from.readable(), if !eof && !state.cut && budget > 0 => {
                 readable?;
-                eof = read_and_forward(&mut from, &to, &mut queued, room, |bytes| {
+                eof = read_and_forward(&mut from, &to, &mut queued, budget, |bytes| {
                     let at_once = !state.is_delayed() && lane.rate(state).is_none();
                     (!at_once).then(|| lane.due(state, bytes))
                 })?;
@@ -577,12 +577,12 @@ fn read_and_forward(
     from: &mut Sender<'_>,
     to: &WriteHalf<'_>,
     queued: &mut DelayQueue,
-    room: usize,
+    budget: usize,
     due: impl Fn(usize) -> Option<Instant>,
 ) -> io::Result<bool> {
     BUFFER.with_borrow_mut(|buffer| {
-        let most = buffer.len().min(room);
-        let count = match from.try_read(&mut buffer[..most]) {
+        let max_len = buffer.len().min(budget);
+        let count = match from.try_read(&mut buffer[..max_len]) {
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
             Err(error) => return Err(error),
@@ -700,7 +700,7 @@ mod tests {
                 listen,
                 target,
                 source: None,
-                meter: None,
+                throughput_probe: None,
             })
             .unwrap();
         (links, listen)
@@ -844,7 +844,7 @@ mod tests {
                 listen: back,
                 target: other.local_addr().unwrap(),
                 source: None,
-                meter: None,
+                throughput_probe: None,
             })
             .unwrap();
         (links, [(target, listen), (other, back)])
@@ -949,7 +949,7 @@ mod tests {
                 listen,
                 target: target.local_addr().unwrap(),
                 source: None,
-                meter: Some(ThroughputProbe { from, to }),
+                throughput_probe: Some(ThroughputProbe { from, to }),
             })
             .unwrap();
         let own = TcpListener::bind((to, 0)).await.unwrap();

@@ -32,7 +32,7 @@ pub struct RunEntry {
     /// The trialnet process that started the run.
     pub owner: ProcessId,
     /// Its local supervisor or reaper.
-    pub guard: ProcessId,
+    pub supervisor: ProcessId,
     /// The run directory.
     pub run_dir: PathBuf,
     /// The parent directory of the node homes.
@@ -40,15 +40,15 @@ pub struct RunEntry {
     /// The loopback address slot.
     pub slot: Option<u8>,
     /// The start time, in Unix milliseconds.
-    pub began: u64,
+    pub started_at: u64,
     /// The PID namespace of its processes; see [`pid_namespace`].
-    pub space: String,
+    pub pid_namespace: String,
     /// The location of a Kubernetes run; `None` for a local run. [`gc`] skips Kubernetes runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterLocation>,
     /// Whether the run is a session, which outlives the trialnet process that started it.
     #[serde(default)]
-    pub stays: bool,
+    pub session: bool,
 }
 
 /// The location of a run in a cluster.
@@ -92,9 +92,9 @@ impl RunEntry {
     /// Returns the liveness of the run.
     #[must_use]
     pub fn liveness(&self) -> RunLiveness {
-        if self.owner.is_alive() || (self.stays && self.guard.is_alive()) {
+        if self.owner.is_alive() || (self.session && self.supervisor.is_alive()) {
             RunLiveness::Up
-        } else if self.guard.is_alive() {
+        } else if self.supervisor.is_alive() {
             RunLiveness::CleaningUp
         } else {
             RunLiveness::LeftOver
@@ -120,7 +120,7 @@ pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
     let Ok(files) = std::fs::read_dir(state_dir.join("runs")) else {
         return Vec::new();
     };
-    let space = pid_namespace();
+    let namespace = pid_namespace();
     let mut runs: Vec<RunEntry> = files
         .filter_map(|file| {
             let path = file.ok()?.path();
@@ -129,9 +129,9 @@ pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
             }
             serde_json::from_slice(&std::fs::read(path).ok()?).ok()
         })
-        .filter(|entry: &RunEntry| entry.space == space)
+        .filter(|entry: &RunEntry| entry.pid_namespace == namespace)
         .collect();
-    runs.sort_by(|a, b| (a.began, &a.run).cmp(&(b.began, &b.run)));
+    runs.sort_by(|a, b| (a.started_at, &a.run).cmp(&(b.started_at, &b.run)));
     runs
 }
 
@@ -373,17 +373,17 @@ mod tests {
             run: run.to_owned(),
             scenario: "s".to_owned(),
             owner,
-            guard: ProcessId {
+            supervisor: ProcessId {
                 pid: u32::MAX,
                 start: 0,
             },
             run_dir: dir.to_path_buf(),
             homes: dir.join(run).join("homes"),
             slot: Some(1),
-            began: 5,
-            space: pid_namespace(),
+            started_at: 5,
+            pid_namespace: pid_namespace(),
             cluster: None,
-            stays: false,
+            session: false,
         }
     }
 
@@ -411,7 +411,7 @@ mod tests {
         assert!(!dead_homes.exists());
         assert!(dir.path().join("up/homes/a").exists());
         let elsewhere = RunEntry {
-            space: "another".to_owned(),
+            pid_namespace: "another".to_owned(),
             ..entry(dir.path(), "elsewhere", dead)
         };
         write_entry(dir.path(), &elsewhere).unwrap();

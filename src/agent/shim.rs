@@ -12,7 +12,7 @@ use super::process_table;
 pub struct ShimArgs {
     /// The PID of the supervisor that started this shim
     #[arg(long)]
-    pub guard: i32,
+    pub supervisor: i32,
     /// The binary and its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<std::ffi::OsString>,
@@ -25,21 +25,21 @@ const CANNOT_RUN: u8 = 126;
 
 /// Executes the binary. Returns only on failure, after writing the reason to standard error (the node's log).
 #[must_use]
-pub fn run(ShimArgs { guard, command }: ShimArgs) -> ExitCode {
+pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     // The signal is sent when the spawning *thread* exits, so supervisors start nodes from their main thread.
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL) {
         return fail(CANNOT_RUN, &format!("cannot set the parent-death signal: {error}"));
     }
     // If the supervisor exited before the call above, the signal will never come.
-    if nix::unistd::getppid().as_raw() != guard && outer_parent() != Some(guard) {
+    if nix::unistd::getppid().as_raw() != supervisor && outer_parent() != Some(supervisor) {
         return fail(ORPHANED, "the supervisor has exited");
     }
-    let Some((program, args)) = command.split_first() else {
+    let Some((binary, args)) = command.split_first() else {
         return fail(CANNOT_RUN, "no binary given");
     };
-    let error = Command::new(program).args(args).exec();
-    fail(CANNOT_RUN, &format!("cannot run {}: {error}", program.display()))
+    let error = Command::new(binary).args(args).exec();
+    fail(CANNOT_RUN, &format!("cannot run {}: {error}", binary.display()))
 }
 
 /// Returns the parent PID according to /proc. A parent in an outer PID namespace has no PID in this one, but has one in

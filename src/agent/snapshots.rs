@@ -19,8 +19,8 @@ const SNAPSHOTS: &str = ".trialnet-snapshots";
 /// `infra/home`, with the snapshot or file and the OS error.
 pub(crate) fn copy(node: &str, volume: &Path, copying: &SnapshotOp) -> Result<(), InfraError> {
     let (done, expected) = match copying {
-        SnapshotOp::Keep { name } => (create_snapshot(volume, name), format!("snapshot {name} to be created")),
-        SnapshotOp::PutBack { name, signed } => (
+        SnapshotOp::Save { name } => (create_snapshot(volume, name), format!("snapshot {name} to be created")),
+        SnapshotOp::Restore { name, signed } => (
             restore_snapshot(volume, name, signed),
             format!("snapshot {name} to be restored"),
         ),
@@ -142,12 +142,12 @@ mod tests {
         let read = |file: &str| fs_err::read_to_string(volume.join(file)).ok();
         write("data/blocks", "1");
         write("data/signed", "1");
-        let keep = SnapshotOp::Keep { name: "old/one".into() };
+        let keep = SnapshotOp::Save { name: "old/one".into() };
         copy("n", volume, &keep).unwrap();
         write("data/blocks", "1 2 3");
         write("data/signed", "3");
         write("data/more", "4");
-        let back = SnapshotOp::PutBack {
+        let back = SnapshotOp::Restore {
             name: "old/one".into(),
             signed: vec!["data/signed".into(), "data/none".into()],
         };
@@ -180,7 +180,7 @@ mod tests {
         for outside in ["../signed", "/etc/hostname"] {
             assert_eq!(super::read("n", volume, outside).unwrap_err().code, "infra/home");
         }
-        let unknown = SnapshotOp::PutBack {
+        let unknown = SnapshotOp::Restore {
             name: "other".into(),
             signed: Vec::new(),
         };

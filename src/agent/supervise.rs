@@ -319,9 +319,9 @@ impl Supervisor {
             })?;
         }
         Ok(Self {
-            prober: Prober::new(spec.own.clone()),
+            prober: Prober::new(spec.agent_command.clone()),
             log: Log::stdout()?,
-            stressors: Stressors::new(spec.own.clone(), spec.volumes.first().cloned()),
+            stressors: Stressors::new(spec.agent_command.clone(), spec.volumes.first().cloned()),
             spec,
             state,
             output: None,
@@ -347,8 +347,8 @@ impl Supervisor {
     fn restore_and_start(&mut self) {
         // Skip links that the current spec lacks, and faults that do not survive a container restart.
         let known = self.state.links().iter();
-        let stays = |shape: &&LinkShape| self.links.has(&shape.link) && !shape.drops;
-        let shapes: Vec<LinkShape> = known.filter(stays).cloned().collect();
+        let is_kept = |shape: &&LinkShape| self.links.has(&shape.link) && !shape.drops;
+        let shapes: Vec<LinkShape> = known.filter(is_kept).cloned().collect();
         self.set_links(&shapes);
         // A process recorded as running died with its container; only the kubelet knows its exit status.
         let exited = self
@@ -369,11 +369,11 @@ impl Supervisor {
         match input {
             ConnectionEvent::Closed { from } => drop(self.connections.remove(&from)),
             ConnectionEvent::Line { from, line } => match serde_json::from_str(&line) {
-                Ok(Call { id, ask: request }) => self.handle((from, id), request),
+                Ok(Call { id, request }) => self.handle((from, id), request),
                 Err(error) => {
                     if let Some(Connection { sender, .. }) = self.connections.remove(&from) {
-                        let trouble = self.protocol_error(format!("{error}: {line}"));
-                        send_message(&sender, &SupervisorMessage::Trouble { id: 0, trouble });
+                        let error = self.protocol_error(format!("{error}: {line}"));
+                        send_message(&sender, &SupervisorMessage::InfraError { id: 0, error });
                     }
                 }
             },
@@ -414,7 +414,7 @@ impl Supervisor {
                 self.sibling_down = false;
                 self.start()
             }
-            SupervisorRequest::Attend => {
+            SupervisorRequest::SiblingDown => {
                 self.sibling_down = true;
                 self.renew_lease();
                 Ok(())
@@ -426,8 +426,8 @@ impl Supervisor {
             SupervisorRequest::Resume => self.resume(),
             SupervisorRequest::Shape(shapes) => self.shape(&shapes),
             SupervisorRequest::Stress(requested) => self.stress(&requested),
-            SupervisorRequest::Stressed(fault) => return self.probe_stressor(from, &fault),
-            SupervisorRequest::Heed(acked_id) => {
+            SupervisorRequest::MeasureStress(fault) => return self.probe_stressor(from, &fault),
+            SupervisorRequest::Acknowledge(acked_id) => {
                 self.unacked_errors.retain(|(id, _)| *id != acked_id);
                 Ok(())
             }
@@ -446,7 +446,7 @@ impl Supervisor {
                     .and_then(|data| snapshots::read(&self.spec.node, data, &file));
                 return self.respond(from, read.map(Reply::Text));
             }
-            SupervisorRequest::Lock(on) => {
+            SupervisorRequest::MarkReadOnly(on) => {
                 self.read_only = on;
                 if on {
                     self.renew_lease();
@@ -456,28 +456,25 @@ impl Supervisor {
             SupervisorRequest::Volume => return self.probe_volume(from),
             SupervisorRequest::Digests(pattern) => return self.probe_files(from, pattern),
             SupervisorRequest::State => return self.probe_process(from),
-            SupervisorRequest::Probe { links, look } => return self.probe_links(from, &links, &look),
+            SupervisorRequest::Probe { links, options } => return self.probe_links(from, &links, &options),
             SupervisorRequest::Sockets => {
                 let program = self.state.running().map(|process| process.proc.pid);
                 let links = self.spec.links.clone();
-                return self.forward_to_prober(from, ProberRequest::Sockets { program, links });
-            }
-            SupervisorRequest::Listen => return self.forward_to_prober(from, ProberRequest::Listen),
-            SupervisorRequest::Send {
-                to,
-                sender,
-                volley: burst,
-            } => {
                 return self.forward_to_prober(
                     from,
-                    ProberRequest::Send {
-                        to,
-                        sender,
-                        volley: burst,
+                    ProberRequest::Sockets {
+                        main_pid: program,
+                        links,
                     },
                 );
             }
-            SupervisorRequest::Heard { port } => return self.forward_to_prober(from, ProberRequest::Heard { port }),
+            SupervisorRequest::Listen => return self.forward_to_prober(from, ProberRequest::Listen),
+            SupervisorRequest::Send { to, sender, burst } => {
+                return self.forward_to_prober(from, ProberRequest::Send { to, sender, burst });
+            }
+            SupervisorRequest::ReadCounts { port } => {
+                return self.forward_to_prober(from, ProberRequest::ReadCounts { port });
+            }
         };
         self.respond(from, result.map(|()| Reply::Done));
     }
@@ -502,11 +499,11 @@ impl Supervisor {
             container: self.state.container(),
         };
         let sender = connection.sender.clone();
-        send_message(&sender, &SupervisorMessage::Answer { id, result: Ok(hello) });
+        send_message(&sender, &SupervisorMessage::Response { id, result: Ok(hello) });
         // Replay errors before events, as originally sent: the cause precedes the exit.
         for (id, error) in &self.unacked_errors {
             let (id, error) = (*id, error.clone());
-            send_message(&sender, &SupervisorMessage::Trouble { id, trouble: error });
+            send_message(&sender, &SupervisorMessage::InfraError { id, error });
         }
         for (number, event) in self.state.events_after(after) {
             let (number, event) = (*number, event.clone());
@@ -516,7 +513,7 @@ impl Supervisor {
 
     fn respond(&self, (from, id): RequestKey, result: Result<Reply, InfraError>) {
         if let Some(connection) = self.connections.get(&from) {
-            send_message(&connection.sender, &SupervisorMessage::Answer { id, result });
+            send_message(&connection.sender, &SupervisorMessage::Response { id, result });
         }
     }
 
@@ -539,7 +536,7 @@ impl Supervisor {
         if self.unacked_errors.len() > MAX_UNACKED_ERRORS {
             self.unacked_errors.pop_front();
         }
-        self.broadcast(&SupervisorMessage::Trouble { id, trouble: error });
+        self.broadcast(&SupervisorMessage::InfraError { id, error });
     }
 
     /// Broadcasts a process event, and reports any failure to save it.
@@ -559,7 +556,7 @@ impl Supervisor {
     fn start(&mut self) -> Result<(), InfraError> {
         if self.state.running().is_some() {
             return Err(self.infra_error(
-                "infra/node-runs",
+                "infra/node-running",
                 "a process that is down",
                 "the process is already running",
             ));
@@ -590,7 +587,7 @@ impl Supervisor {
             node,
             component,
             version,
-            own,
+            agent_command: own,
             program,
             args,
             env,
@@ -771,7 +768,7 @@ impl Supervisor {
 
     fn require_down(&self, observed: &str) -> Result<(), InfraError> {
         match self.state.running() {
-            Some(_) => Err(self.infra_error("infra/node-runs", "a process that is down", observed)),
+            Some(_) => Err(self.infra_error("infra/node-running", "a process that is down", observed)),
             None => Ok(()),
         }
     }
@@ -791,7 +788,7 @@ impl Supervisor {
         self.run_probe(
             from,
             ProberRequest::Files { node, root, pattern },
-            |answer| match answer {
+            |response| match response {
                 ProberResponse::Files(digests) => Some(Reply::Digests(digests)),
                 _ => None,
             },
@@ -803,7 +800,7 @@ impl Supervisor {
             Ok(root) => root.to_owned(),
             Err(error) => return self.respond(from, Err(error)),
         };
-        self.run_probe(from, ProberRequest::Volume(root), |answer| match answer {
+        self.run_probe(from, ProberRequest::Volume(root), |response| match response {
             ProberResponse::Volume(writable) => Some(Reply::Volume(writable)),
             _ => None,
         });
@@ -840,10 +837,10 @@ impl Supervisor {
 
     fn probe_stressor(&self, from: RequestKey, fault: &str) {
         let Some(proc) = self.stressors.last(fault) else {
-            return self.respond(from, Ok(Reply::Stressed(None)));
+            return self.respond(from, Ok(Reply::StressUsage(None)));
         };
-        self.run_probe(from, ProberRequest::Stressed(proc), |answer| match answer {
-            ProberResponse::Stressed(usage) => Some(Reply::Stressed(usage)),
+        self.run_probe(from, ProberRequest::MeasureStress(proc), |response| match response {
+            ProberResponse::StressUsage(usage) => Some(Reply::StressUsage(usage)),
             _ => None,
         });
     }
@@ -932,28 +929,32 @@ impl Supervisor {
             };
             return self.respond(from, Ok(never));
         };
-        self.run_probe(from, ProberRequest::State(process.proc), move |answer| match answer {
-            ProberResponse::State(run) => Some(Reply::State {
-                pid: Some(process.proc.pid),
-                generation,
-                run,
-            }),
-            _ => None,
-        });
+        self.run_probe(
+            from,
+            ProberRequest::State(process.proc),
+            move |response| match response {
+                ProberResponse::State(run) => Some(Reply::State {
+                    pid: Some(process.proc.pid),
+                    generation,
+                    run,
+                }),
+                _ => None,
+            },
+        );
     }
 
     /// Forwards a datagram or socket request to the prober.
     fn forward_to_prober(&self, from: RequestKey, request: ProberRequest) {
-        self.run_probe(from, request, |answer| match answer {
-            ProberResponse::Listens { port } => Some(Reply::Listens { port }),
+        self.run_probe(from, request, |response| match response {
+            ProberResponse::Listening { port } => Some(Reply::Listening { port }),
             ProberResponse::Sockets(report) => Some(Reply::Sockets(report)),
             ProberResponse::Sent { took } => Some(Reply::Sent { took }),
-            ProberResponse::Heard { counts, overrun } => Some(Reply::Heard { counts, overrun }),
+            ProberResponse::Counts { counts, overrun } => Some(Reply::Counts { counts, overrun }),
             ProberResponse::State(_)
             | ProberResponse::Links(_)
             | ProberResponse::Files(_)
             | ProberResponse::Volume(_)
-            | ProberResponse::Stressed(_) => None,
+            | ProberResponse::StressUsage(_) => None,
         });
     }
 
@@ -964,8 +965,8 @@ impl Supervisor {
                 Some(link) => links.push(LinkProbe {
                     link: id.clone(),
                     address: link.listen,
-                    past: options.past.then(|| format!("{}:{}", link.host, link.port)),
-                    knock: options.knocks.get(&id.to).cloned().unwrap_or_default(),
+                    direct: options.baseline.then(|| format!("{}:{}", link.host, link.port)),
+                    handshake: options.handshakes.get(&id.to).cloned().unwrap_or_default(),
                     accepts: None,
                 }),
                 None => return self.respond(from, Err(self.unknown_link(id))),
@@ -975,9 +976,9 @@ impl Supervisor {
             from,
             ProberRequest::Links {
                 links,
-                limit: options.limit,
+                timeout: options.timeout,
             },
-            |answer| match answer {
+            |response| match response {
                 ProberResponse::Links(evidence) => Some(Reply::Links(evidence)),
                 _ => None,
             },
@@ -1004,8 +1005,8 @@ impl Supervisor {
             let result = prober
                 .request(request)
                 .await
-                .and_then(|answer| reply(answer).ok_or(other));
-            send_message(&sender, &SupervisorMessage::Answer { id, result });
+                .and_then(|response| reply(response).ok_or(other));
+            send_message(&sender, &SupervisorMessage::Response { id, result });
         });
     }
 
@@ -1068,11 +1069,13 @@ impl Supervisor {
         self.paused = false;
         let output = self.output.take();
         let mut log = match output {
-            Some(output) if self.state.running().is_some_and(|process| !process.asked) => output.finish().await,
+            Some(output) if self.state.running().is_some_and(|process| !process.exit_requested) => {
+                output.finish().await
+            }
             _ => ExitLog::default(),
         };
         // Report the cause before the exit event.
-        let requested_exit = self.state.running().is_none_or(|process| process.asked);
+        let requested_exit = self.state.running().is_none_or(|process| process.exit_requested);
         if !requested_exit && status.1 == Some(Signal::SIGKILL as i32) && oom::oom_kills() > self.oom_kills {
             let observed = "OOMKilled: the kernel killed the process; increase `memory_limit`";
             self.report_error(self.infra_error(

@@ -73,7 +73,13 @@ impl Family {
 
 /// Returns the family of a plan's version, from its name or else from the version that it reports. Defaults to 0.38.
 pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
-    let reports = || plan.versions.get(version)?.reports.as_deref().and_then(Family::of);
+    let reports = || {
+        plan.versions
+            .get(version)?
+            .reported_version
+            .as_deref()
+            .and_then(Family::of)
+    };
     Family::of(version).or_else(reports).unwrap_or(Family::V0_38)
 }
 
@@ -103,7 +109,7 @@ impl ChainAdapter for Cometbft {
             binary: Some(format!("cometbft-{name}")),
             image: Some(format!("cometbft/cometbft:v{name}")),
             // Release 0.37.18 reports an earlier version number (measured).
-            reports: Some(if name == "0.37.18" { "0.37.16" } else { name }.to_owned()),
+            reported_version: Some(if name == "0.37.18" { "0.37.16" } else { name }.to_owned()),
             ..Version::default()
         })
     }
@@ -285,9 +291,9 @@ fn key_job(node: &Node) -> String {
 /// Parses the public key from a job's output. CometBFT's `show-validator` prints
 /// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
 fn generated_key(node: &Node, outputs: &BTreeMap<String, JobOutput>) -> Result<ValidatorKey, ChainError> {
-    let failed = |why: String| ChainError {
-        what: format!("the key of {}", node.name),
-        why,
+    let failed = |reason: String| ChainError {
+        subject: format!("the key of {}", node.name),
+        reason,
     };
     let output = outputs
         .get(&key_job(node))
@@ -484,8 +490,8 @@ fn last_segment(path: &str) -> String {
 /// Returns the path of the application's socket, as both components see it.
 fn socket(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
     let directory = reserved.volumes.get(SOCKETS).ok_or_else(|| ChainError {
-        what: node.name.clone(),
-        why: format!("no volume `{SOCKETS}` was reserved for it"),
+        subject: node.name.clone(),
+        reason: format!("no volume `{SOCKETS}` was reserved for it"),
     })?;
     Ok(directory.join(SOCKET).display().to_string())
 }
@@ -596,8 +602,8 @@ pub(super) fn core_toml<'a>(
     settings.extend(ConsensusTimeouts::of(&plan.network).settings());
     for (key, value) in given {
         let value = config::check(Some(family), key, value).map_err(|problem| ChainError {
-            what: format!("the configuration of {}", node.name),
-            why: format!("`{key}`: {}", problem.message),
+            subject: format!("the configuration of {}", node.name),
+            reason: format!("`{key}`: {}", problem.message),
         })?;
         settings.insert(key, value);
     }
@@ -609,8 +615,8 @@ pub(super) fn core_toml<'a>(
         insert(&mut document, key, value);
     }
     toml::to_string(&document).map_err(|error| ChainError {
-        what: format!("the configuration of {}", node.name),
-        why: error.to_string(),
+        subject: format!("the configuration of {}", node.name),
+        reason: error.to_string(),
     })
 }
 

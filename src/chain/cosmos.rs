@@ -77,7 +77,7 @@ impl ChainAdapter for CosmosSdk {
         let fits = !rest.is_empty() && rest.len() <= 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
         fits.then(|| Version {
             binary: Some(format!("simd-{name}")),
-            reports: Some(name.to_owned()),
+            reported_version: Some(name.to_owned()),
             ..Version::default()
         })
     }
@@ -243,8 +243,8 @@ impl ChainAdapter for CosmosSdk {
             .find(|node| node.version == plan.network.version)
         else {
             return Err(ChainError {
-                what: "the genesis".into(),
-                why: format!(
+                subject: "the genesis".into(),
+                reason: format!(
                     "no node runs version {}, whose binary generates it",
                     plan.network.version
                 ),
@@ -270,8 +270,8 @@ impl ChainAdapter for CosmosSdk {
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
         let printed = outputs.get(INIT).ok_or_else(|| ChainError {
-            what: "the genesis".into(),
-            why: "the `init` job that generates it has not run".into(),
+            subject: "the genesis".into(),
+            reason: "the `init` job that generates it has not run".into(),
         })?;
         let genesis = json_file(&genesis::document(plan, printed)?);
         let nodes = plan.network.nodes.iter().enumerate();
@@ -389,8 +389,8 @@ fn app_toml(plan: &Plan, node: &Node, reserved: &NodeAddresses) -> Result<String
         set_app_key(&mut document, key, value)?;
     }
     toml::to_string(&document).map_err(|error| ChainError {
-        what: format!("the configuration of {}", node.name),
-        why: error.to_string(),
+        subject: format!("the configuration of {}", node.name),
+        reason: error.to_string(),
     })
 }
 
@@ -581,7 +581,7 @@ mod tests {
             "consensus_params.block.max_gaz",
         ] {
             let error = genesis_with(&[(key, json!("7"))]).unwrap_err();
-            assert!(error.why.contains(&format!("`genesis.{key}`")), "{error}");
+            assert!(error.reason.contains(&format!("`genesis.{key}`")), "{error}");
         }
     }
 
@@ -649,7 +649,7 @@ mod tests {
         set_tx_steps(&mut plan, &all);
         let has = |tx: &Tx, fragments: [&str; 2]| {
             let text = text_of(&plan, tx);
-            assert!(fragments.iter().all(|word| text.contains(word)), "{text}");
+            assert!(fragments.iter().all(|fragment| text.contains(fragment)), "{text}");
         };
         has(&all[0], ["MsgDelegate", "5000000"]);
         has(&all[1], ["MsgUndelegate", "10000000"]);
@@ -734,7 +734,7 @@ mod tests {
             batches: Vec::new(),
             pause: Ms(0),
             gate: Gate {
-                grow: 1,
+                blocks: 1,
                 within: Ms::secs(1),
             },
             on_failure: OnFailure::Stop,

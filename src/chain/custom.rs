@@ -112,8 +112,8 @@ impl ChainAdapter for Custom {
         _outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError> {
         let described = plan.network.custom.as_ref().ok_or_else(|| ChainError {
-            what: "the network".into(),
-            why: "`[network.custom]` is missing".into(),
+            subject: "the network".into(),
+            reason: "`[network.custom]` is missing".into(),
         })?;
         let nodes = plan.network.nodes.iter();
         let handshakes = nodes
@@ -221,10 +221,10 @@ fn handshake_payload(plan: &Plan, described: &Described, node: &Node) -> Option<
     if !described.has_p2p() {
         return None;
     }
-    if described.knock.is_empty() && described.peer.contains("{enode}") {
+    if described.handshake.is_empty() && described.peer.contains("{enode}") {
         return Some(ethereum::handshake_payload(plan.seed, &node.name));
     }
-    described.handshake_bytes().filter(|knock| !knock.is_empty())
+    described.handshake_bytes().filter(|handshake| !handshake.is_empty())
 }
 
 /// Formats milliseconds as seconds, without trailing zeros.
@@ -240,15 +240,15 @@ fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainErro
         image,
         program,
         user,
-        reports: _,
+        reported_version: _,
     } = plan.versions.get(&node.version).cloned().unwrap_or_default();
     let of_binary = binary
         .as_ref()
         .map(|path| path.rsplit('/').next().unwrap_or(path).to_owned());
     let (Some(program), true) = (program.or(of_binary), binary.is_some() || image.is_some()) else {
         return Err(ChainError {
-            what: node.name.clone(),
-            why: format!("no binary is set for version {}", node.version),
+            subject: node.name.clone(),
+            reason: format!("no binary is set for version {}", node.version),
         });
     };
     let program = Program::Chain {
@@ -290,7 +290,7 @@ mod tests {
             ports: [(P2P.to_owned(), 26656), (RPC.to_owned(), 26657)].into(),
             peer: "{name}@{address}".into(),
             separator: ";".into(),
-            knock: String::new(),
+            handshake: String::new(),
             dialect: Dialect::Eth,
         }
     }
@@ -345,9 +345,13 @@ mod tests {
             ..described()
         };
         assert!(handshakes(enode.clone())["validator-0"].len() > 100);
-        let payload = |knock: &str| {
-            let knock = knock.to_owned();
-            handshakes(Described { knock, ..enode.clone() })["validator-0"].clone()
+        let payload = |handshake: &str| {
+            let handshake = handshake.to_owned();
+            handshakes(Described {
+                handshake,
+                ..enode.clone()
+            })["validator-0"]
+                .clone()
         };
         assert_eq!(payload("hello\n"), b"hello\n");
         assert_eq!(payload("0x00ff"), [0, 255]);

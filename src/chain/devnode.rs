@@ -67,7 +67,7 @@ impl ChainAdapter for Devnode {
         let is_valid_char = |char: char| char.is_ascii_alphanumeric() || "._-+".contains(char);
         let fits = !name.is_empty() && name.len() <= 64 && name.chars().all(is_valid_char);
         fits.then(|| Version {
-            reports: Some(name.to_owned()),
+            reported_version: Some(name.to_owned()),
             ..Version::default()
         })
     }
@@ -212,7 +212,7 @@ fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Resu
     let reports = plan
         .versions
         .get(&node.version)
-        .and_then(|version| version.reports.clone());
+        .and_then(|version| version.reported_version.clone());
     let mut config = json!({
         "name": node.name,
         "chain_id": chain_id(plan),
@@ -224,13 +224,13 @@ fn config(plan: &Plan, addresses: &Addresses, index: usize, node: &Node) -> Resu
     });
     for (key, value) in plan.network.config.iter().chain(&node.config) {
         check(key, value).map_err(|problem| ChainError {
-            what: format!("the configuration of {}", node.name),
-            why: format!("`{key}`: {}", problem.message),
+            subject: format!("the configuration of {}", node.name),
+            reason: format!("`{key}`: {}", problem.message),
         })?;
         if let Some(unknown_peer) = unknown_peers(plan, key, value).next() {
             return Err(ChainError {
-                what: format!("the configuration of {}", node.name),
-                why: format!("`{key}` names the unknown node {unknown_peer}"),
+                subject: format!("the configuration of {}", node.name),
+                reason: format!("`{key}` names the unknown node {unknown_peer}"),
             });
         }
         // A single misbehavior may be written without list brackets.
@@ -388,12 +388,15 @@ mod tests {
         };
         assert_eq!(report(&plan), "0.2.0");
         let version = Version {
-            reports: Some("next".into()),
+            reported_version: Some("next".into()),
             ..Version::default()
         };
         plan.versions.insert("0.2.0".into(), version);
         assert_eq!(report(&plan), "next");
-        assert_eq!(Devnode.version("0.2.0").unwrap().reports.as_deref(), Some("0.2.0"));
+        assert_eq!(
+            Devnode.version("0.2.0").unwrap().reported_version.as_deref(),
+            Some("0.2.0")
+        );
         assert_eq!(Devnode.version("no such/version"), None);
     }
 

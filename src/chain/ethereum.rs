@@ -10,7 +10,7 @@
 //! seconds (`eth/sync.go`).
 //!
 //! Blocks near the tip may be reorganized. A block counts as final once enough blocks for a majority of sealers are
-//! built on it ([`trialnet_model::has_quorum::ConsensusModel::finality_depth`]).
+//! built on it ([`trialnet_model::quorum::ConsensusModel::finality_depth`]).
 
 mod config;
 mod forks;
@@ -93,7 +93,7 @@ impl ChainAdapter for Ethereum {
         fits.then(|| Version {
             binary: Some(format!("geth-{name}")),
             image: Some(format!("ethereum/client-go:v{name}")),
-            reports: Some(name.to_owned()),
+            reported_version: Some(name.to_owned()),
             ..Version::default()
         })
     }
@@ -530,16 +530,16 @@ fn config_toml(
     }
     for (key, value) in plan.network.config.iter().chain(&node.config) {
         let value = config::check(key, value).map_err(|problem| ChainError {
-            what: format!("the configuration of {}", node.name),
-            why: format!("`{key}`: {}", problem.message),
+            subject: format!("the configuration of {}", node.name),
+            reason: format!("`{key}`: {}", problem.message),
         })?;
         if key != config::VERBOSITY && !forks::is_scheduled(key) {
             insert(&mut document, key, value);
         }
     }
     toml::to_string(&document).map_err(|error| ChainError {
-        what: format!("the configuration of {}", node.name),
-        why: error.to_string(),
+        subject: format!("the configuration of {}", node.name),
+        reason: error.to_string(),
     })
 }
 

@@ -367,19 +367,19 @@ pub struct ConfigProblem {
 
 /// An error in rendering a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot render {what}: {why}")]
+#[error("cannot render {subject}: {reason}")]
 pub struct ChainError {
     /// The node or document that could not be rendered.
-    pub what: String,
+    pub subject: String,
     /// The cause.
-    pub why: String,
+    pub reason: String,
 }
 
 impl From<PathError> for ChainError {
     fn from(error: PathError) -> Self {
         Self {
-            what: "the configuration".into(),
-            why: error.to_string(),
+            subject: "the configuration".into(),
+            reason: error.to_string(),
         }
     }
 }
@@ -441,8 +441,8 @@ pub(crate) fn single_component_spec(
     }
 }
 
-/// Resolves the binary or image for a node's version, from the plan or else from the adapter's defaults. `usual` is the
-/// binary's name in an image. `get` is an installation hint with the placeholders `{version}` and `{binary}`.
+/// Resolves the binary or image for a node's version, from the plan or else from the adapter's defaults. `default_name`
+/// is the binary's name in an image. `install_hint` has the placeholders `{version}` and `{binary}`.
 pub(crate) fn resolve_program(
     adapter: &dyn ChainAdapter,
     plan: &Plan,
@@ -461,8 +461,10 @@ pub(crate) fn resolve_program(
     let image = given.image.or(known.image.filter(|_| !stated));
     if binary.is_none() && image.is_none() {
         return Err(ChainError {
-            what: node.name.clone(),
-            why: format!("version {name} has no binary or image; set `[versions.\"{name}\"] binary = \"/path/to/it\"`"),
+            subject: node.name.clone(),
+            reason: format!(
+                "version {name} has no binary or image; set `[versions.\"{name}\"] binary = \"/path/to/it\"`"
+            ),
         });
     }
     let own = format!("set `[versions.\"{name}\"] binary = \"/path/to/it\"` in the scenario to use another binary");
@@ -521,16 +523,16 @@ pub(crate) fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
 /// Returns the addresses reserved for a node.
 pub(crate) fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a NodeAddresses, ChainError> {
     addresses.nodes.get(&node.name).ok_or_else(|| ChainError {
-        what: node.name.clone(),
-        why: "no addresses were reserved for it".into(),
+        subject: node.name.clone(),
+        reason: "no addresses were reserved for it".into(),
     })
 }
 
 /// Returns the listen address of one of a node's ports.
 pub(crate) fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
     let number = reserved.ports.get(port).ok_or_else(|| ChainError {
-        what: node.name.clone(),
-        why: format!("no port `{port}` was reserved for it"),
+        subject: node.name.clone(),
+        reason: format!("no port `{port}` was reserved for it"),
     })?;
     Ok(SocketAddr::new(reserved.ip, *number))
 }
@@ -538,12 +540,12 @@ pub(crate) fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) 
 /// Returns a node's home directory as its process sees it.
 pub(crate) fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
     let path = reserved.volumes.get(HOME).ok_or_else(|| ChainError {
-        what: node.name.clone(),
-        why: format!("no volume `{HOME}` was reserved for it"),
+        subject: node.name.clone(),
+        reason: format!("no volume `{HOME}` was reserved for it"),
     })?;
     path.to_str().map(str::to_owned).ok_or_else(|| ChainError {
-        what: node.name.clone(),
-        why: format!("its home directory {} is not valid UTF-8", path.display()),
+        subject: node.name.clone(),
+        reason: format!("its home directory {} is not valid UTF-8", path.display()),
     })
 }
 
@@ -563,8 +565,8 @@ pub(crate) fn dialed_peers<'a>(
             port: P2P.into(),
         };
         let address = addresses.links.get(&link).ok_or_else(|| ChainError {
-            what: from.name.clone(),
-            why: format!("no address was reserved for its link to {}", link.to),
+            subject: from.name.clone(),
+            reason: format!("no address was reserved for its link to {}", link.to),
         })?;
         peers.push((&nodes[*to], *address));
     }

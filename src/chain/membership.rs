@@ -32,8 +32,8 @@ pub fn power_tx(
 ) -> Result<Vec<u8>, ChainError> {
     let validator = &change.validator;
     let key = validator_key(plan, keys, validator).ok_or_else(|| ChainError {
-        what: format!("the transaction `{id}`"),
-        why: format!("the network has no node `{validator}`"),
+        subject: format!("the transaction `{id}`"),
+        reason: format!("the network has no node `{validator}`"),
     })?;
     Ok(chain.power_tx(plan, id, change, &key, version))
 }

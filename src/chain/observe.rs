@@ -5,7 +5,7 @@
 //! one request in flight. A hanging node thus loses only its own samples, and header requests never wait for status
 //! requests. Changes are recorded immediately; unchanged samples once per second, as a heartbeat.
 //!
-//! The observer runs in trialnet's process, or in the cluster ([`pod`]), from where [`mod@line`] streams its records.
+//! The observer runs in trialnet's process, or in the cluster ([`pod`]), from where [`mod@stream`] streams its records.
 
 mod details;
 mod hash_history;
@@ -77,11 +77,11 @@ pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: 
         match Client::new() {
             Ok(client) => Box::pin(observe_all(config, &client, output, cancel)).await,
             Err(error) => {
-                let record = Record::Trouble {
+                let record = Record::InfraError {
                     code: "infra/rpc".into(),
                     node: None,
                     expected: "an RPC client for the nodes".into(),
-                    seen: error.to_string(),
+                    observed: error.to_string(),
                 };
                 // Ignore a closed channel.
                 let _end = output.write(record).await;
@@ -136,14 +136,14 @@ async fn observe_all(config: Config, client: &Client, output: Output, cancel: Ca
         initial_height,
     } = config;
     let mut tasks = JoinSet::new();
-    let late = Arc::new(AtomicU64::new(0));
+    let max_delay = Arc::new(AtomicU64::new(0));
     let validators = Arc::new(validators);
     let count = u64::try_from(targets.len()).unwrap_or(u64::MAX).max(1);
     // With many nodes, fetch headers less often and in larger batches.
     let pause = Duration::from_millis((5 * count).clamp(100, 1_000));
     tasks.spawn(run_until_stopped(
         cancel.clone(),
-        record_poll_delays(late.clone(), interval, output.clone()),
+        record_poll_delays(max_delay.clone(), interval, output.clone()),
     ));
     for (target, index) in targets.into_iter().zip(0_u64..) {
         let (sender, receiver) = watch::channel(NodeView::default());
@@ -169,7 +169,7 @@ async fn observe_all(config: Config, client: &Client, output: Output, cancel: Ca
                 interval
             },
             output: output.clone(),
-            late: late.clone(),
+            max_delay: max_delay.clone(),
             view: sender,
             written: None,
         };
@@ -197,7 +197,7 @@ struct Poller {
     /// The polling interval until the first response.
     eager: Ms,
     output: Output,
-    late: Arc<AtomicU64>,
+    max_delay: Arc<AtomicU64>,
     view: watch::Sender<NodeView>,
     /// The last recorded result, and when its request was sent.
     written: Option<(PollResult, Ms)>,
@@ -217,8 +217,8 @@ impl Poller {
         let mut answered = false;
         loop {
             sleep_until(due).await;
-            let late = Ms::from(Instant::now().saturating_duration_since(due));
-            self.late.fetch_max(late.0, Ordering::Relaxed);
+            let max_delay = Ms::from(Instant::now().saturating_duration_since(due));
+            self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
             let response = self.rpc.status().await;
             answered |= response.is_ok();
@@ -265,7 +265,7 @@ impl Poller {
                 version: status.version,
                 chain: status.chain,
             }),
-            PollResult::Failure(cause) => Record::Silent {
+            PollResult::Failure(cause) => Record::RpcFailure {
                 node,
                 sent,
                 cause,
@@ -304,7 +304,7 @@ async fn record_poll_delays(worst: Arc<AtomicU64>, interval: Ms, output: Output)
         sleep_until(due).await;
         let by = Ms(worst.swap(0, Ordering::Relaxed)).max(Ms::from(due.elapsed()));
         if by.0 * 10 > interval.0 {
-            output.write(Record::Late { by, interval }).await?;
+            output.write(Record::PollDelay { by, interval }).await?;
         }
     }
 }

@@ -195,7 +195,7 @@ impl Client {
         })
     }
 
-    /// Returns a client for the node at `endpoint`, with the request timeout `limit`.
+    /// Returns a client for the node at `endpoint`, with the given request timeout.
     #[must_use]
     pub fn node(&self, endpoint: impl Into<Endpoint>, dialect: Dialect, timeout: Ms) -> Rpc {
         let Endpoint {
@@ -244,20 +244,20 @@ impl RpcError {
     pub fn to_failure(&self) -> (RpcFailure, String) {
         match self {
             Self::Failed { cause, detail } => (*cause, detail.clone()),
-            Self::Refused { .. } => (RpcFailure::Garbage, self.to_string()),
+            Self::Refused { .. } => (RpcFailure::InvalidResponse, self.to_string()),
         }
     }
 
     pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {
         Self::Failed {
-            cause: RpcFailure::Garbage,
+            cause: RpcFailure::InvalidResponse,
             detail: detail.to_string(),
         }
     }
 }
 
 impl Rpc {
-    /// Returns a client that opens a new connection for each request, with the timeout `limit`. An existing connection
+    /// Returns a client that opens a new connection for each request, with the given timeout. An existing connection
     /// may be stale: a port-forward reports a close a second after the node closed it.
     #[must_use]
     pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
@@ -466,8 +466,8 @@ impl Rpc {
         self.exchange(request, MAX_BODY, parse).await
     }
 
-    /// Sends a request and decodes the body of its response, which may have at most `most` bytes. If the response is
-    /// invalid, the error quotes it.
+    /// Sends a request and decodes the body of its response, which may have at most `max_bytes` bytes. If the response
+    /// is invalid, the error quotes it.
     async fn exchange<T>(
         &self,
         request: reqwest::RequestBuilder,

@@ -1,10 +1,11 @@
 //! Sample plans and addresses for tests.
+#![allow(clippy::unwrap_used, reason = "only tests use this module")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use indexmap::IndexMap;
-use trialnet_model::{Action, BackendKind, Invariants, Limits, Persistence, Start, Step, Tx};
+use trialnet_model::{Action, BackendKind, Invariants, Persistence, Start, Step, Timeouts, Tx};
 
 use super::*;
 
@@ -16,7 +17,7 @@ pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
             id: Some(tx.id.clone()),
             name: None,
             when: None,
-            go_on: false,
+            continue_on_failure: false,
             background: false,
             line: 1,
             action: Action::Tx(tx.clone()),
@@ -53,13 +54,13 @@ pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
     Plan {
         format: trialnet_model::FORMAT,
         scenario: "a-test".into(),
-        about: None,
+        description: None,
         seed: 0x00c0_ffee,
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain,
-            engine: adapter.engine(),
+            consensus: adapter.engine(),
             jails: false,
             custom: None,
             block_time: adapter.default_block_time(),
@@ -74,7 +75,7 @@ pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
             attach: None,
         },
         versions: IndexMap::from([(version.clone(), adapter.version(&version).unwrap_or_default())]),
-        limits: Limits {
+        timeouts: Timeouts {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
@@ -82,12 +83,12 @@ pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(10),
             max_lag: 5,
-            off: BTreeSet::new(),
+            disabled: BTreeSet::new(),
         },
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
-        sums: Vec::new(),
+        quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         chaos: None,
     }

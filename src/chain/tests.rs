@@ -57,11 +57,11 @@ fn error_names_the_missing_address() {
         let mut short = addresses(&plan);
         short.nodes.remove("validator-1");
         let error = adapter(chain).render(&plan, &short, &BTreeMap::new()).unwrap_err();
-        assert_eq!(error.what, "validator-1");
+        assert_eq!(error.subject, "validator-1");
         let mut short = addresses(&plan);
         short.links.clear();
         let error = adapter(chain).render(&plan, &short, &BTreeMap::new()).unwrap_err();
-        assert!(error.why.contains("link"), "{error}");
+        assert!(error.reason.contains("link"), "{error}");
     }
 }
 

@@ -22,8 +22,8 @@ pub fn tx_bytes(
     let contract = |of, data| {
         let bytes = chain.contract_tx(plan, &tx.id, of, data);
         bytes.ok_or_else(|| ChainError {
-            what: format!("the transaction `{}`", tx.id),
-            why: "this chain does not support contracts".to_owned(),
+            subject: format!("the transaction `{}`", tx.id),
+            reason: "this chain does not support contracts".to_owned(),
         })
     };
     match &tx.body {
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(text(&plan, &power("a", 5), "0.37.18"), format!("val:{key}!5"));
         let mut unknown = power("a", 5);
         unknown.body = TxBody::Power {
-            validator: "nobody".into(),
+            validator: "unknown".into(),
             power: 5,
         };
         assert!(

@@ -1,6 +1,6 @@
 //! The command line: clap definitions here, one function per command in the submodules.
 //!
-//! Each command takes its arguments and a [`Ui`], and returns an exit code from [`crate::code_and_signal`].
+//! Each command takes its arguments and a [`Ui`], and returns an exit code from [`crate::exit`].
 
 mod binaries;
 pub mod cluster;
@@ -59,7 +59,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Runs a command and returns an exit code from [`crate::code_and_signal`]. `exe` is the binary that implements the
+/// Runs a command and returns an exit code from [`crate::exit`]. `exe` is the binary that implements the
 /// hidden subcommands; `cancel` interrupts runs.
 pub async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     match cli.command {
@@ -179,13 +179,17 @@ impl Command {
     }
 }
 
-/// Selects runs from the scenario files.
+/// Options for loading scenario files.
 #[derive(Clone, Debug, Default, Args)]
-pub struct OnlyArgs {
+pub struct LoadArgs {
     /// Select the run with this name, or else the runs whose names contain it. A file with a `[matrix]` has several
     /// runs; `trialnet list` shows their names.
     #[arg(long, value_name = "NAME")]
     pub only: Option<String>,
+
+    /// Treat warnings in the scenario files as errors.
+    #[arg(long)]
+    pub deny_warnings: bool,
 }
 
 /// `trialnet run`.
@@ -195,9 +199,9 @@ pub struct RunArgs {
     #[arg(required = true, value_name = "FILES", value_hint = ValueHint::AnyPath)]
     pub files: Vec<PathBuf>,
 
-    /// Run selection.
+    /// Options for loading the scenario.
     #[command(flatten)]
-    pub only: OnlyArgs,
+    pub load: LoadArgs,
 
     /// Number of scenarios to run concurrently.
     #[arg(long, short, value_name = "N", default_value = "1")]
@@ -385,11 +389,11 @@ pub struct RbacArgs {
     /// Also allow creating the privileged node agents, needed for packet-level faults, read-only volumes and faults on
     /// attached pods.
     #[arg(long)]
-    pub packets: bool,
+    pub node_agent: bool,
 
     /// Also allow reading and patching cluster nodes, needed to drain them or make them fail.
     #[arg(long)]
-    pub machines: bool,
+    pub nodes: bool,
 
     /// Grant permissions for runs that `attach` to existing pods in this namespace, instead of runs that create their
     /// own namespace.
@@ -406,13 +410,13 @@ pub struct RbacArgs {
 pub struct ImageArgs {
     /// The binary to package with its shared libraries: a path, or a name on PATH [default: trialnet itself].
     #[arg(value_hint = ValueHint::AnyPath)]
-    pub program: Option<PathBuf>,
+    pub binary: Option<PathBuf>,
 
     /// The binary's name in the image [default: its file name].
-    #[arg(long = "as", value_name = "NAME", requires = "program")]
+    #[arg(long = "as", value_name = "NAME", requires = "binary")]
     pub called: Option<String>,
 
-    /// The image name [default: trialnet.local/PROGRAM, tagged with a content hash].
+    /// The image name [default: trialnet.local/BINARY, tagged with a content hash].
     #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = image::parse_image_name)]
     pub name: Option<String>,
 
@@ -432,8 +436,8 @@ pub struct FaultsArgs {
     #[command(flatten)]
     pub cluster: ReadClusterArgs,
 
-    /// Print a JSON array. Each entry has `step`, and either `by`, `seen` and optionally `here` (cluster details), or
-    /// `refused`.
+    /// Print a JSON array. Each entry has `step`, and either `mechanism`, `verification` and optionally `cluster`
+    /// (cluster details), or `unsupported`.
     #[arg(long)]
     pub json: bool,
 }
@@ -448,6 +452,10 @@ pub struct ValidateArgs {
     /// The backend to validate against.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     pub backend: Backend,
+
+    /// Treat warnings as errors.
+    #[arg(long)]
+    pub deny_warnings: bool,
 }
 
 /// `trialnet plan`.
@@ -457,9 +465,9 @@ pub struct PlanArgs {
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Run selection.
+    /// Options for loading the scenario.
     #[command(flatten)]
-    pub only: OnlyArgs,
+    pub load: LoadArgs,
 
     /// Seed for all random choices.
     #[arg(long, value_name = "N", env = env::SEED)]
@@ -481,9 +489,9 @@ pub struct RenderArgs {
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Run selection.
+    /// Options for loading the scenario.
     #[command(flatten)]
-    pub only: OnlyArgs,
+    pub load: LoadArgs,
 
     /// Seed for all random choices, including keys.
     #[arg(long, value_name = "N", env = env::SEED)]
@@ -555,7 +563,7 @@ impl From<&ReadClusterArgs> for Flags {
 pub struct WriteClusterArgs {
     /// Cluster selection.
     #[command(flatten)]
-    pub look: ReadClusterArgs,
+    pub options: ReadClusterArgs,
 
     /// Allow --context to name a remote cluster.
     #[arg(long, requires = "context")]
@@ -563,10 +571,10 @@ pub struct WriteClusterArgs {
 }
 
 impl From<&WriteClusterArgs> for Flags {
-    fn from(WriteClusterArgs { look, allow_remote }: &WriteClusterArgs) -> Self {
+    fn from(WriteClusterArgs { options, allow_remote }: &WriteClusterArgs) -> Self {
         Self {
             allow_remote: *allow_remote,
-            ..look.into()
+            ..options.into()
         }
     }
 }
@@ -582,8 +590,8 @@ pub struct ExplainArgs {
 #[derive(Clone, Debug, Args)]
 pub struct JudgeArgs {
     /// The run directory.
-    #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath)]
-    pub folder: PathBuf,
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
+    pub run_dir: PathBuf,
 
     /// Print JSON in the format of verdict.json.
     #[arg(long)]
@@ -595,10 +603,10 @@ pub struct JudgeArgs {
 pub struct ReportArgs {
     /// Run directories. With one, write its HTML report, even if the run is incomplete. With several, print a Markdown
     /// table that compares each run to the first.
-    #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath, required = true)]
-    pub folders: Vec<PathBuf>,
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath, required = true)]
+    pub run_dirs: Vec<PathBuf>,
 
-    /// The file to write [default for one run: RUN_FOLDER/report.html]. A comparison is written as HTML if FILE ends in
+    /// The file to write [default for one run: RUN_DIR/report.html]. A comparison is written as HTML if FILE ends in
     /// .html.
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub out: Option<PathBuf>,
@@ -608,8 +616,8 @@ pub struct ReportArgs {
 #[derive(Clone, Debug, Args)]
 pub struct WatchArgs {
     /// The directory of a run in progress.
-    #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath)]
-    pub folder: PathBuf,
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
+    pub run_dir: PathBuf,
 
     /// The localhost port to serve on [default: any free port].
     #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
@@ -641,8 +649,8 @@ pub struct GcArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ShrinkArgs {
     /// The directory of a failed chaos run (a scenario with `[chaos]`).
-    #[arg(value_name = "RUN_FOLDER", value_hint = ValueHint::DirPath)]
-    pub folder: PathBuf,
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
+    pub run_dir: PathBuf,
 
     /// The file to write; must not exist [default: SCENARIO-smallest.toml].
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]

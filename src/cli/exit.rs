@@ -111,7 +111,7 @@ mod tests {
         let mut report = trialnet_report::sample::violated();
         report.verdict = Verdict::Infrastructure;
         report.findings.truncate(1);
-        report.findings[0].code = "infra/guard-died".into();
+        report.findings[0].code = "infra/supervisor-exited".into();
         assert_eq!(for_report(&report), INFRASTRUCTURE);
         report.findings[0].code = INTERNAL.into();
         assert_eq!(for_report(&report), INTERNAL_ERROR);

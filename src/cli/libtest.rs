@@ -19,18 +19,11 @@ use crate::run::{self, RunOptions};
 
 /// The `main` of a test target that runs each scenario under these files and directories as a test. Paths are relative
 /// to the working directory, which under cargo is the package root. A file with a `[matrix]` gives one test per run,
-/// named `SEGMENT_SIZE::RUN`.
-///
-/// ```no_run
-/// // tests/scenarios.rs, with `harness = false` for this target in Cargo.toml
-/// fn main() -> std::process::ExitCode {
-///     trialnet::libtest_main(&["scenarios"])
-/// }
-/// ```
+/// named `FILE::RUN`.
 ///
 /// With `TRIALNET_BACKEND=kubernetes`, the tests run on the cluster of the current context and are named
-/// `kubernetes::SEGMENT_SIZE`. They are ignored if the kubeconfig has no local cluster, unless `TRIALNET_REQUIRE` lists
-/// `cluster`. Tests that target cluster nodes need a multi-node cluster, and are ignored unless it lists `machines`.
+/// `kubernetes::FILE`. They are ignored if the kubeconfig has no local cluster, unless `TRIALNET_REQUIRE` lists
+/// `cluster`. Tests that target cluster nodes are ignored unless it lists `multi-node`.
 ///
 /// A test passes if the verdict is `passed`, or matches the file's `outcome`. A scenario whose chain binary is not
 /// installed is ignored, unless `TRIALNET_REQUIRE` lists `chains`. Run directories are created under `target/trialnet`.
@@ -95,15 +88,15 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
 /// Returns whether a test is ignored for lack of a prerequisite, and that prerequisite as `needs …` (empty if there is
 /// none).
 fn prerequisite(plan: &Plan, backend: BackendKind) -> (bool, String) {
-    if let Some(program) = missing_binary(plan) {
-        return (!env::requires("chains"), format!("needs {program}"));
+    if let Some(binary) = missing_binary(plan) {
+        return (!env::requires("chains"), format!("needs {binary}"));
     }
     if backend == BackendKind::Kubernetes && !has_cluster() {
         return (!env::requires("cluster"), "needs a cluster".to_owned());
     }
     // Targeting cluster nodes requires a multi-node cluster.
     if !plan.dedicated_nodes().is_empty() {
-        return (!env::requires("machines"), "needs a multi-node cluster".to_owned());
+        return (!env::requires("multi-node"), "needs a multi-node cluster".to_owned());
     }
     (false, String::new())
 }
@@ -202,23 +195,30 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<String> {
         verdict: _,
         code,
         node,
-        says,
-        also,
+        message_contains,
+        allowed_codes,
     } = outcome;
     let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
     let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == *code);
-    let has_message = |finding: &Finding| fits(finding) && says.as_ref().is_none_or(|says| finding.seen.contains(says));
-    if (code.is_some() || node.is_some() || says.is_some()) && !report.findings.iter().any(has_message) {
-        let says = says.as_ref().map(|says| format!(" whose message contains \"{says}\""));
+    let has_message = |finding: &Finding| {
+        fits(finding)
+            && message_contains
+                .as_ref()
+                .is_none_or(|message_contains| finding.observed.contains(message_contains))
+    };
+    if (code.is_some() || node.is_some() || message_contains.is_some()) && !report.findings.iter().any(has_message) {
+        let message_contains = message_contains
+            .as_ref()
+            .map(|message_contains| format!(" whose message contains \"{message_contains}\""));
         return Some(format!(
             "outcome: no finding with {} on {}{}",
             code.as_deref().unwrap_or("any code"),
             node.as_deref().unwrap_or("any node"),
-            says.unwrap_or_default()
+            message_contains.unwrap_or_default()
         ));
     }
-    let also = also.as_ref()?;
-    let allowed = |finding: &Finding| fits(finding) || (on_node(finding) && also.contains(&finding.code));
+    let allowed_codes = allowed_codes.as_ref()?;
+    let allowed = |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code));
     if let Some(other) = report.findings.iter().find(|finding| !allowed(finding)) {
         let node = other.node.as_deref().unwrap_or("the network");
         return Some(format!(
@@ -244,22 +244,21 @@ mod tests {
 
     #[test]
     fn outcome_checks_message_and_allowed_codes() {
-        let finding = |code, seen| {
+        let finding = |code, observed| {
             json!({
-                "code": code, "class": "expectation-failed", "node": "a", "expected": "", "seen": seen, "since_ms": 0, "faults": [], "step": 0,
+                "code": code, "class": "expectation-failed", "node": "a", "expected": "", "observed": observed, "since_ms": 0, "faults": [], "step": 0,
             })
         };
-        let step = |index, state| json!({ "index": index, "title": "t", "state": state, "seen": "" });
+        let step = |index, state| json!({ "index": index, "title": "t", "state": state, "observed": "" });
         let mut report: Report = from_value(json!({
-            "format": 1, "verdict": "expectation-failed", "scenario": "s", "seed": 1, "backend": "local",
-            "coverage": { "compared": 1, "of": 1 }, "faults": [], "timings": {},
+            "format": 2, "verdict": "expectation-failed", "scenario": "s", "seed": 1, "backend": "local",
+            "coverage": { "compared": 1, "total": 1 }, "faults": [], "timings": {},
             "findings": [finding("first", "a panic"), finding("second", "silence")],
             "steps": [step(0, "failed"), step(1, "ok")],
         }))
         .unwrap();
-        let wrong = |report: &Report, says: &str, also: Option<&[&str]>| {
-            let outcome =
-                json!({ "verdict": "expectation-failed", "code": "first", "node": "a", "says": says, "also": also });
+        let wrong = |report: &Report, message_contains: &str, allowed_codes: Option<&[&str]>| {
+            let outcome = json!({ "verdict": "expectation-failed", "code": "first", "node": "a", "message_contains": message_contains, "allowed_codes": allowed_codes });
             find_mismatch(&from_value(outcome).unwrap(), report).unwrap_or_default()
         };
         assert_eq!(wrong(&report, "panic", None), "");

@@ -1,7 +1,7 @@
 //! Process setup: the hidden subcommands with which trialnet re-executes itself, signal handling and the runtime.
 //!
 //! The supervisors, reaper, shim and devnode all run from the trialnet binary. A binary that embeds trialnet takes over
-//! that role, so it must call [`run_subcommand`] before anything else, as [`trialnet::libtest_main`] does.
+//! that role, so it must call [`run_subcommand`] before anything else, as [`crate::libtest_main`] does.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -17,7 +17,7 @@ use trialnet_chain::observe;
 use trialnet_chain::observe::pod::ObservePodArgs;
 use trialnet_devnode::DevnodeArgs;
 use trialnet_engine::Cancel;
-use trialnet_kubernetes::kube_nodes::lease::HoldMachinesArgs;
+use trialnet_kubernetes::kube_nodes::lease::HoldKubeNodesArgs;
 use trialnet_kubernetes::reaper::GuardKubernetesArgs;
 use trialnet_model::env;
 use trialnet_report::ui::Ui;
@@ -40,7 +40,7 @@ struct Hidden {
 enum HiddenCommand {
     Guard(GuardArgs),
     GuardKubernetes(GuardKubernetesArgs),
-    HoldMachines(HoldMachinesArgs),
+    HoldKubeNodes(HoldKubeNodesArgs),
     LaunchJob(trialnet_agent::launch::LaunchJobArgs),
     Shim(ShimArgs),
     Devnode(DevnodeArgs),
@@ -77,7 +77,7 @@ pub fn run_subcommand() -> Option<ExitCode> {
     Some(match command {
         HiddenCommand::Guard(args) => trialnet_agent::local_supervisor::run(args),
         HiddenCommand::GuardKubernetes(args) => trialnet_kubernetes::reaper::run(args),
-        HiddenCommand::HoldMachines(args) => trialnet_kubernetes::kube_nodes::lease::run(&args),
+        HiddenCommand::HoldKubeNodes(args) => trialnet_kubernetes::kube_nodes::lease::run(&args),
         HiddenCommand::LaunchJob(args) => trialnet_agent::launch::run_job(&args),
         HiddenCommand::Shim(args) => trialnet_agent::shim::run(args),
         HiddenCommand::Devnode(args) => match trialnet_devnode::main(args) {
@@ -214,7 +214,10 @@ fn forced_exit_message() -> String {
                 None => format!("its processes and {}", entry.homes.display()),
             };
             let RunEntry {
-                run, scenario, guard, ..
+                run,
+                scenario,
+                supervisor: guard,
+                ..
             } = entry;
             format!(
                 "\n  run {run} of {scenario}: cleanup process {} is still removing {resources}",

@@ -40,6 +40,22 @@ pub struct RunOptions {
     pub cancel: Cancel,
 }
 
+impl RunOptions {
+    /// Returns the default options, with the running binary as [`exe`](Self::exe).
+    ///
+    /// # Errors
+    /// If the path of the running binary cannot be determined.
+    pub fn new() -> std::io::Result<Self> {
+        Ok(Self {
+            run_dir: None,
+            keep: Keep::default(),
+            exe: std::env::current_exe()?,
+            cluster: Flags::default(),
+            cancel: Cancel::default(),
+        })
+    }
+}
+
 /// The default lease: how long faults stay active after trialnet stops renewing them.
 const LEASE: Ms = Ms::secs(10);
 
@@ -104,7 +120,7 @@ pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
 pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     let nodes = &plan.network.nodes;
     // The quorum size is unknown.
-    if plan.network.engine == ConsensusModel::Unknown {
+    if plan.network.consensus == ConsensusModel::Unknown {
         return None;
     }
     let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
@@ -112,7 +128,7 @@ pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     if voting.is_empty() {
         return None;
     }
-    let nets = nets_of(plan, plan.network.engine);
+    let nets = nets_of(plan, plan.network.consensus);
     let spare = nets
         .iter()
         .map(|net| quorum::fault_tolerance(net, &voting).unwrap_or(0))
@@ -133,15 +149,15 @@ pub async fn run(
     mut watch: impl FnMut(&Path, &Event) + Send,
 ) -> Result<RunOutcome, RunDirError> {
     let RunOptions {
-        run_dir: folder,
+        run_dir,
         keep,
         exe,
         cluster,
         cancel,
     } = options;
-    let LoadedScenario { plan, text } = loaded;
+    let LoadedScenario { plan, text, .. } = loaded;
     let run = run_id();
-    let path = match folder {
+    let path = match run_dir {
         Some(path) => path,
         None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run)?,
     };
@@ -161,7 +177,7 @@ pub async fn run(
                 flags: cluster,
                 persistence: plan.network.persistence,
                 lease: lease(),
-                start: plan.limits.start,
+                start: plan.timeouts.start,
                 voting: voting.unwrap_or_default(),
                 min_available,
                 agent_requirements: plan.agent_requirements(),
@@ -221,9 +237,9 @@ struct EventStore {
 }
 
 impl EventStore {
-    const fn new(folder: RunDir, records: mpsc::UnboundedSender<Record>) -> Self {
+    const fn new(run_dir: RunDir, records: mpsc::UnboundedSender<Record>) -> Self {
         Self {
-            run_dir: folder,
+            run_dir,
             write_error: None,
             disk_full: None,
             records,
@@ -261,12 +277,12 @@ impl EventStore {
         let Some(error) = &self.write_error else { return report };
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
         let mut finding = Finding {
-            code: "infra/run-folder".to_owned(),
+            code: "infra/run-directory".to_owned(),
             class: Class::Infrastructure,
             node: None,
             height: None,
             expected: "a completely written run directory".to_owned(),
-            seen: format!("{error}{}", cause.unwrap_or_default()),
+            observed: format!("{error}{}", cause.unwrap_or_default()),
             since_ms: 0,
             faults: Vec::new(),
             step: None,
@@ -274,7 +290,7 @@ impl EventStore {
         // The judge has not heard of a disk that filled up only during teardown.
         let known = report.findings.iter().any(|finding| is_exhaustion(&finding.code));
         if let Some(infra) = self.disk_full.clone().filter(|_| !known) {
-            (finding.code, finding.seen) = (infra.code, infra.seen);
+            (finding.code, finding.observed) = (infra.code, infra.observed);
         }
         let worse = report
             .findings
@@ -336,7 +352,7 @@ mod tests {
                 report
                     .findings
                     .iter()
-                    .filter(|one| one.code == "infra/run-folder")
+                    .filter(|one| one.code == "infra/run-directory")
                     .count()
             };
             let expected_count = usize::from(!writable);
@@ -356,8 +372,8 @@ mod tests {
         for index in manual {
             plan.network.nodes[*index].start = Start::Manual;
         }
-        let (voting, stay) = min_available(&plan).unwrap();
-        (voting.len(), stay)
+        let (voting, available) = min_available(&plan).unwrap();
+        (voting.len(), available)
     }
 
     #[test]

@@ -34,9 +34,9 @@ pub use up::{UpError, UpOptions, UpOutcome, check_supported, up};
 use crate::run;
 
 /// The file in the run directory that holds the [`SessionState`].
-pub const STATE_FILE: &str = "desk.json";
+pub const STATE_FILE: &str = "session.json";
 /// The file in the run directory that a command locks while it modifies the session.
-const LOCK_FILE: &str = "desk.lock";
+const LOCK_FILE: &str = "session.lock";
 /// Timeout for acquiring the session lock.
 const LOCK_TIMEOUT: Ms = Ms::secs(60);
 /// Timeout for a transaction to be committed.
@@ -60,7 +60,7 @@ pub struct SessionState {
     /// The network's plan, without steps.
     pub plan: Plan,
     /// The resources reserved and created for the network.
-    pub made: RenderInputs,
+    pub resources: RenderInputs,
     /// The active faults.
     pub faults: Vec<SessionFault>,
     /// The nodes that were started.
@@ -74,7 +74,7 @@ pub struct SessionState {
 pub struct SessionFault {
     /// The fault.
     #[serde(flatten)]
-    pub held: StoredFault,
+    pub stored: StoredFault,
     /// When it was injected, as Unix time in milliseconds.
     pub since: u64,
     /// When the injecting command will revert it, as Unix time in milliseconds; `None` if it stays active until healed.
@@ -98,7 +98,7 @@ pub enum SessionError {
 impl SessionState {
     fn fault_state(&self) -> FaultSet {
         FaultSet {
-            on: self.faults.iter().map(|fault| fault.held.clone()).collect(),
+            on: self.faults.iter().map(|fault| fault.stored.clone()).collect(),
             present: self.present.clone(),
         }
     }
@@ -107,11 +107,11 @@ impl SessionState {
     fn update(&mut self, FaultSet { on, present }: FaultSet) {
         let now = unix_now();
         let before = std::mem::take(&mut self.faults);
-        let known = |id: &str| before.iter().find(|fault| fault.held.fault.id == id);
+        let known = |id: &str| before.iter().find(|fault| fault.stored.fault.id == id);
         self.faults = (on.into_iter())
-            .map(|held| {
-                let (since, ends) = known(&held.fault.id).map_or((now, None), |fault| (fault.since, fault.ends));
-                SessionFault { held, since, ends }
+            .map(|stored| {
+                let (since, ends) = known(&stored.fault.id).map_or((now, None), |fault| (fault.since, fault.ends));
+                SessionFault { stored, since, ends }
             })
             .collect();
         self.present = present;
@@ -171,13 +171,13 @@ impl Session {
     /// Loads the session state.
     ///
     /// # Errors
-    /// `infra/desk-state` if it cannot be read.
+    /// `infra/session-state` if it cannot be read.
     pub async fn load_state(&self) -> Result<SessionState, InfraError> {
         let source = match self {
             Self::Local(entry) => entry.run_dir.join(STATE_FILE).display().to_string(),
             Self::Cluster(session) => format!("the Secret in {}", session.namespace),
         };
-        let read_error = |error: String| infra_error("infra/desk-state", format!("cannot read {source}"), error);
+        let read_error = |error: String| infra_error("infra/session-state", format!("cannot read {source}"), error);
         let text = match self {
             Self::Local(_) => tokio::fs::read_to_string(&source)
                 .await
@@ -195,17 +195,17 @@ impl Session {
     }
 
     async fn lock(&self) -> Result<Lock, InfraError> {
-        let busy = |observed| infra_error("infra/desk-busy", "cannot lock the network", observed);
+        let busy = |observed| infra_error("infra/session-busy", "cannot lock the network", observed);
         let entry = match self {
             Self::Local(entry) => entry,
             Self::Cluster(session) => {
-                let held = trialnet_engine::poll_until(LOCK_TIMEOUT, || session.try_lock()).await;
-                return held.map(Lock::Cluster).map_err(busy);
+                let stored = trialnet_engine::poll_until(LOCK_TIMEOUT, || session.try_lock()).await;
+                return stored.map(Lock::Cluster).map_err(busy);
             }
         };
         let path = entry.run_dir.join(LOCK_FILE);
         let open_error =
-            |error: std::io::Error| infra_error("infra/desk-state", path.display().to_string(), error.to_string());
+            |error: std::io::Error| infra_error("infra/session-state", path.display().to_string(), error.to_string());
         let file = File::options()
             .create(true)
             .append(true)
@@ -234,8 +234,8 @@ impl Session {
         sender: mpsc::UnboundedSender<Record>,
     ) -> Result<Attachment, InfraError> {
         let adapter = state.adapter();
-        let rendered = state.made.render(&state.plan, adapter)?;
-        let (specs, addresses) = (rendered.nodes.clone(), state.made.addresses());
+        let rendered = state.resources.render(&state.plan, adapter)?;
+        let (specs, addresses) = (rendered.nodes.clone(), state.resources.addresses());
         let deployer: Arc<dyn Deployer> = match self {
             Self::Local(entry) => {
                 Arc::new(Local::reattach(entry, exe.to_owned(), specs, addresses, sender.clone()).await?)
@@ -251,7 +251,7 @@ impl Session {
                     flags: Flags::default(),
                     persistence: state.plan.network.persistence,
                     lease: Ms(state.until.saturating_sub(unix_now())),
-                    start: state.plan.limits.start,
+                    start: state.plan.timeouts.start,
                     voting: Vec::new(),
                     min_available: None,
                     agent_requirements: AgentRequirements::default(),
@@ -265,7 +265,7 @@ impl Session {
         let plan = Arc::new(state.plan.clone());
         let manual = SessionClient::new(
             plan,
-            (&state.made, &rendered),
+            (&state.resources, &rendered),
             adapter,
             deployer.ops(),
             state.fault_state(),
@@ -284,7 +284,7 @@ struct Attachment {
 fn state_json(state: &SessionState) -> Result<String, InfraError> {
     serde_json::to_string(state).map_err(|error| {
         infra_error(
-            "infra/desk-state",
+            "infra/session-state",
             "cannot serialize the session state",
             error.to_string(),
         )
@@ -300,7 +300,7 @@ fn save_file(run_dir: &Path, state: &SessionState) -> Result<(), InfraError> {
         .and_then(|()| std::fs::rename(&temp_path, &path));
     written.map_err(|error| {
         infra_error(
-            "infra/desk-state",
+            "infra/session-state",
             format!("cannot write {}", path.display()),
             error.to_string(),
         )
@@ -312,7 +312,7 @@ fn save_file(run_dir: &Path, state: &SessionState) -> Result<(), InfraError> {
 /// # Errors
 /// If an explicitly named cluster is unreachable or cannot list its namespaces.
 pub async fn list_sessions(flags: &Flags) -> Result<Vec<Session>, InfraError> {
-    let is_session = |entry: &RunEntry| entry.stays && entry.cluster.is_none() && entry.liveness() == RunLiveness::Up;
+    let is_session = |entry: &RunEntry| entry.session && entry.cluster.is_none() && entry.liveness() == RunLiveness::Up;
     let entries = registry::list_runs().into_iter().filter(is_session);
     let mut sessions: Vec<Session> = entries.map(|entry| Session::Local(Box::new(entry))).collect();
     // A local session is probably the intended one, so do not wait long for the cluster.
@@ -368,10 +368,10 @@ pub fn find(all: &[Session], name: Option<&str>) -> Result<Session, InfraError> 
             } else {
                 format!("running networks are {}", listed(&all.iter().collect::<Vec<_>>()))
             };
-            Err(infra_error("infra/desk-none", expected, observed))
+            Err(infra_error("infra/session-not-found", expected, observed))
         }
         several => Err(infra_error(
-            "infra/desk-ambiguous",
+            "infra/session-ambiguous",
             "several networks match",
             format!("pass the run ID of one of {}", listed(several)),
         )),
@@ -395,7 +395,7 @@ pub struct Injected {
     pub uncommitted: bool,
 }
 
-/// Runs one scenario step and waits until its effect is verified. `what` is the step's text and an optional fault ID. A
+/// Runs one scenario step and waits until its effect is verified. `step` is the step's text and an optional fault ID. A
 /// fault with a duration stays active until the caller heals it.
 ///
 /// # Errors
@@ -421,7 +421,7 @@ async fn inject_locked(
     sender: mpsc::UnboundedSender<Record>,
 ) -> Result<Injected, SessionError> {
     let mut state = session.load_state().await?;
-    let (step, lasts) = take_duration(parse_step(&state, text, id)?);
+    let (step, duration) = take_duration(parse_step(&state, text, id)?);
     let (records, committed) = watch_commits(sender);
     let Attachment { manual, deployer } = Box::pin(session.attach(exe, &state, records)).await?;
     let fault = match &step.action {
@@ -429,19 +429,19 @@ async fn inject_locked(
         _ => None,
     };
     if let Some(fault) = &fault
-        && fault.lasts != FaultDuration::Itself
+        && fault.duration != FaultDuration::Immediate
     {
         // Save the fault before injecting it, so that it can be healed even if this process dies.
         let targets = fault.targets.nodes().to_vec();
         let started = BTreeSet::new();
-        let held = StoredFault {
+        let stored = StoredFault {
             fault: fault.clone(),
             targets,
             started,
         };
-        let (since, ends) = (unix_now(), lasts.map(|lasts| unix_now() + lasts.0));
+        let (since, ends) = (unix_now(), duration.map(|duration| unix_now() + duration.0));
         let mut intended = state.clone();
-        intended.faults.push(SessionFault { held, since, ends });
+        intended.faults.push(SessionFault { stored, since, ends });
         session.save(&intended).await?;
     }
     let done = tokio::select! {
@@ -461,20 +461,20 @@ async fn inject_locked(
     state.update(manual.fault_set().await?);
     let on = fault
         .map(|fault| fault.id)
-        .filter(|id| state.faults.iter().any(|fault| fault.held.fault.id == *id));
+        .filter(|id| state.faults.iter().any(|fault| fault.stored.fault.id == *id));
     if let Some(fault) = state
         .faults
         .iter_mut()
-        .find(|fault| Some(&fault.held.fault.id) == on.as_ref())
+        .find(|fault| Some(&fault.stored.fault.id) == on.as_ref())
     {
-        fault.ends = lasts.map(|lasts| unix_now() + lasts.0);
+        fault.ends = duration.map(|duration| unix_now() + duration.0);
     }
     session.save(&state).await?;
     done?;
     let uncommitted = matches!(step.action, Action::Tx(_)) && !wait_for_commit(committed).await;
     drop((manual, deployer));
     Ok(Injected {
-        duration: lasts.filter(|_| on.is_some()),
+        duration: duration.filter(|_| on.is_some()),
         active_fault: on,
         uncommitted,
     })
@@ -501,24 +501,24 @@ fn watch_commits(sender: mpsc::UnboundedSender<Record>) -> (mpsc::UnboundedSende
 
 async fn wait_for_commit(mut committed: watch::Receiver<bool>) -> bool {
     let observed = committed.wait_for(|committed| *committed);
-    tokio::time::timeout(COMMIT_TIMEOUT, observed).await.is_ok()
+    matches!(tokio::time::timeout(COMMIT_TIMEOUT, observed).await, Ok(Ok(_)))
 }
 
 /// Removes the duration from a step's fault and returns it separately, because the caller has to revert the fault.
 fn take_duration(mut step: Step) -> (Step, Option<Ms>) {
-    let mut lasts = None;
+    let mut duration = None;
     if let Action::Fault(fault) = &mut step.action
-        && let FaultDuration::For(time) = fault.lasts
+        && let FaultDuration::For(time) = fault.duration
     {
-        fault.lasts = FaultDuration::UntilHealed;
-        lasts = Some(time);
+        fault.duration = FaultDuration::UntilHealed;
+        duration = Some(time);
     }
-    (step, lasts)
+    (step, duration)
 }
 
 fn parse_step(state: &SessionState, text: &str, id: Option<&str>) -> Result<Step, SessionError> {
     let left = |fault: &SessionFault| {
-        let StoredFault { targets, started, .. } = &fault.held;
+        let StoredFault { targets, started, .. } = &fault.stored;
         targets
             .iter()
             .filter(|node| !started.contains(*node))
@@ -526,7 +526,7 @@ fn parse_step(state: &SessionState, text: &str, id: Option<&str>) -> Result<Step
             .collect()
     };
     let on = state.faults.iter().map(|fault| ActiveFaultRef {
-        fault: &fault.held.fault,
+        fault: &fault.stored.fault,
         targets: left(fault),
     });
     let given = NetworkContext {
@@ -567,7 +567,7 @@ async fn heal_locked(
     sender: mpsc::UnboundedSender<Record>,
 ) -> Result<Vec<String>, InfraError> {
     let mut state = session.load_state().await?;
-    let active: Vec<String> = state.faults.iter().map(|fault| fault.held.fault.id.clone()).collect();
+    let active: Vec<String> = state.faults.iter().map(|fault| fault.stored.fault.id.clone()).collect();
     let healed: Vec<String> = match ids {
         None => active.clone(),
         Some(ids) => ids.to_vec(),
@@ -580,7 +580,7 @@ async fn heal_locked(
         };
         let expected = format!("fault {unknown} is not active");
         return Err(infra_error(
-            "infra/desk-fault",
+            "infra/session-fault",
             expected,
             format!("active faults: {observed}"),
         ));
@@ -642,7 +642,7 @@ pub struct Status {
     /// The backend.
     pub backend: BackendKind,
     /// The run directory or, in a cluster, the namespace.
-    pub place: String,
+    pub location: String,
     /// When the session expires, as Unix time in milliseconds.
     pub until: u64,
     /// The nodes, in plan order.
@@ -671,7 +671,7 @@ pub struct NodeStatus {
     /// The RPC URL from this host. A port-forward is valid only while this process runs.
     pub rpc: Option<String>,
     /// The error that left some fields unknown.
-    pub why: Option<String>,
+    pub reason: Option<String>,
 }
 
 /// The status of an active fault.
@@ -680,7 +680,7 @@ pub struct FaultStatus {
     /// The fault ID.
     pub id: String,
     /// A description of the fault.
-    pub what: String,
+    pub description: String,
     /// The nodes that are still affected.
     pub targets: Vec<NodeName>,
     /// Time since injection, in milliseconds.
@@ -711,11 +711,11 @@ pub async fn status(session: &Session, exe: &Path) -> Result<Status, InfraError>
     let faults = state
         .faults
         .iter()
-        .map(|SessionFault { held, since, ends }| FaultStatus {
-            id: held.fault.id.clone(),
-            what: describe::describe_fault(&held.fault),
-            targets: (held.targets.iter())
-                .filter(|node| !held.started.contains(*node))
+        .map(|SessionFault { stored, since, ends }| FaultStatus {
+            id: stored.fault.id.clone(),
+            description: describe::describe_fault(&stored.fault),
+            targets: (stored.targets.iter())
+                .filter(|node| !stored.started.contains(*node))
                 .cloned()
                 .collect(),
             since: Ms(now.saturating_sub(*since)),
@@ -726,7 +726,7 @@ pub async fn status(session: &Session, exe: &Path) -> Result<Status, InfraError>
         scenario: session.scenario().to_owned(),
         run: session.run().to_owned(),
         backend: state.plan.backend,
-        place: session.location(),
+        location: session.location(),
         until: state.until,
         nodes,
         faults: faults.collect(),
@@ -743,7 +743,7 @@ async fn node_status(manual: &SessionClient, state: &SessionState, name: &str) -
         peers: None,
         version: None,
         rpc: manual.address(name).map(|address| format!("http://{address}")),
-        why: None,
+        reason: None,
     };
     match manual.ops().state(name).await {
         Ok(node) => {
@@ -763,7 +763,7 @@ async fn node_status(manual: &SessionClient, state: &SessionState, name: &str) -
                 .and_then(|c| c.pid);
             observed.pod = first.and_then(|component| Some(component.container.as_ref()?.pod_uid.clone()));
         }
-        Err(infra) => observed.why = Some(infra.to_string()),
+        Err(infra) => observed.reason = Some(infra.to_string()),
     }
     let Some(rpc) = manual.rpc(name).filter(|_| observed.state == "running") else {
         return observed;
@@ -777,8 +777,8 @@ async fn node_status(manual: &SessionClient, state: &SessionState, name: &str) -
             observed.height = Some(status.height);
             observed.version = Some(status.version);
         }
-        Ok(Err(error)) => observed.why = Some(error.to_string()),
-        Err(_) => observed.why = Some(format!("no response within {}", Ms::from(RPC_TIMEOUT))),
+        Ok(Err(error)) => observed.reason = Some(error.to_string()),
+        Err(_) => observed.reason = Some(format!("no response within {}", Ms::from(RPC_TIMEOUT))),
     }
     if let Ok(Ok(peers)) = peers {
         observed.peers = Some(peers.count);
@@ -797,7 +797,11 @@ pub async fn components(session: &Session, node: &str, component: Option<&str>) 
         .collect();
     if !known.contains(&node) {
         let observed = format!("the network has {}", known.join(", "));
-        return Err(infra_error("infra/desk-none", format!("unknown node {node}"), observed));
+        return Err(infra_error(
+            "infra/session-not-found",
+            format!("unknown node {node}"),
+            observed,
+        ));
     }
     let all = state.adapter().components(&state.plan.network);
     let is_selected = |name: &&str| component.is_none_or(|component| component == *name);
@@ -805,7 +809,7 @@ pub async fn components(session: &Session, node: &str, component: Option<&str>) 
     if selected.is_empty() {
         let observed = format!("the node has {}", all.join(", "));
         let expected = format!("unknown component {} of {node}", component.unwrap_or_default());
-        return Err(infra_error("infra/desk-none", expected, observed));
+        return Err(infra_error("infra/session-not-found", expected, observed));
     }
     Ok(selected)
 }
@@ -814,4 +818,15 @@ pub async fn components(session: &Session, node: &str, component: Option<&str>) 
 fn unix_now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ms::from(now).0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_transaction_is_not_committed_when_the_records_end() {
+        assert!(!wait_for_commit(watch::channel(false).1).await);
+        assert!(wait_for_commit(watch::channel(true).1).await);
+    }
 }

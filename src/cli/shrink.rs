@@ -245,8 +245,8 @@ impl Trials<'_> {
             Some(at) => (self.progress)(format!("run {}: still fails with {}", self.runs, shown(&cases[at]))),
             None => {
                 self.passed.extend(cases.iter().map(key));
-                let least = cases.iter().min_by_key(|case| case.schedule.len());
-                let what = least.map(shown).unwrap_or_default();
+                let min = cases.iter().min_by_key(|case| case.schedule.len());
+                let what = min.map(shown).unwrap_or_default();
                 let many = trialnet_report::describe::count(cases.len(), "candidate");
                 (self.progress)(format!("run {}: no failure in {many} (smallest: {what})", self.runs));
             }
@@ -276,6 +276,7 @@ impl Trials<'_> {
                     cancel: cancel.child(),
                 };
                 let loaded = LoadedScenario {
+                    warnings: trialnet_scenario::Diagnostics::default(),
                     plan: plan.clone(),
                     text: text.to_owned(),
                 };
@@ -302,7 +303,7 @@ impl Trials<'_> {
         let verified = self.failed.as_ref().map(verification_times).unwrap_or_default();
         let steps = render::as_steps(&head, text, plan, &case.schedule, &verified).map_err(ShrinkError::Unwritable);
         let schedule = render::as_schedule(&head, text, plan, &case.schedule, case.with_steps);
-        let made = |text: String, ordinary, confirmed, runs| ShrinkResult {
+        let to_result = |text: String, ordinary, confirmed, runs| ShrinkResult {
             schedule: case.schedule.clone(),
             text,
             steps_only: ordinary,
@@ -313,26 +314,26 @@ impl Trials<'_> {
         if let (false, Ok(steps)) = (case.with_steps, &steps)
             && self.confirm(steps, "as steps").await
         {
-            return Ok(made(steps.clone(), true, true, self.runs));
+            return Ok(to_result(steps.clone(), true, true, self.runs));
         }
         let schedule = schedule.map_err(ShrinkError::Unwritable)?;
         let confirmed = self.confirm(&schedule, "as a schedule").await;
-        Ok(made(schedule, false, confirmed, self.runs))
+        Ok(to_result(schedule, false, confirmed, self.runs))
     }
 
     /// Returns whether a scenario is valid and reproduces the failure.
     async fn confirm(&mut self, text: &str, how: &str) -> bool {
         let plan = &self.failure.plan;
         let options = run::options(plan.backend, None);
-        let loaded = match trialnet_scenario::load_text("the smallest scenario", text, &options) {
-            Ok(loaded) => loaded,
+        let loaded = match trialnet_scenario::load_all_text("the smallest scenario", text, &options) {
+            Ok(runs) => runs.into_iter().map(|run| (0, run.plan)).collect(),
             Err(problems) => {
                 tracing::debug!("{problems}");
                 (self.progress)(format!("written {how}, the scenario is invalid"));
                 return false;
             }
         };
-        let fails = self.find_failing_plan(vec![(0, loaded)], text).await.is_some();
+        let fails = self.find_failing_plan(loaded, text).await.is_some();
         let fails_or_not = if fails { "it still fails" } else { "it does not fail" };
         (self.progress)(format!("run {}: written {how}, {fails_or_not}", self.runs));
         fails
@@ -347,7 +348,7 @@ impl Failure {
             chaos.schedule.clone_from(&case.schedule);
         }
         if !case.with_steps {
-            plan.sums = Vec::new();
+            plan.quorum = Vec::new();
             plan.repeats = Vec::new();
             let load = plan.whole_run_load().cloned();
             plan.steps = vec![Step {
@@ -355,7 +356,7 @@ impl Failure {
                 id: None,
                 name: None,
                 when: None,
-                go_on: false,
+                continue_on_failure: false,
                 background: false,
                 line: 1,
                 action: Action::Wait(Ms::secs(1)),
@@ -372,7 +373,7 @@ impl Failure {
         let left = trialnet_report::describe::count(case.schedule.len(), "fault");
         ScenarioHeader {
             name: format!("{}{SUFFIX}", stem.trim_end_matches('-')),
-            about: format!(
+            description: format!(
                 "The smallest chaos schedule with which `{scenario}` produces {}: {left} of the {all} injected with \
                  seed {seed}, found by `trialnet shrink`.",
                 self.code
@@ -425,12 +426,12 @@ fn verification_times(report: &Report) -> BTreeMap<String, Ms> {
 /// Returns a key that identifies a candidate.
 fn key(case: &Case) -> String {
     let fault = |timed: &ScheduledFault| {
-        let lasts = match timed.fault.lasts {
-            FaultDuration::For(lasts) => lasts.0,
+        let duration = match timed.fault.duration {
+            FaultDuration::For(duration) => duration.0,
             _ => 0,
         };
         let targets = timed.fault.targets.nodes().join("+");
-        format!("{} {} {targets} {lasts}", timed.at.0, timed.fault.id)
+        format!("{} {} {targets} {duration}", timed.at.0, timed.fault.id)
     };
     let faults: Vec<String> = case.schedule.iter().map(fault).collect();
     format!("{} {}", case.with_steps, faults.join(","))

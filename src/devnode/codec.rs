@@ -615,8 +615,8 @@ mod tests {
             let record = WalRecord::from_input(Height(7), &input).expect("is logged");
             let line = serde_json::to_string(&record).unwrap();
             assert!(line.starts_with("{\"height\":7,"), "{line}");
-            let back: WalRecord = serde_json::from_str(&line).unwrap();
-            assert_eq!(back.into_input(), input);
+            let decoded: WalRecord = serde_json::from_str(&line).unwrap();
+            assert_eq!(decoded.into_input(), input);
         }
     }
 
@@ -625,8 +625,8 @@ mod tests {
         let block = block();
         let record = BlockRecord::from(&block);
         let text = serde_json::to_string(&record).unwrap();
-        let back: BlockRecord = serde_json::from_str(&text).unwrap();
-        assert_eq!(Block::from(back).hash(), block.hash());
+        let decoded: BlockRecord = serde_json::from_str(&text).unwrap();
+        assert_eq!(Block::from(decoded).hash(), block.hash());
         let other: BlockRecord = serde_json::from_str(&text.replace("\"time_ms\":5", "\"time_ms\":6")).unwrap();
         assert_ne!(Block::from(other).hash(), block.hash());
     }
@@ -641,8 +641,8 @@ mod tests {
             core::RoundCertificate::new_from_votes(Height(7), Round::new(2), core::RoundCertificateType::Skip, votes);
         let message = Message::Flood(Flood::Consensus(3, Gossip::Round((&certificate).into())));
         let text = serde_json::to_vec(&message).unwrap();
-        let back: Message = serde_json::from_slice(&text).unwrap();
-        let Message::Flood(Flood::Consensus(3, Gossip::Round(record))) = back else {
+        let decoded: Message = serde_json::from_slice(&text).unwrap();
+        let Message::Flood(Flood::Consensus(3, Gossip::Round(record))) = decoded else {
             panic!("decoded a different message");
         };
         assert_eq!(core::RoundCertificate::from(record), certificate);

@@ -6,7 +6,7 @@
 //!   killed node resumes its height and never votes twice. The file is truncated between heights once it exceeds a
 //!   megabyte.
 //!
-//! Both files are appended to without `fsync`, so they survive a process crash but not a machine crash. An incomplete
+//! Both files are appended to without `fsync`, so they survive a process crash but not a host crash. An incomplete
 //! last line is dropped.
 
 use std::collections::{HashMap, HashSet};

@@ -50,7 +50,7 @@ pub struct DevnodeArgs {
     /// The node's home directory, with config.json, key.json and genesis.json
     #[arg(long, value_name = "DIR")]
     pub home: PathBuf,
-    /// Enable a misbehavior, for example silent, go-back=3@20 or crash@15; `trialnet explain` lists all
+    /// Enable a misbehavior, for example silent, height-regression=3@20 or crash@15; `trialnet explain` lists all
     #[arg(long, value_name = "SPEC")]
     pub misbehave: Vec<Spec>,
 }

@@ -58,9 +58,9 @@ impl Misbehaviours {
     }
 
     /// Returns the text parameter of this kind if it is active.
-    pub fn word(&self, kind: Misbehaviour, committed: u64) -> Option<&str> {
+    pub fn text(&self, kind: Misbehaviour, committed: u64) -> Option<&str> {
         match &self.active(kind, committed)?.value {
-            Value::Word(word) => Some(word),
+            Value::Token(word) => Some(word),
             _ => None,
         }
     }
@@ -72,7 +72,7 @@ impl Misbehaviours {
 
     /// Returns the height to report instead of the real one.
     pub fn reported_height(&self, committed: u64) -> u64 {
-        let blocks = self.count(Misbehaviour::GoBack, committed);
+        let blocks = self.count(Misbehaviour::HeightRegression, committed);
         committed.saturating_sub(blocks.unwrap_or(0))
     }
 
@@ -114,13 +114,13 @@ mod tests {
     #[test]
     fn misbehaviors_start_at_their_height() {
         let mut set = Misbehaviours::default();
-        set.set("go-back=3@20".parse().unwrap(), 0);
+        set.set("height-regression=3@20".parse().unwrap(), 0);
         set.set("hang@5".parse().unwrap(), 0);
         assert_eq!(set.reported_height(19), 19);
         assert_eq!(set.reported_height(20), 17);
         assert!(!set.is_active(Misbehaviour::Hang, 4));
         assert!(set.is_active(Misbehaviour::Hang, 5));
-        set.set("go-back=1".parse().unwrap(), 20);
+        set.set("height-regression=1".parse().unwrap(), 20);
         assert_eq!(set.list().len(), 2);
         assert_eq!(set.reported_height(2), 1);
         set.set("wrong-hash".parse().unwrap(), 7);

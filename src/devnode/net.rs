@@ -70,7 +70,7 @@ pub struct PeerInfo {
     pub remote: String,
 }
 
-/// The first frame of each side.
+/// The handshake message that each peer sends first on a new connection.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Hello {

@@ -212,7 +212,7 @@ struct Host {
     // Links.
     peers: BTreeMap<Address, Peer>,
     link_watches: HashMap<Address, watch::Sender<bool>>,
-    links_made: u64,
+    links_created: u64,
     seen_frames: SeenFrames,
     /// Messages of heights that are not committed yet.
     recent: BTreeMap<Height, Vec<Gossip>>,
@@ -354,9 +354,9 @@ impl Node {
     pub fn misbehave(&mut self, spec: Spec) {
         tracing::warn!(%spec, "misbehavior enabled");
         let committed = self.host.ledger.height().0;
-        let alone = self.host.misbehaves(Misbehaviour::Alone);
+        let alone = self.host.misbehaves(Misbehaviour::CommitAlone);
         self.host.misbehaviours.set(spec, committed);
-        if alone != self.host.misbehaves(Misbehaviour::Alone) {
+        if alone != self.host.misbehaves(Misbehaviour::CommitAlone) {
             self.host.restart_height();
         }
     }
@@ -366,7 +366,7 @@ impl Node {
         tracing::warn!("misbehaviors cleared");
         let suspended = self.host.is_suspended();
         let frozen = self.host.misbehaves(Misbehaviour::Freeze);
-        let alone = self.host.misbehaves(Misbehaviour::Alone);
+        let alone = self.host.misbehaves(Misbehaviour::CommitAlone);
         self.host.misbehaviours.clear();
         self.host.deadlocked = false;
         self.host.crash_at = None;
@@ -475,7 +475,7 @@ impl Node {
             syncing: None,
             peers: BTreeMap::new(),
             link_watches: HashMap::new(),
-            links_made: 0,
+            links_created: 0,
             seen_frames: SeenFrames::default(),
             recent: BTreeMap::new(),
             private_messages: BTreeMap::new(),
@@ -521,11 +521,11 @@ impl Node {
         if self.misbehaves(Misbehaviour::CrashOnTerm) {
             return Err(self.host.crash_error());
         }
-        let stays = self.misbehaves(Misbehaviour::IgnoreTerm);
-        if stays {
+        let ignored = self.misbehaves(Misbehaviour::IgnoreTerm);
+        if ignored {
             tracing::warn!("ignoring SIGTERM (misbehavior)");
         }
-        Ok(!stays)
+        Ok(!ignored)
     }
 
     /// Returns the time of the next timer.

@@ -433,7 +433,7 @@ fn node_info(id: &super::types::Address, network: &str, version: &str, moniker: 
 fn status(node: &Node) -> Value {
     let height = reported_height(node);
     let committed = node.ledger().height().0;
-    let claimed = |what| node.misbehaviours().word(what, committed);
+    let claimed = |what| node.misbehaviours().text(what, committed);
     let (hash, app_hash, time_ms) = match stored(node, height) {
         Ok((_, block)) => {
             let header = block.header();
@@ -452,8 +452,8 @@ fn status(node: &Node) -> Value {
     json!({
         "node_info": node_info(
             &identity.address,
-            claimed(Misbehaviour::SaysChain).unwrap_or(&identity.chain_id),
-            claimed(Misbehaviour::SaysVersion).unwrap_or(&identity.version),
+            claimed(Misbehaviour::WrongChain).unwrap_or(&identity.chain_id),
+            claimed(Misbehaviour::WrongVersion).unwrap_or(&identity.version),
             &identity.name,
         ),
         "sync_info": {
@@ -487,7 +487,7 @@ fn net_info(node: &Node) -> Value {
         .collect();
     let claimed = node
         .misbehaviours()
-        .count(Misbehaviour::SaysPeers, node.ledger().height().0);
+        .count(Misbehaviour::WrongPeers, node.ledger().height().0);
     json!({
         "listening": true,
         "n_peers": claimed.map_or(peers.len().to_string(), |count| count.to_string()),

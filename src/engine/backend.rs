@@ -64,13 +64,13 @@ pub trait Deployer: Send + Sync {
     /// runs. The observer is removed with the nodes. Called at most once, after `reserve`.
     ///
     /// # Errors
-    /// `infra/not-offered` if the backend cannot run an observer; a target was not reserved.
+    /// `infra/unsupported` if the backend cannot run an observer; a target was not reserved.
     fn with_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
         Err(InfraError {
-            code: "infra/not-offered".to_owned(),
+            code: "infra/unsupported".to_owned(),
             node: None,
             expected: format!("an in-cluster observer for {} nodes", observer.targets.len()),
-            seen: format!("the {} backend cannot run one", self.capabilities().backend),
+            observed: format!("the {} backend cannot run one", self.capabilities().backend),
         })
     }
 
@@ -91,7 +91,7 @@ pub trait Deployer: Send + Sync {
     /// Reverts every fault, terminates every process and removes everything that was created, including node homes
     /// unless `keep_homes` is set. Idempotent and safe at any time, even before `apply`. Returns a description of each
     /// leftover.
-    fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>>;
+    fn destroy(&self, method: Teardown) -> BoxFuture<'_, Vec<String>>;
 }
 
 /// Operations on nodes. A method returns when the injector is done; the probes verify the effect.
@@ -104,7 +104,7 @@ pub trait NodeOps: Send + Sync {
     fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Removes the node's pod, which Kubernetes then recreates. Fails if nodes are not pods.
-    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn remove_pod<'a>(&'a self, node: &'a str, method: Removal) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Disrupts the cluster nodes that host these nodes. Changes are tracked by fault ID, even after an error. Fails if
     /// the backend has no cluster nodes, or if another node of the network would be affected.
@@ -112,9 +112,9 @@ pub trait NodeOps: Send + Sync {
         &'a self,
         fault: &'a str,
         nodes: &'a [NodeName],
-        how: KubeNodeDisruption,
+        method: KubeNodeDisruption,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
-        let _: (&str, &[NodeName], KubeNodeDisruption) = (fault, nodes, how);
+        let _: (&str, &[NodeName], KubeNodeDisruption) = (fault, nodes, method);
         Box::pin(async { Err(kube_nodes_unsupported()) })
     }
 
@@ -242,7 +242,12 @@ pub trait NodeOps: Send + Sync {
     /// Checks whether the node's first volume is writable in each component, in spec order. The source is the operating
     /// system, not the injector.
     fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
-        Box::pin(async move { Err(files_unsupported(node, "the state of its volume")) })
+        Box::pin(async move {
+            Err(files_unsupported(
+                node,
+                "a backend that can inspect the node's data volume",
+            ))
+        })
     }
 
     /// Resolves with a description of the change when the node's pod UID or a container ID changes, or the pod is
@@ -286,7 +291,7 @@ pub trait NodeOps: Send + Sync {
 
 /// The codes with which [`NodeOps::probe_kube_nodes`] reports that a cluster node is not in the state that the fault
 /// requires. Any other error means that its state could not be read.
-pub const KUBE_NODE_MISMATCH: [&str; 2] = ["infra/machine-held", "infra/machine-none"];
+pub const KUBE_NODE_MISMATCH: [&str; 2] = ["infra/kube-node-state", "infra/kube-node-missing"];
 
 /// A disruption of cluster nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -302,10 +307,10 @@ pub enum KubeNodeDisruption {
 /// Returns the error of a backend that cannot access the nodes' files.
 fn files_unsupported(node: &str, expected: &str) -> InfraError {
     InfraError {
-        code: "infra/not-offered".to_owned(),
+        code: "infra/unsupported".to_owned(),
         node: Some(node.to_owned()),
         expected: expected.to_owned(),
-        seen: "this backend cannot access the files of its nodes".to_owned(),
+        observed: "this backend cannot access the files of its nodes".to_owned(),
     }
 }
 
@@ -322,37 +327,37 @@ pub struct Observer {
 #[must_use]
 pub fn packets_unsupported() -> InfraError {
     InfraError {
-        code: "infra/not-offered".to_owned(),
+        code: "infra/unsupported".to_owned(),
         node: None,
         expected: "a backend that can drop packets".to_owned(),
-        seen: "this backend cannot".to_owned(),
+        observed: "this backend cannot".to_owned(),
     }
 }
 
 fn replacement_unsupported(node: &str) -> InfraError {
     InfraError {
-        code: "infra/not-offered".to_owned(),
+        code: "infra/unsupported".to_owned(),
         node: None,
         expected: format!("{node} replaced by another version"),
-        seen: "this backend cannot replace nodes".to_owned(),
+        observed: "this backend cannot replace nodes".to_owned(),
     }
 }
 
 fn stress_unsupported(node: &str) -> InfraError {
     InfraError {
-        code: "infra/not-offered".to_owned(),
+        code: "infra/unsupported".to_owned(),
         node: Some(node.to_owned()),
         expected: "a backend that can run stressors within a node's resource limits".to_owned(),
-        seen: "this backend cannot".to_owned(),
+        observed: "this backend cannot".to_owned(),
     }
 }
 
 fn kube_nodes_unsupported() -> InfraError {
     InfraError {
-        code: "infra/not-offered".to_owned(),
+        code: "infra/unsupported".to_owned(),
         node: None,
         expected: "a backend with cluster nodes that can be disrupted".to_owned(),
-        seen: "this backend has none".to_owned(),
+        observed: "this backend has none".to_owned(),
     }
 }
 

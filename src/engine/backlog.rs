@@ -49,7 +49,7 @@ pub(super) struct Backlog {
     /// The inputs in arrival order, with their arrival times.
     waiting: VecDeque<(Ms, Input)>,
     /// When the observer last reported.
-    last_heard: Option<Instant>,
+    last_message_at: Option<Instant>,
     /// Whether the connection to the observer is up.
     connected: bool,
     /// The reason for the last disconnect.
@@ -87,7 +87,10 @@ impl Dispatcher<'_> {
                 let due = self.judge.next_due()?;
                 Some(self.clock.instant(due.max(self.last + MIN_TICK_INTERVAL)))
             }
-            State::Buffering => self.backlog.last_heard.map(|last_heard| last_heard + OBSERVER_TIMEOUT),
+            State::Buffering => self
+                .backlog
+                .last_message_at
+                .map(|last_message_at| last_message_at + OBSERVER_TIMEOUT),
             State::Frozen => None,
         }
     }
@@ -98,9 +101,9 @@ impl Dispatcher<'_> {
             self.process_now(Record::Tick);
             return false;
         }
-        let why = self.backlog.last_error.clone().filter(|_| !self.backlog.connected);
-        let why = why.unwrap_or_else(|| "the connection is up, but no data arrives".to_owned());
-        self.on_observer_lost(format!("no records for {}: {why}", Ms::from(OBSERVER_TIMEOUT)))
+        let reason = self.backlog.last_error.clone().filter(|_| !self.backlog.connected);
+        let reason = reason.unwrap_or_else(|| "the connection is up, but no data arrives".to_owned());
+        self.on_observer_lost(format!("no records for {}: {reason}", Ms::from(OBSERVER_TIMEOUT)))
     }
 
     /// Queues or processes a local input. Returns whether the run is over.
@@ -111,7 +114,7 @@ impl Dispatcher<'_> {
         }
         if self.backlog.state == State::Buffering {
             // The observer may have been deleted too. Waiting for it would delay the cause and report its loss instead.
-            if matches!(&input, Input::Record(Record::Trouble { code, .. }) if self.judge.ends_with_deletion(code)) {
+            if matches!(&input, Input::Record(Record::InfraError { code, .. }) if self.judge.ends_with_deletion(code)) {
                 self.backlog.waiting.push_front((at, input));
                 return self.stop_waiting();
             }
@@ -152,14 +155,14 @@ impl Dispatcher<'_> {
                 let connected = false;
                 self.on_input(Input::Record(Record::Observer { connected, detail }))
             }
-            StreamEvent::Lost(why) => self.on_observer_lost(why),
+            StreamEvent::Lost(reason) => self.on_observer_lost(reason),
         }
     }
 
     /// Processes the queued inputs and ticks up to `to`, the time until which the observer's records are complete.
     fn catch_up(&mut self, to: Ms) -> bool {
         self.backlog.state = State::Buffering;
-        self.backlog.last_heard = Some(Instant::now());
+        self.backlog.last_message_at = Some(Instant::now());
         loop {
             if self.backlog.state != State::Buffering {
                 return self.flush();
@@ -181,17 +184,17 @@ impl Dispatcher<'_> {
     }
 
     /// Records that the observer is lost, and freezes the judge's clock.
-    fn on_observer_lost(&mut self, why: String) -> bool {
+    fn on_observer_lost(&mut self, reason: String) -> bool {
         if matches!(self.backlog.state, State::Frozen | State::Finished) {
             return false;
         }
         self.backlog.state = State::Frozen;
         // Ahead of the queued inputs, which must not be judged without the missing observations.
-        let error = Record::Trouble {
+        let error = Record::InfraError {
             code: "infra/observer-lost".to_owned(),
             node: None,
             expected: "records from the in-cluster observer".to_owned(),
-            seen: why,
+            observed: reason,
         };
         self.process(error, self.last);
         self.flush()

@@ -22,7 +22,7 @@ impl Network {
                     code: "infra/fault-failed",
                     class: Class::Infrastructure,
                     expected: format!("{} is corrupted on {node}", step.file),
-                    seen: observed,
+                    observed,
                 })?;
         }
         Ok(())

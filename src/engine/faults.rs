@@ -368,7 +368,7 @@ impl FaultController {
             Request::Verified(id, since) => {
                 if let Some(active) = self.active.iter_mut().find(|active| active.fault.id == id) {
                     active.verified = true;
-                    if let FaultDuration::For(duration) = active.fault.lasts {
+                    if let FaultDuration::For(duration) = active.fault.duration {
                         active.ends = Some(since + duration.duration());
                     }
                     active.next_check = next_check_time(since, active.ends);
@@ -427,7 +427,7 @@ impl FaultController {
         // A target that another fault keeps down is paused when that fault restarts it.
         let paused = self.paused_nodes(&active.targets);
         let (engine, prober, requests) = (self.engine.clone(), self.prober.clone(), self.requests.clone());
-        let (plan, timeout) = (Arc::clone(&self.plan), self.plan.limits.start);
+        let (plan, timeout) = (Arc::clone(&self.plan), self.plan.timeouts.start);
         let is_chaos = self.is_chaos_fault(&active.fault);
         self.jobs.spawn(async move {
             let record =
@@ -497,25 +497,9 @@ impl FaultController {
             drop(change);
             drop(reply.send(Ok(())));
             if active.auto_restarts {
-                let back = if active.fault.component.is_some() {
-                    let restart_node = |node: &str| report(Request::StartComponents(node.to_owned()));
-                    check_all(
-                        active
-                            .targets
-                            .iter()
-                            .map(|node| prober.wait_for_components(node, timeout, restart_node)),
-                    )
-                    .await
-                } else {
-                    check_all(
-                        active
-                            .targets
-                            .iter()
-                            .map(|node| prober.wait_for_rpc(node, None, timeout)),
-                    )
-                    .await
-                };
-                report(Request::AutoRestarted(id, back));
+                let start = |node: &str| report(Request::StartComponents(node.to_owned()));
+                let restarted = wait_for_auto_restart(&prober, &active, timeout, start).await;
+                report(Request::AutoRestarted(id, restarted));
             }
         });
     }
@@ -600,7 +584,7 @@ impl FaultController {
         let (ticket, desired) = (self.ticket(&active), self.desired());
         let over = active.remaining_targets().is_empty()
             || active.fault.kind.is_link_fault() && links_of(&self.plan, &active).is_empty();
-        let (prober, requests, timeout) = (self.prober.clone(), self.requests.clone(), self.plan.limits.start);
+        let (prober, requests, timeout) = (self.prober.clone(), self.requests.clone(), self.plan.timeouts.start);
         self.jobs.spawn(async move {
             let ticket = ticket.wait().await;
             if let Err(error) = desired.drop_target(&active.fault.kind, &node).await {
@@ -658,7 +642,7 @@ impl FaultController {
             // The replacement is verified separately, and the node is down only briefly.
             _ if active.auto_restarts => EffectCheck::NOTHING,
             FaultKind::Drain | FaultKind::Cordon => EffectCheck::KubeNodes(fault.id.clone(), Vec::new()),
-            FaultKind::Machine(_) => EffectCheck::KubeNodes(fault.id.clone(), targets.clone()),
+            FaultKind::NodeFailure(_) => EffectCheck::KubeNodes(fault.id.clone(), targets.clone()),
             FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {
                 EffectCheck::Gone(targets.clone(), fault.component.clone())
             }
@@ -672,7 +656,7 @@ impl FaultController {
                     cut,
                 }
             }
-            FaultKind::Loss { .. } => EffectCheck::Packets {
+            FaultKind::PacketLoss { .. } => EffectCheck::Packets {
                 cut: Vec::new(),
                 open: Vec::new(),
                 packets: (self.expected_pairs(active, true), self.rules.clone()),
@@ -705,10 +689,10 @@ impl FaultController {
                 let shapes = shapes(&self.plan, &self.active);
                 // Expect the sum of a link's delays, so that one delay cannot hide another that has no effect. The
                 // lower bound excludes delays that may expire meanwhile.
-                let stays = |other: &&ActiveFault| {
-                    other.fault.id == fault.id || !matches!(other.fault.lasts, FaultDuration::For(_))
+                let remains = |other: &&ActiveFault| {
+                    other.fault.id == fault.id || !matches!(other.fault.duration, FaultDuration::For(_))
                 };
-                let staying = self::shapes(&self.plan, self.active.iter().filter(stays));
+                let staying = self::shapes(&self.plan, self.active.iter().filter(remains));
                 let delayed = |link: LinkId| {
                     let of_it = |shape: &&LinkShape| shape.link == link;
                     let now = shapes.iter().find(of_it)?;
@@ -728,16 +712,16 @@ impl FaultController {
                     samples: SampleSize::Full,
                 }
             }
-            FaultKind::ReadOnly => EffectCheck::ReadOnly(self.nodes_with_containers(&active.remaining_targets())),
-            FaultKind::Stress(_) | FaultKind::Fill(_) => EffectCheck::Stressed {
+            FaultKind::DiskReadOnly => EffectCheck::ReadOnly(self.nodes_with_containers(&active.remaining_targets())),
+            FaultKind::Stress(_) | FaultKind::DiskFill(_) => EffectCheck::Stressed {
                 nodes: self.nodes_with_containers(&active.remaining_targets()),
                 fault: fault.id.clone(),
                 stress: fault.kind.stressor().unwrap_or_default(),
             },
-            FaultKind::Misbehave { how, .. } => EffectCheck::Misbehaving {
+            FaultKind::Misbehave { behavior, .. } => EffectCheck::Misbehaving {
                 targets: targets.clone(),
-                how: how.clone(),
-                limit: self.plan.limits.run,
+                behavior: behavior.clone(),
+                timeout: self.plan.timeouts.run,
             },
             FaultKind::Restart | FaultKind::Upgrade | FaultKind::Halt(_) => EffectCheck::NOTHING,
         }
@@ -763,7 +747,7 @@ impl FaultController {
             drop(reply.send(Err(observed)));
             return;
         }
-        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.limits.start);
+        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.timeouts.start);
         let (change, requests) = (self.changes.begin(), self.requests.clone());
         let is_chaos = self.is_chaos_fault(&active.fault);
         let ticket = self.queues.enter_nodes(&active.targets);
@@ -785,7 +769,7 @@ impl FaultController {
             drop(reply.send(Err(BatchError::Infrastructure(observed))));
             return;
         }
-        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.limits.start);
+        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.timeouts.start);
         let (change, requests) = (self.changes.begin(), self.requests.clone());
         let ticket = self.queues.enter_nodes(fault.targets.nodes());
         self.jobs.spawn(async move {
@@ -861,7 +845,7 @@ impl FaultController {
             verifications.push((active, crashed));
         }
         let (engine, prober) = (self.engine.clone(), self.prober.clone());
-        let timeout = self.plan.limits.start;
+        let timeout = self.plan.timeouts.start;
         let requests = self.requests.clone();
         let restart_node = move |node: &str| notify(&requests, Request::StartComponents(node.to_owned()));
         let jobs: Vec<_> = verifications
@@ -910,13 +894,13 @@ impl FaultController {
     /// response can end.
     fn wait_for_crash(&self, active: &ActiveFault) -> impl Future<Output = Option<NodeName>> + use<> {
         let held = matches!(active.fault.kind, FaultKind::Kill | FaultKind::Stop) && !active.auto_restarts;
-        let ask = |node: NodeName| {
+        let request = |node: NodeName| {
             let (reply, answer) = oneshot::channel();
             self.engine.send(super::Message::Crashed(node.clone(), reply));
             async move { answer.await.ok().map(|()| node) }
         };
         let nodes = self.running_nodes(&active.targets).into_iter().filter(|_| held);
-        let mut waiters: FuturesUnordered<_> = nodes.map(ask).collect();
+        let mut waiters: FuturesUnordered<_> = nodes.map(request).collect();
         async move { waiters.next().await.flatten() }
     }
 
@@ -977,21 +961,21 @@ impl FaultController {
     /// Sends active `misbehave` faults again to restarted nodes, which have lost them. Skips `crash`, which has already
     /// happened.
     fn reapply_misbehavior(&mut self, nodes: &[NodeName]) {
-        let timeout = self.plan.limits.start;
+        let timeout = self.plan.timeouts.start;
         for active in &self.active {
-            let FaultKind::Misbehave { how, .. } = &active.fault.kind else {
+            let FaultKind::Misbehave { behavior, .. } = &active.fault.kind else {
                 continue;
             };
             let runs = |node: &&NodeName| {
                 desired_run_state(&self.active, &self.present, node) == DesiredRunState::Running && active.affects(node)
             };
-            for node in nodes.iter().filter(runs).filter(|_| !how.starts_with("crash")) {
-                let (prober, node, how) = (self.prober.clone(), node.clone(), how.clone());
+            for node in nodes.iter().filter(runs).filter(|_| !behavior.starts_with("crash")) {
+                let (prober, node, behavior) = (self.prober.clone(), node.clone(), behavior.clone());
                 self.jobs.spawn(async move {
                     let send = || async {
-                        set_misbehavior(&prober, &node, Some(&how))
+                        set_misbehavior(&prober, &node, Some(&behavior))
                             .await
-                            .map_err(|error| error.seen)
+                            .map_err(|error| error.observed)
                     };
                     if let Err(observed) = poll_until(timeout, send).await {
                         tracing::debug!("could not reapply the misbehavior of {node}: {observed}");
@@ -1053,11 +1037,11 @@ impl FaultController {
                 let up = self.running_nodes(&active.targets);
                 RevertCheck::StressStopped(self.nodes_with_containers(&active.targets), active.fault.id.clone(), up)
             }
-            FaultKind::Fill(_) => {
+            FaultKind::DiskFill(_) => {
                 let up = self.running_nodes(&active.targets);
                 RevertCheck::SpaceFreed(self.nodes_with_containers(&active.targets), active.fault.id.clone(), up)
             }
-            FaultKind::ReadOnly => {
+            FaultKind::DiskReadOnly => {
                 let free = |nodes: Vec<NodeName>| {
                     nodes
                         .into_iter()
@@ -1109,7 +1093,7 @@ impl FaultController {
         let over: Vec<_> = self.active.extract_if(.., |active| whole(active)).collect();
         let (ticket, desired) = (self.queues.enter_nodes(&nodes), self.desired());
         let requests = self.requests.clone();
-        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.limits.start);
+        let (engine, prober, timeout) = (self.engine.clone(), self.prober.clone(), self.plan.timeouts.start);
         let paused = self.paused_nodes(&nodes);
         let awake = nodes.iter().filter(|node| !paused.contains(node)).cloned().collect();
         self.jobs.spawn(async move {
@@ -1360,8 +1344,8 @@ pub(super) enum EffectCheck {
     ReadOnly(Vec<NodeName>),
     Misbehaving {
         targets: Vec<NodeName>,
-        how: String,
-        limit: Ms,
+        behavior: String,
+        timeout: Ms,
     },
 }
 
@@ -1409,9 +1393,9 @@ impl EffectCheck {
             }
             Self::Paused(nodes) => check_all(nodes.iter().map(|node| prober.verify_paused(node, timeout))).await,
             Self::KubeNodes(fault, silent) => {
-                let machines = prober.verify_kube_nodes(fault, timeout).await?;
+                let kube_nodes = prober.verify_kube_nodes(fault, timeout).await?;
                 let silent = check_all(silent.iter().map(|node| prober.verify_unreachable(node, timeout))).await?;
-                Ok(join_evidence(machines, silent))
+                Ok(join_evidence(kube_nodes, silent))
             }
             Self::Cut { cut, open } => prober.verify_cut(cut, open, timeout).await,
             Self::Packets { cut, open, packets } => {
@@ -1456,13 +1440,13 @@ impl EffectCheck {
             }
             Self::Misbehaving {
                 targets,
-                how,
-                limit: timeout,
+                behavior,
+                timeout,
             } => {
                 check_all(
                     targets
                         .iter()
-                        .map(|node| prober.verify_misbehavior(node, how, *timeout)),
+                        .map(|node| prober.verify_misbehavior(node, behavior, *timeout)),
                 )
                 .await
             }
@@ -1616,9 +1600,9 @@ async fn verify_replaced(prober: &Prober, active: &ActiveFault, before: &[NodeSt
         // A container restart is also visible only after the kubelet reports it.
         _ => (false, REMOVAL_TIMEOUT),
     };
-    let how = (removed, fault.component.as_deref());
+    let method = (removed, fault.component.as_deref());
     let nodes = targets.iter().zip(before);
-    check_all(nodes.map(|(node, before)| prober.verify_replaced(node, before, how, timeout))).await
+    check_all(nodes.map(|(node, before)| prober.verify_replaced(node, before, method, timeout))).await
 }
 
 /// Performs the actions that follow verification, and describes anything unexpected.
@@ -1696,7 +1680,7 @@ async fn verify_wiped(prober: &Prober, node: &str) -> Result<(), InfraError> {
                 code: "infra/fault-no-effect".to_owned(),
                 node: Some(node.to_owned()),
                 expected: "no files in the wiped volume".to_owned(),
-                seen: format!("{} still exists ({} bytes)", left.file, left.size),
+                observed: format!("{} still exists ({} bytes)", left.file, left.size),
             });
         }
     }
@@ -1714,7 +1698,7 @@ async fn inject_node_fault(prober: &Prober, active: &ActiveFault, paused: &[Node
         FaultKind::Kill => try_join_all(targets.iter().map(|node| ops.kill(node, component)))
             .await
             .map(drop),
-        FaultKind::Remove(how) => try_join_all(targets.iter().map(|node| ops.remove_pod(node, *how)))
+        FaultKind::Remove(mode) => try_join_all(targets.iter().map(|node| ops.remove_pod(node, *mode)))
             .await
             .map(drop),
         FaultKind::Drain => {
@@ -1725,19 +1709,19 @@ async fn inject_node_fault(prober: &Prober, active: &ActiveFault, paused: &[Node
             ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Cordon)
                 .await
         }
-        FaultKind::Machine(how) => {
-            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Fail(*how))
+        FaultKind::NodeFailure(mode) => {
+            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Fail(*mode))
                 .await
         }
         FaultKind::Pause => try_join_all(paused.iter().map(|node| ops.pause(node))).await.map(drop),
-        FaultKind::ReadOnly => try_join_all(targets.iter().map(|node| ops.lock_volume(node, true)))
+        FaultKind::DiskReadOnly => try_join_all(targets.iter().map(|node| ops.lock_volume(node, true)))
             .await
             .map(drop),
         FaultKind::Stop => try_join_all(targets.iter().map(|node| ops.stop(node, STOP_GRACE)))
             .await
             .map(drop),
-        FaultKind::Misbehave { how, .. } => {
-            try_join_all(targets.iter().map(|node| set_misbehavior(prober, node, Some(how))))
+        FaultKind::Misbehave { behavior: mode, .. } => {
+            try_join_all(targets.iter().map(|node| set_misbehavior(prober, node, Some(mode))))
                 .await
                 .map(drop)
         }
@@ -1745,20 +1729,23 @@ async fn inject_node_fault(prober: &Prober, active: &ActiveFault, paused: &[Node
     }
 }
 
-/// Sets a devnode's misbehavior, or clears it if `how` is `None`.
-async fn set_misbehavior(prober: &Prober, node: &str, how: Option<&str>) -> Result<(), InfraError> {
+/// Sets a devnode's misbehavior, or clears it if `behavior` is `None`.
+async fn set_misbehavior(prober: &Prober, node: &str, behavior: Option<&str>) -> Result<(), InfraError> {
     let Some(rpc) = prober.rpc.get(node) else {
         return Ok(());
     };
-    let result = match how {
-        Some(how) => rpc.misbehave(how).await,
+    let result = match behavior {
+        Some(behavior) => rpc.misbehave(behavior).await,
         None => rpc.behave().await,
     };
     result.map_err(|error| InfraError {
         code: "infra/rpc".to_owned(),
         node: Some(node.to_owned()),
-        expected: format!("{node} accepts the command {}", how.unwrap_or("to stop misbehaving")),
-        seen: error.to_string(),
+        expected: format!(
+            "{node} accepts the command {}",
+            behavior.unwrap_or("to stop misbehaving")
+        ),
+        observed: error.to_string(),
     })
 }
 
@@ -1845,7 +1832,7 @@ fn record_probe_error(engine: &EngineHandle, active: &ActiveFault, observed: Str
             code: "infra/fault-failed".to_owned(),
             node: None,
             expected: format!("the effect of the {} fault {id:?} can be verified", kind.keyword()),
-            seen: observed.clone(),
+            observed: observed.clone(),
         };
         engine.record(error.into());
     }
@@ -1870,7 +1857,7 @@ fn desired_run_state(on: &[ActiveFault], present: &BTreeSet<NodeName>, node: &st
         match active.fault.kind {
             _ if active.auto_restarts && state == DesiredRunState::Running => state = DesiredRunState::Restarting,
             _ if active.auto_restarts => {}
-            FaultKind::Kill | FaultKind::Stop | FaultKind::Machine(_) => return DesiredRunState::Down,
+            FaultKind::Kill | FaultKind::Stop | FaultKind::NodeFailure(_) => return DesiredRunState::Down,
             FaultKind::Pause => state = DesiredRunState::Paused,
             // It may be rescheduled on another cluster node.
             FaultKind::Drain if state == DesiredRunState::Running => state = DesiredRunState::Restarting,
@@ -1894,8 +1881,8 @@ const UNRESPONSIVE_BEHAVIORS: [&str; 7] = [
 /// Returns whether a node was given one of these misbehaviors, even if it has not begun yet.
 fn has_misbehavior(on: &[ActiveFault], node: &str, behaviors: &[&str]) -> bool {
     on.iter().any(|active| match &active.fault.kind {
-        FaultKind::Misbehave { how, .. } => {
-            let behavior = how.split(['=', ':', '@']).next().unwrap_or_default();
+        FaultKind::Misbehave { behavior: spec, .. } => {
+            let behavior = spec.split(['=', ':', '@']).next().unwrap_or_default();
             behaviors.contains(&behavior) && active.targets.iter().any(|target| target == node)
         }
         _ => false,
@@ -1911,7 +1898,7 @@ fn is_write_blocked(on: &[ActiveFault], node: &str) -> bool {
 /// Returns whether a node's volume should be read-only.
 fn is_read_only(on: &[ActiveFault], node: &str) -> bool {
     on.iter()
-        .any(|active| active.fault.kind == FaultKind::ReadOnly && active.affects(node))
+        .any(|active| active.fault.kind == FaultKind::DiskReadOnly && active.affects(node))
 }
 
 /// Returns a node's stressors under these faults. Each fault has its own, so they add up.
@@ -1968,7 +1955,7 @@ fn filters(plan: &Plan, on: &[ActiveFault]) -> Vec<PacketShape> {
             .collect();
         for (from, to) in pairs {
             let (lost, bound) = match &active.fault.kind {
-                FaultKind::Loss { percent, .. } => (percent / 100.0, None),
+                FaultKind::PacketLoss { percent, .. } => (percent / 100.0, None),
                 FaultKind::Bandwidth { rate, .. } => (0.0, Some(*rate)),
                 FaultKind::Partition { sides, .. } if sides.first().is_some_and(|first| first.contains(from)) => {
                     (1.0, None)
@@ -1999,9 +1986,11 @@ fn affects_pair(active: &ActiveFault, from: &str, to: &str) -> bool {
             side(from) != side(to)
         }
         FaultKind::Isolate => active.targets.iter().any(|target| target == from || target == to),
-        FaultKind::Delay { links, .. } | FaultKind::Loss { links, .. } | FaultKind::Bandwidth { links, .. } => links
-            .iter()
-            .any(|(a, b)| (a == from && b == to) || (a == to && b == from)),
+        FaultKind::Delay { links, .. } | FaultKind::PacketLoss { links, .. } | FaultKind::Bandwidth { links, .. } => {
+            links
+                .iter()
+                .any(|(a, b)| (a == from && b == to) || (a == to && b == from))
+        }
         _ => false,
     };
     named && !active.dropped.contains(from) && !active.dropped.contains(to)
@@ -2060,4 +2049,19 @@ fn join_evidence(one: String, other: String) -> String {
 /// Awaits all checks, and returns their joined evidence or the first error.
 async fn check_all<E>(checks: impl Iterator<Item = impl Future<Output = Result<String, E>>>) -> Result<String, E> {
     Ok(try_join_all(checks).await?.join("; "))
+}
+
+/// Waits until Kubernetes has restarted the targets of a fault. If the fault killed one component, `start` is called
+/// for each node whose other components exited too.
+async fn wait_for_auto_restart(
+    prober: &Prober,
+    active: &ActiveFault,
+    timeout: Ms,
+    start: impl Fn(&str) + Copy,
+) -> Result<String, String> {
+    let targets = active.targets.iter();
+    match active.fault.component {
+        Some(_) => check_all(targets.map(|node| prober.wait_for_components(node, timeout, start))).await,
+        None => check_all(targets.map(|node| prober.wait_for_rpc(node, None, timeout))).await,
+    }
 }

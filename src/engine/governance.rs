@@ -21,7 +21,7 @@ impl Network {
         proposal: &Proposal,
         nodes: &[&NodeName],
     ) -> Result<(), StepFailure> {
-        let within = proposal.voting + self.plan.limits.start;
+        let within = proposal.voting + self.plan.timeouts.start;
         let passed = self.propose_and_vote(step, proposal, nodes, within).await;
         passed.map_err(|observed| StepFailure::Step {
             code: "upgrade/plan",
@@ -30,7 +30,7 @@ impl Network {
                 "the chain passes the upgrade plan {} for height {} within {within}",
                 proposal.plan, proposal.height
             ),
-            seen: observed,
+            observed,
         })
     }
 
@@ -60,7 +60,7 @@ impl Network {
                 governance.proposal_status(plan, step, &rpc).await
             })
         };
-        poll_until(plan.limits.start, read_stage).await?;
+        poll_until(plan.timeouts.start, read_stage).await?;
         record(ProposalState::Open);
         self.request_any(nodes, |rpc| async move { governance.vote(plan, step, &rpc).await })
             .await?;

@@ -310,11 +310,11 @@ struct EngineHandle {
 
 /// Returns the record for a panic in trialnet.
 fn internal_error(expected: &str, panic: &tokio::task::JoinError) -> Record {
-    Record::Trouble {
+    Record::InfraError {
         code: "infra/internal".to_owned(),
         node: None,
         expected: expected.to_owned(),
-        seen: format!("{panic}; this is a bug in trialnet"),
+        observed: format!("{panic}; this is a bug in trialnet"),
     }
 }
 
@@ -335,10 +335,10 @@ impl EngineHandle {
     }
 
     async fn query<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> T {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(message(reply));
-        match answer.await {
-            Ok(answer) => answer,
+        match response.await {
+            Ok(response) => response,
             // The run is over, so the waiting task is about to be dropped.
             Err(_) => futures::future::pending().await,
         }
@@ -346,13 +346,13 @@ impl EngineHandle {
 
     /// Sends a query and returns `None` on timeout. A late reply still counts if it follows from observations made
     /// before the timeout.
-    async fn query_within<T>(&self, limit: Ms, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Option<T> {
-        let mut asking = std::pin::pin!(self.query(message));
-        if let Ok(answer) = tokio::time::timeout(limit.duration(), &mut asking).await {
-            return Some(answer);
+    async fn query_within<T>(&self, timeout: Ms, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Option<T> {
+        let mut request = std::pin::pin!(self.query(message));
+        if let Ok(response) = tokio::time::timeout(timeout.duration(), &mut request).await {
+            return Some(response);
         }
         self.query(Message::Judged).await;
-        asking.now_or_never()
+        request.now_or_never()
     }
 }
 
@@ -531,10 +531,10 @@ impl Dispatcher<'_> {
                 Waiter::Crashed(node, before, reply)
                     if self.judge.restarts(&node) > before && self.judge.has_exited(&node) =>
                 {
-                    let _heard = reply.send(());
+                    let _sent = reply.send(());
                 }
                 Waiter::Reachability(node, since, reply) if self.judge.is_failure_resolved(&node, since) => {
-                    drop(reply.send(()))
+                    let _sent = reply.send(());
                 }
                 Waiter::Power(node, power, reply) => match self.judge.power_applied_at(&node, power) {
                     Some(height) => drop(reply.send(height)),
@@ -554,7 +554,7 @@ impl Dispatcher<'_> {
                 },
                 Waiter::StepResult(step, reply) => match self.judge.step_outcome(step) {
                     StepOutcome::Pending(_) => self.waiting.push(Waiter::StepResult(step, reply)),
-                    answer => drop(reply.send(answer)),
+                    response => drop(reply.send(response)),
                 },
                 other => self.waiting.push(other),
             }
@@ -570,7 +570,7 @@ impl Dispatcher<'_> {
         let disconnected = self
             .backlog
             .connect_error()
-            .map(|why| format!("; the in-cluster observer is unreachable: {why}"));
+            .map(|reason| format!("; the in-cluster observer is unreachable: {reason}"));
         let ready = ready + &disconnected.unwrap_or_default();
         WaitStatus {
             ready,
@@ -628,7 +628,7 @@ mod tests {
         records.send(Record::End).unwrap();
         assert!(dispatcher.on_message(&mut events, None));
         let report = dispatcher.judge.report();
-        assert!(report.findings.iter().all(|finding| finding.code != "run/cut-off"));
+        assert!(report.findings.iter().all(|finding| finding.code != "run/incomplete"));
         assert_eq!(received, 2);
     }
 }

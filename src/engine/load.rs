@@ -103,7 +103,7 @@ impl Network {
             Err(error) => {
                 record(TxEvent::Refused {
                     node: tx.node.clone(),
-                    why: error.to_string(),
+                    reason: error.to_string(),
                 });
                 Err(SubmitError::Refused(error.to_string()))
             }
@@ -114,7 +114,7 @@ impl Network {
     /// their last start, or the balances at the last block that is final when the step begins. Never resolves; the
     /// judge decides the expectation.
     pub(super) async fn poll_for_expectation(&self, step: usize, expect: &Expect) -> Infallible {
-        if matches!(expect.what, Condition::Balances) {
+        if matches!(expect.condition, Condition::Balances) {
             let depth = effects::finality_depth(&self.plan);
             // Wait for a final block after the genesis.
             self.engine.query(|reply| Message::Height(depth + 1, reply)).await;
@@ -123,7 +123,7 @@ impl Network {
             let nodes = self.rpc.iter();
             join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, (height, depth)))).await;
         }
-        if let Condition::Tx { of } = &expect.what {
+        if let Condition::Tx { of } = &expect.condition {
             join_all(self.rpc.iter().map(|(node, rpc)| self.refresh_tx(of, node, rpc))).await;
         }
         std::future::pending().await
@@ -158,7 +158,9 @@ impl Network {
                     sum: sum.to_string(),
                     supply: supply.to_string(),
                 },
-                Err(error) => BalancesResult::Unknown { why: error.to_string() },
+                Err(error) => BalancesResult::Unknown {
+                    reason: error.to_string(),
+                },
             };
             let known = matches!(result, BalancesResult::Known { .. });
             if last.as_ref() != Some(&result) {
@@ -167,7 +169,7 @@ impl Network {
                     step,
                     node: node.clone(),
                     height,
-                    told: result,
+                    result,
                 });
             }
             if known {
@@ -182,7 +184,7 @@ impl Network {
     pub(super) async fn load(&self, load: &Load) {
         let mut tick = tokio::time::interval(interval(load.rate));
         tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let mut end = load.lasts.map(|lasts| Instant::now() + lasts.duration());
+        let mut end = load.duration.map(|duration| Instant::now() + duration.duration());
         let mut counts = Counts::default();
         let mut sending = JoinSet::new();
         let following = LoadTracker {
@@ -246,7 +248,7 @@ impl Network {
 impl Network {
     /// Waits until each load has a committed transaction or no tracked ones. The judge reports what is missing after
     /// the timeout.
-    pub(super) async fn wait_for_loads(&self, limit: Ms) {
+    pub(super) async fn wait_for_loads(&self, timeout: Ms) {
         let loads = lock(&self.loads).clone();
         let known = async {
             for LoadTracker { slots, first_commit } in loads {
@@ -257,7 +259,7 @@ impl Network {
                 );
             }
         };
-        let _known = tokio::time::timeout(limit.duration(), known).await;
+        let _known = tokio::time::timeout(timeout.duration(), known).await;
     }
 
     /// Waits until a load's next transaction is due; returns `false` if the load has ended. Transactions due before the

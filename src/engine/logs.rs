@@ -38,7 +38,7 @@ pub(super) struct Logs {
 fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a str> {
     plan.steps.iter().filter_map(move |step| match &step.action {
         Action::Expect(Expect {
-            what: Condition::Log { contains },
+            condition: Condition::Log { contains },
             nodes,
             ..
         }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(contains.as_str()),
@@ -85,7 +85,7 @@ impl Logs {
 
     /// Reads the logs to their end at the deadline of an `expect.log`. Never resolves.
     pub(super) async fn read_at_deadline(&self, step: usize, expect: &Expect) -> Infallible {
-        if let (Condition::Log { .. }, Window::Within(within)) = (&expect.what, expect.window) {
+        if let (Condition::Log { .. }, Window::Within(within)) = (&expect.condition, expect.window) {
             tokio::time::sleep(within.duration()).await;
             self.read_to_end(Some(step), READ_TIMEOUT).await;
         }

@@ -71,7 +71,7 @@ impl Network {
         // Record this before the revert: from here on the fault's effect is uncertain.
         self.engine.record(Record::Fault {
             id: id.clone(),
-            state: FaultState::ByHand,
+            state: FaultState::ManualHeal,
             targets: on.targets,
             detail: String::new(),
         });

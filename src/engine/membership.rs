@@ -23,7 +23,7 @@ impl Network {
             // The chain jails validators on its own.
             if membership.by != ChangeMethod::Jail {
                 let through = self.request_change(membership, change).await?;
-                self.record_change(membership, change, MembershipState::Asked { through });
+                self.record_change(membership, change, MembershipState::Requested { through });
             }
             let height = self.wait_for_change(membership, change, deadline).await;
             // Leftover votes would re-add a validator that is removed later.
@@ -38,7 +38,7 @@ impl Network {
                         membership.within,
                         describe_change(change)
                     ),
-                    seen: format!(
+                    observed: format!(
                         "the validators are {}; the quorum is at height {}",
                         status.validators, status.quorum_height
                     ),
@@ -70,17 +70,17 @@ impl Network {
     /// halt every CometBFT node (`processChanges` in its `types/validator_set.go`).
     ///
     /// # Errors
-    /// It does not take effect within `limits.settle`.
+    /// It does not take effect within `timeouts.settle`.
     pub(super) async fn wait_for_pending_power(&self, validator: &NodeName) -> Result<(), String> {
         let Some(power) = lock(&self.unconfirmed).get(validator).copied() else {
             return Ok(());
         };
-        let limit = self.plan.limits.settle;
+        let timeout = self.plan.timeouts.settle;
         let in_force = |reply| Message::Power(validator.clone(), power, reply);
-        if self.engine.query_within(limit, in_force).await.is_none() {
+        if self.engine.query_within(timeout, in_force).await.is_none() {
             return Err(format!(
                 "transaction not sent: the power {power} requested earlier for {validator} has not taken effect after \
-                 {limit}, and two changes of one key in a block would halt every node"
+                 {timeout}, and two changes of one key in a block would halt every node"
             ));
         }
         lock(&self.unconfirmed).remove(validator);
@@ -102,7 +102,7 @@ impl Network {
             code: "membership/refused",
             class: Class::ExpectationFailed,
             expected: format!("a node accepts the change that {}", describe_change(change)),
-            seen: observed,
+            observed,
         })
     }
 

@@ -112,7 +112,7 @@ impl ProbeFailure {
         match (self.mismatches, self.collateral.is_empty()) {
             (0, _) => None,
             (_, true) => Some(FaultState::NoEffect),
-            (_, false) => Some(FaultState::Stronger),
+            (_, false) => Some(FaultState::ExceededScope),
         }
     }
 }
@@ -219,9 +219,9 @@ fn tolerance(loss: f64, count: u32) -> f64 {
 /// Returns the number of packets needed to distinguish this loss from none: with n = 40/p the tolerance is at most 0.74
 /// p.
 fn datagram_count(loss: f64) -> u32 {
-    let wanted = (DATAGRAMS.0..=DATAGRAMS.1).find(|count| f64::from(*count) * loss >= 40.0);
+    let needed = (DATAGRAMS.0..=DATAGRAMS.1).find(|count| f64::from(*count) * loss >= 40.0);
     if loss > 0.0 {
-        wanted.unwrap_or(DATAGRAMS.1)
+        needed.unwrap_or(DATAGRAMS.1)
     } else {
         DATAGRAMS.0
     }
@@ -419,10 +419,10 @@ impl Prober {
         &self,
         node: &str,
         before: &NodeState,
-        how: (bool, Option<&str>),
+        method: (bool, Option<&str>),
         timeout: Ms,
     ) -> Result<String, ProbeFailure> {
-        let (removed, component) = how;
+        let (removed, component) = method;
         poll_probe(timeout, || async {
             let mut state = self.ops.state(node).await?;
             select_component(&mut state, node, component)?;
@@ -531,28 +531,28 @@ impl Prober {
     pub(super) async fn verify_read_only(&self, node: &str, locked: bool, timeout: Ms) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
             let observed = self.ops.probe_volume(node).await?;
-            let text = observed.iter().map(
-                |VolumeEvidence {
-                     component,
-                     seen: observed,
-                 }| match observed {
+            let text = observed
+                .iter()
+                .map(|VolumeEvidence { component, observed }| match observed {
                     Writable {
                         read_only: true,
-                        refused: Some(why),
+                        write_error: Some(reason),
                     } if locked => Ok(format!(
-                        "read-only mount in {component} of {node}, cannot create a file ({why})"
+                        "read-only mount in {component} of {node}, cannot create a file ({reason})"
                     )),
                     Writable {
                         read_only: false,
-                        refused: None,
+                        write_error: None,
                     } if !locked => Ok(format!("a file can be created in {component} of {node}")),
-                    Writable { read_only, refused } => Err(format!(
+                    Writable {
+                        read_only,
+                        write_error: refused,
+                    } => Err(format!(
                         "the volume in {component} of {node} is mounted {}, and {}",
                         if *read_only { "read-only" } else { "writable" },
                         refused.as_deref().unwrap_or("a file can be created"),
                     )),
-                },
-            );
+                });
             Ok(text.collect::<Result<Vec<_>, _>>()?.join(", "))
         })
         .await
@@ -762,7 +762,7 @@ impl Prober {
         let opened = poll_probe(timeout, || async {
             let requested = lock(&missing).clone();
             let attempt = LinkProbeOptions {
-                past: true,
+                baseline: true,
                 ..self.link_probe(
                     &requested,
                     std::mem::replace(&mut lock(&byte_timeout), RETRY_BYTE_TIMEOUT),
@@ -808,10 +808,15 @@ impl Prober {
 
     /// Waits for the height at which a devnode's misbehavior begins, and verifies it if it is immediately visible from
     /// outside.
-    pub(super) async fn verify_misbehavior(&self, node: &str, how: &str, timeout: Ms) -> Result<String, ProbeFailure> {
-        let (word, height) = match how.split_once('@') {
+    pub(super) async fn verify_misbehavior(
+        &self,
+        node: &str,
+        behavior: &str,
+        timeout: Ms,
+    ) -> Result<String, ProbeFailure> {
+        let (word, height) = match behavior.split_once('@') {
             Some((word, height)) => (word, height.parse::<u64>().unwrap_or(0)),
-            None => (how, 0),
+            None => (behavior, 0),
         };
         // Get the height from the other nodes, because this one may lie.
         let begun = poll_until(timeout, || async {
@@ -846,7 +851,7 @@ impl Prober {
             }
             // The judge detects the other misbehaviors; a probe can only confirm that the command was accepted.
             _ => Ok(format!(
-                "{node} accepted the command {how}, the chain is at height {begun}"
+                "{node} accepted the command {behavior}, the chain is at height {begun}"
             )),
         }
     }
@@ -878,7 +883,7 @@ impl Prober {
         let paced = poll_probe(timeout, || async {
             let links = lock(&tracker).links();
             let attempt = LinkProbeOptions {
-                past: true,
+                baseline: true,
                 ..self.link_probe(&links, byte_timeout)
             };
             let now = match self.ops.probe_links(&links, attempt).await {
@@ -1087,9 +1092,9 @@ impl Prober {
     fn link_probe(&self, links: &[LinkId], timeout: Ms) -> LinkProbeOptions {
         let known = links.iter().filter_map(|link| self.handshakes.get_key_value(&link.to));
         LinkProbeOptions {
-            limit: timeout,
-            past: false,
-            knocks: known
+            timeout,
+            baseline: false,
+            handshakes: known
                 .map(|(node, handshake)| (node.clone(), handshake.clone()))
                 .collect(),
         }
@@ -1103,7 +1108,7 @@ impl Prober {
     /// Checks whether a node responds over a new RPC connection.
     async fn check_rpc(&self, node: &str, rpc_timeout: Ms) -> Result<(), (RpcFailure, String)> {
         let Some(rpc) = self.rpc.get(node) else {
-            return Err((RpcFailure::Garbage, format!("{node} has no RPC address")));
+            return Err((RpcFailure::InvalidResponse, format!("{node} has no RPC address")));
         };
         // If the node is behind a port-forward, the client knows whether that was open.
         let answer = rpc.with_fresh_connections(rpc_timeout).status().await;
@@ -1114,7 +1119,7 @@ impl Prober {
 /// Describes a failed status request, distinguishing an invalid response from no response.
 fn describe_rpc_failure((cause, detail): (RpcFailure, String)) -> String {
     match cause {
-        RpcFailure::Garbage => format!("its RPC response is invalid: {detail}"),
+        RpcFailure::InvalidResponse => format!("its RPC response is invalid: {detail}"),
         _ => format!("its RPC does not respond: {detail}"),
     }
 }
@@ -1123,8 +1128,8 @@ fn describe_rpc_failure((cause, detail): (RpcFailure, String)) -> String {
 fn format_median(mut passed: Vec<u64>, directions: usize) -> String {
     passed.sort_unstable();
     let median = passed.get(passed.len() / 2).copied().unwrap_or_default();
-    let word = if directions == 1 { "direction" } else { "directions" };
-    format!("throughput {} (median of {directions} {word}", format_rate(median))
+    let noun = if directions == 1 { "direction" } else { "directions" };
+    format!("throughput {} (median of {directions} {noun}", format_rate(median))
 }
 
 /// Removes all components but the named one, if there is one.
@@ -1250,8 +1255,10 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
     let mut times = Vec::new();
     for (evidence, least) in now {
         let (from, to) = (&evidence.link.to, &evidence.link.from);
-        let conclusive =
-            least < MIN_MEASURABLE_DELAY || evidence.past.is_some_and(|past| past.0 * BASELINE_FACTOR < least.0);
+        let conclusive = least < MIN_MEASURABLE_DELAY
+            || evidence
+                .baseline
+                .is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < least.0);
         match evidence.first_byte {
             Some(time) if time < least => return Err(format!("{time} from {from} to {to}, less than {least}")),
             Some(time) if conclusive => times.push(time),
@@ -1263,8 +1270,12 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
 
 /// Returns whether a late or missing byte is due to the link rather than the node or a busy host: the baseline was much
 /// faster.
-fn is_caused_by_link(LinkEvidence { first_byte, past, .. }: &LinkEvidence) -> bool {
-    past.is_some_and(|past| first_byte.is_none_or(|time| past.0 * BASELINE_FACTOR < time.0))
+fn is_caused_by_link(
+    LinkEvidence {
+        first_byte, baseline, ..
+    }: &LinkEvidence,
+) -> bool {
+    baseline.is_some_and(|baseline| first_byte.is_none_or(|time| baseline.0 * BASELINE_FACTOR < time.0))
 }
 
 /// Returns the end nodes of these links, most frequent first.
@@ -1340,13 +1351,16 @@ impl DelayTracker {
     /// The delays are not confirmed yet, or are contradicted.
     fn add_attempt(&mut self, now: &[LinkEvidence], enough: usize) -> Result<(), ProbeFailure> {
         for LinkEvidence {
-            link, first_byte, past, ..
+            link,
+            first_byte,
+            baseline,
+            ..
         } in now
         {
             let Some(&bound) = self.bounds.get(link) else { continue };
             if first_byte.is_some_and(|time| time <= bound) {
                 self.within_bound.insert(link.clone());
-            } else if past.is_some_and(|past| past.0 * BASELINE_FACTOR < bound.0) {
+            } else if baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < bound.0) {
                 let time = first_byte.map_or_else(|| "no bytes".to_owned(), |time| time.to_string());
                 let text = format!(
                     "{time} from {} to {}, but the delay explains at most {bound}",
@@ -1515,7 +1529,7 @@ mod tests {
         assert_eq!(attempts, [5, 5, 5, 3, 3, 3]);
     }
 
-    fn link_evidence(first_byte: u64, past: u64) -> LinkEvidence {
+    fn link_evidence(first_byte: u64, baseline: u64) -> LinkEvidence {
         LinkEvidence {
             link: LinkId {
                 from: "a".to_owned(),
@@ -1523,7 +1537,7 @@ mod tests {
                 port: "p2p".to_owned(),
             },
             first_byte: Some(Ms(first_byte)),
-            past: Some(Ms(past)),
+            baseline: Some(Ms(baseline)),
             open: None,
             accepted: None,
         }
@@ -1568,7 +1582,7 @@ mod tests {
             Ok(Vec::new())
         );
         let unknown = LinkEvidence {
-            past: None,
+            baseline: None,
             ..link_evidence(41, 0)
         };
         assert_eq!(result(&[unknown]), Ok(Vec::new()));
@@ -1596,10 +1610,10 @@ mod tests {
         };
         let mut tracker = DelayTracker::new(vec![delay], vec![link("b", "c")], |_| false);
         let mut last = Err(ProbeFailure::inconclusive(""));
-        for &(slow, spared, past) in attempts {
+        for &(slow, spared, baseline) in attempts {
             let of = |link: LinkId, time| LinkEvidence {
                 link,
-                ..link_evidence(time, past)
+                ..link_evidence(time, baseline)
             };
             last = tracker.add_attempt(&[of(link("a", "b"), slow), of(link("b", "c"), spared)], 3);
         }
@@ -1620,7 +1634,7 @@ mod tests {
         for attempts in [[(410, 1, 1); 4], [(205, 205, 1); 4]] {
             assert_eq!(track_attempts(&attempts[..3]).unwrap_err().state(), None);
             let strong = track_attempts(&attempts).unwrap_err();
-            assert_eq!(strong.state(), Some(FaultState::Stronger), "{strong:?}");
+            assert_eq!(strong.state(), Some(FaultState::ExceededScope), "{strong:?}");
             assert!(strong.collateral.contains(&"b".to_owned()), "{strong:?}");
             // One attempt within bounds is enough to pass.
             let once = [&attempts[..], &[(205, 1, 1)]].concat();

@@ -83,25 +83,25 @@ impl Network {
             over = over => over,
         };
         if over.is_none() {
-            self.engine.record(Record::Trouble {
+            self.engine.record(Record::InfraError {
                 code: "infra/repeat-late".to_owned(),
                 node: None,
                 expected: format!(
                     "\"{before}\" has ended at most {max_delay} after \"{}\" is due",
                     fault.id
                 ),
-                seen: "its revert was not verified in time; increase `every`".to_owned(),
+                observed: "its revert was not verified in time; increase `every`".to_owned(),
             });
             return false;
         }
         let targets = match self.resolve_targets(fault).await {
             Ok(targets) => targets,
             Err(observed) => {
-                self.engine.record(Record::Trouble {
+                self.engine.record(Record::InfraError {
                     code: "infra/fault-failed".to_owned(),
                     node: None,
                     expected: format!("a target for \"{}\" ({})", fault.id, fault.kind.keyword()),
-                    seen: observed,
+                    observed,
                 });
                 return false;
             }

@@ -63,8 +63,8 @@ impl RenderInputs {
         rendered.map_err(|error| InfraError {
             code: "infra/render".to_owned(),
             node: None,
-            expected: "the network can be rendered as before".to_owned(),
-            seen: error.to_string(),
+            expected: "the nodes' configuration is generated as at the start of the session".to_owned(),
+            observed: error.to_string(),
         })
     }
 }
@@ -96,10 +96,7 @@ impl SessionClient {
     ) -> Result<Self, InfraError> {
         // There is no judge, and session actions never query one.
         let (messages, _) = mpsc::unbounded_channel();
-        let engine = EngineHandle {
-            records: records,
-            messages,
-        };
+        let engine = EngineHandle { records, messages };
         let client = http_client()?;
         let mut rpc = BTreeMap::new();
         let mut addresses = BTreeMap::new();
@@ -148,7 +145,7 @@ impl SessionClient {
             code: code.to_owned(),
             node: None,
             expected: expected.to_owned(),
-            seen: observed.to_owned(),
+            observed: observed.to_owned(),
         };
         match Box::pin(self.network.act(step)).await {
             Ok(()) => Ok(()),
@@ -156,9 +153,9 @@ impl SessionClient {
             Err(StepFailure::Step {
                 code,
                 expected,
-                seen: observed,
+                observed,
                 ..
-            }) => Err(error(code, &expected, &observed)),
+            }) => Err(error(code, &format!("expected: {expected}; observed"), &observed)),
         }
     }
 
@@ -174,7 +171,7 @@ impl SessionClient {
             code: "infra/revert-failed".to_owned(),
             node: None,
             expected,
-            seen: observed,
+            observed,
         })
     }
 
@@ -188,7 +185,7 @@ impl SessionClient {
             code: "infra/internal".to_owned(),
             node: None,
             expected: "the list of active faults".to_owned(),
-            seen: observed,
+            observed,
         })
     }
 

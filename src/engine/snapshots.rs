@@ -23,7 +23,7 @@ impl Network {
                 code: "infra/fault-failed",
                 class: Class::Infrastructure,
                 expected: format!("{node} is down, and its data is copied"),
-                seen: observed,
+                observed,
             })?;
         }
         Ok(())
@@ -32,7 +32,7 @@ impl Network {
 
 /// Saves a snapshot of a node that is down, replacing any older one of the same name.
 pub(super) async fn save(ops: &dyn NodeOps, node: &str, name: &str) -> Result<(), String> {
-    let operation = SnapshotOp::Keep { name: name.to_owned() };
+    let operation = SnapshotOp::Save { name: name.to_owned() };
     let done = ops.copy(node, &operation).await;
     done.map_err(|error| error.to_string())
 }
@@ -45,7 +45,7 @@ pub(super) async fn restore(
     signed: &[&str],
 ) -> Result<(), String> {
     let before = read_digests(ops, node, signed).await?;
-    let operation = SnapshotOp::PutBack {
+    let operation = SnapshotOp::Restore {
         name: name.to_owned(),
         signed: signed.iter().map(|file| (*file).to_owned()).collect(),
     };

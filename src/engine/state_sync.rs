@@ -39,13 +39,13 @@ impl Network {
             return Ok(Vec::new());
         }
         let others = || self.rpc.iter().filter(|(node, _)| present.contains(*node));
-        let (height, hash, nodes) = poll_until(self.plan.limits.start, || majority_block(others().collect()))
+        let (height, hash, nodes) = poll_until(self.plan.timeouts.start, || majority_block(others().collect()))
             .await
             .map_err(|observed| InfraError {
                 code: "infra/rpc".to_owned(),
                 node: Some(joining[0].name.clone()),
                 expected: "a trusted block that most other nodes agree on".to_owned(),
-                seen: observed,
+                observed,
             })?;
         let addresses = setup.addresses();
         let server = |node: &NodeName| {

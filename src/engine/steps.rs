@@ -142,7 +142,7 @@ pub(super) enum StepFailure {
         code: &'static str,
         class: Class,
         expected: String,
-        seen: String,
+        observed: String,
     },
 }
 
@@ -229,13 +229,13 @@ impl RunDriver {
     }
 
     async fn run_phases(self: Arc<Self>, slot: Arc<OnceLock<Arc<Network>>>) -> Result<(), Abort> {
-        let limits = self.plan.limits.clone();
+        let timeouts = self.plan.timeouts.clone();
         self.phase(Phase::Preparing);
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         self.deployer.prepare_environment().await?;
-        let rendered = match tokio::time::timeout(limits.start.duration(), self.prepare()).await {
+        let rendered = match tokio::time::timeout(timeouts.start.duration(), self.prepare()).await {
             Ok(rendered) => rendered?,
-            Err(_) => return Err(start_timeout(limits.start, "preparation did not finish".to_owned()).into()),
+            Err(_) => return Err(start_timeout(timeouts.start, "preparation did not finish".to_owned()).into()),
         };
         self.phase(Phase::Starting);
         let started = self.clock.now();
@@ -250,7 +250,7 @@ impl RunDriver {
             drop(slot.set(Arc::clone(&network)));
             Ok::<_, InfraError>(network)
         };
-        let network = match tokio::time::timeout(limits.start.duration(), starting).await {
+        let network = match tokio::time::timeout(timeouts.start.duration(), starting).await {
             Ok(network) => network?,
             Err(_) => {
                 let mut observed = "not every process could be started".to_owned();
@@ -258,16 +258,16 @@ impl RunDriver {
                 if !waits.is_empty() {
                     observed = format!("{observed}: {waits}");
                 }
-                return Err(start_timeout(limits.start, observed).into());
+                return Err(start_timeout(timeouts.start, observed).into());
             }
         };
-        let left = Ms(limits.start.0.saturating_sub(self.clock.now().since(started).0));
+        let left = Ms(timeouts.start.0.saturating_sub(self.clock.now().since(started).0));
         if self.engine.query_within(left, Message::Ready).await.is_none() {
             let status = self.engine.query(Message::Missing).await;
-            return Err(start_timeout(limits.start, status.ready).into());
+            return Err(start_timeout(timeouts.start, status.ready).into());
         }
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
-        self.engine.query_within(limits.settle, Message::CaughtUp).await;
+        self.engine.query_within(timeouts.settle, Message::CaughtUp).await;
         self.engine.record(Record::Ready);
         if self.detach {
             // A node may have exited while another was starting, and a session has no judge to report that later.
@@ -296,14 +296,14 @@ impl RunDriver {
                 None => Ok(()),
             }
         });
-        match tokio::time::timeout(limits.run.duration(), loaded).await {
+        match tokio::time::timeout(timeouts.run.duration(), loaded).await {
             Ok(done) => drop(done?),
             Err(_) => {
                 let failed = StepState::Failed {
-                    code: "run/limit".to_owned(),
+                    code: "run/timeout".to_owned(),
                     class: Class::ExpectationFailed,
-                    expected: format!("the last step ends within limits.run = {}", limits.run),
-                    seen: "it did not; raise limits.run or shorten the steps".to_owned(),
+                    expected: format!("the last step ends within timeouts.run = {}", timeouts.run),
+                    observed: "it did not; raise timeouts.run or shorten the steps".to_owned(),
                 };
                 let step = network.current.load(Ordering::Relaxed);
                 self.engine.record(Record::Step { step, state: failed });
@@ -314,11 +314,11 @@ impl RunDriver {
         if let Err(observed) = network.faults.request(Request::EndAll).await.and_then(|ended| ended) {
             tracing::warn!("{observed}");
         }
-        network.wait_for_loads(limits.settle).await;
+        network.wait_for_loads(timeouts.settle).await;
         // The judge reports what is missing at the timeout, by its own clock, which may lag.
         let _settled = self
             .engine
-            .query_within(limits.settle + JUDGE_LAG, Message::Settled)
+            .query_within(timeouts.settle + JUDGE_LAG, Message::Settled)
             .await;
         Ok(())
     }
@@ -334,7 +334,7 @@ impl RunDriver {
             code: "infra/render".to_owned(),
             node: None,
             expected: "the network can be rendered".to_owned(),
-            seen: error.to_string(),
+            observed: error.to_string(),
         };
         let jobs = self.adapter.prepare(&self.plan, &addresses).map_err(refused)?;
         let outputs = self.run_jobs(&jobs).await?;
@@ -546,7 +546,7 @@ pub(super) fn http_client() -> Result<Client, InfraError> {
         code: "infra/rpc".to_owned(),
         node: None,
         expected: "an HTTP client".to_owned(),
-        seen: error.to_string(),
+        observed: error.to_string(),
     })
 }
 
@@ -557,7 +557,7 @@ pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoin
         code: "infra/render".to_owned(),
         node: Some(spec.name.clone()),
         expected: "a component of the node serves RPC".to_owned(),
-        seen: "none does".to_owned(),
+        observed: "none does".to_owned(),
     })?;
     ops.endpoint(&spec.name, &component.name, RPC)
 }
@@ -573,12 +573,12 @@ pub fn node_requests(plan: &Plan, adapter: &dyn ChainAdapter) -> Vec<NodeRequest
     requests.collect()
 }
 
-fn start_timeout(limit: Ms, observed: String) -> InfraError {
+fn start_timeout(timeout: Ms, observed: String) -> InfraError {
     InfraError {
         code: "infra/start-timeout".to_owned(),
         node: None,
-        expected: format!("every node responds and a block exists within limits.start = {limit}"),
-        seen: observed,
+        expected: format!("every node responds and a block exists within timeouts.start = {timeout}"),
+        observed,
     }
 }
 
@@ -651,7 +651,7 @@ impl Network {
             code: "run/join",
             class: Class::ExpectationFailed,
             expected,
-            seen: "it is still running".to_owned(),
+            observed: "it is still running".to_owned(),
         };
         self.finish_step(step, Err(failure))
     }
@@ -673,7 +673,7 @@ impl Network {
         }
         self.finish_step(step, done)?;
         // The judge decides the result of a load after it has ended.
-        if matches!(step.action, Action::Load(_)) && !step.go_on {
+        if matches!(step.action, Action::Load(_)) && !step.continue_on_failure {
             let answer = self.engine.query(|reply| Message::StepResult(step.index, reply)).await;
             if matches!(answer, StepOutcome::Failed(_)) {
                 return Err(Abort::Recorded);
@@ -694,7 +694,7 @@ impl Network {
                 code,
                 class,
                 expected,
-                seen: observed,
+                observed,
             }) => {
                 self.record_step(
                     step,
@@ -702,12 +702,16 @@ impl Network {
                         code: code.to_owned(),
                         class,
                         expected,
-                        seen: observed,
+                        observed,
                     },
                 );
             }
         }
-        if step.go_on { Ok(()) } else { Err(Abort::Recorded) }
+        if step.continue_on_failure {
+            Ok(())
+        } else {
+            Err(Abort::Recorded)
+        }
     }
 
     fn record_step(&self, step: &Step, state: StepState) {
@@ -727,7 +731,7 @@ impl Network {
                         code: "run/when",
                         class: Class::ExpectationFailed,
                         expected: format!("{nodes} nodes of {of} have passed their gates within {within}"),
-                        seen: "fewer have".to_owned(),
+                        observed: "fewer have".to_owned(),
                     });
                 }
             }
@@ -741,7 +745,7 @@ impl Network {
                         code: "run/when",
                         class: Class::LivenessFailed,
                         expected: format!("the quorum reaches height {height} within {within}"),
-                        seen: format!("the quorum is at height {}", status.quorum_height),
+                        observed: format!("the quorum is at height {}", status.quorum_height),
                     });
                 }
             }
@@ -763,14 +767,14 @@ impl Network {
                     code: "infra/start-failed",
                     class: Class::Infrastructure,
                     expected: format!("{} started and responding", nodes.join(", ")),
-                    seen: observed,
+                    observed,
                 })
             }
             Action::Heal { faults } => self.heal(faults).await.map_err(|observed| StepFailure::Step {
                 code: "infra/revert-failed",
                 class: Class::Infrastructure,
                 expected: format!("{} healed", faults.join(", ")),
-                seen: observed,
+                observed,
             }),
             Action::Wait(duration) => {
                 tokio::time::sleep(duration.duration()).await;
@@ -789,25 +793,25 @@ impl Network {
                     code,
                     class,
                     expected: format!("{} accepts the transaction", tx.node),
-                    seen: observed,
+                    observed,
                 }
             }),
             Action::Join { .. } => Ok(()),
             Action::Evict { nodes, drain: false } => self.evict(nodes).await,
             Action::Evict { nodes, drain: true } => self.expect_blocked_drain(step, nodes).await,
-            Action::Corrupt(corrupt) => self.corrupt(corrupt).await,
+            Action::CorruptFiles(corrupt) => self.corrupt(corrupt).await,
             Action::Snapshot(snapshot) => self.snapshot(snapshot).await,
             Action::ApiOutage(time) => self.ops.api_outage(*time).await.map_err(|error| StepFailure::Step {
                 code: "infra/fault-failed",
                 class: Class::Infrastructure,
                 expected: format!("the API server is unavailable for {time} and then recovers"),
-                seen: error.to_string(),
+                observed: error.to_string(),
             }),
             Action::Upgrade(upgrade) => self.upgrade(upgrade).await,
             Action::Membership(membership) => self.change_membership(membership).await,
             Action::Expect(expect) => {
                 // `never` is judged at the end of the run, and logs are searched from their first line.
-                if expect.window == Window::Never && !matches!(expect.what, Condition::Halt { .. }) {
+                if expect.window == Window::Never && !matches!(expect.condition, Condition::Halt { .. }) {
                     return Ok(());
                 }
                 let answer = self.engine.query(|reply| Message::StepResult(step.index, reply));
@@ -836,15 +840,15 @@ impl Network {
                         code: "infra/fault-failed",
                         class: Class::Infrastructure,
                         expected,
-                        seen: error.to_string(),
+                        observed: error.to_string(),
                     });
                 }
                 Ok(()) => {
                     return Err(StepFailure::Step {
-                        code: "expect/not-refused",
+                        code: "expect/not-blocked",
                         class: Class::ExpectationFailed,
                         expected,
-                        seen: "it was evicted".to_owned(),
+                        observed: "it was evicted".to_owned(),
                     });
                 }
             }
@@ -869,7 +873,7 @@ impl Network {
             let restored = self.ops.restore_kube_nodes(&id).await;
             let (code, class, observed) = match (drained, restored) {
                 (Ok(()), _) => (
-                    "expect/not-refused",
+                    "expect/not-blocked",
                     Class::ExpectationFailed,
                     "it was evicted".to_owned(),
                 ),
@@ -883,7 +887,7 @@ impl Network {
                 code,
                 class,
                 expected,
-                seen: observed,
+                observed,
             });
         }
         Ok(())
@@ -897,7 +901,7 @@ impl Network {
             code: "infra/fault-failed",
             class: Class::Infrastructure,
             expected: format!("the effect of {} ({}) is verified", fault.id, fault.kind.keyword()),
-            seen: observed,
+            observed,
         };
         let targets = self.resolve_targets(fault).await.map_err(broken)?;
         let injected = self
@@ -934,11 +938,11 @@ impl Network {
 
     /// Returns the address of the current proposer, as the nodes report it.
     async fn proposer(&self) -> Result<String, String> {
-        let ask = |rpc: &Rpc| {
+        let request = |rpc: &Rpc| {
             let rpc = rpc.clone();
             async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await }
         };
-        let mut responses: FuturesUnordered<_> = self.rpc.values().map(ask).collect();
+        let mut responses: FuturesUnordered<_> = self.rpc.values().map(request).collect();
         let (mut reports, mut observed) = (Vec::new(), "no node reported the proposer in time".to_owned());
         while let Some(answer) = responses.next().await {
             match answer {
@@ -973,7 +977,7 @@ fn background_result(id: &str, ended: Result<Result<(), Abort>, tokio::task::Joi
             code: "infra/internal".to_owned(),
             node: None,
             expected: format!("the background step {id} runs to completion"),
-            seen: format!("{error}; this is a bug in trialnet"),
+            observed: format!("{error}; this is a bug in trialnet"),
         }))
     })
 }

@@ -211,7 +211,7 @@ impl Network {
                 moves.iter_mut().for_each(|one| one.stop = Some(stop));
             }
             done.push(batch);
-            let failure = match Box::pin(self.upgrade_batch(&batch.forth, &moves, upgrade.gate)).await {
+            let failure = match Box::pin(self.upgrade_batch(&batch.forward, &moves, upgrade.gate)).await {
                 Ok(()) => {
                     upgrade.keys.iter().for_each(|keys| self.swap_known_keys(keys));
                     continue;
@@ -256,7 +256,7 @@ impl Network {
     pub(super) async fn height_timeout(&self, height: u64) -> Ms {
         let left = height.saturating_sub(self.engine.query(Message::Missing).await.quorum_height);
         let blocks = self.plan.network.block_time.0.saturating_mul(left);
-        Ms(blocks.saturating_mul(3)) + self.plan.limits.start
+        Ms(blocks.saturating_mul(3)) + self.plan.timeouts.start
     }
 
     /// Rolls batches back, last one first. Stops at the first failure, because taking more nodes down could cost the
@@ -264,7 +264,7 @@ impl Network {
     async fn roll_back(&self, upgrade: &Upgrade, done: &[&Batch]) -> Result<(), StepFailure> {
         for batch in done.iter().rev() {
             let moves = self.plan_rollback(upgrade, batch)?;
-            match Box::pin(self.upgrade_batch(&batch.back, &moves, upgrade.gate)).await {
+            match Box::pin(self.upgrade_batch(&batch.rollback, &moves, upgrade.gate)).await {
                 Ok(()) => lock(&self.previous_revisions)
                     .retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node)),
                 Err(BatchError::Infrastructure(observed)) => return Err(infra_failure(upgrade, observed)),
@@ -298,7 +298,7 @@ impl Network {
             let to = to.unwrap_or_default();
             let from = revisions.insert(node.clone(), to.clone()).unwrap_or_default();
             let version = self.plan.versions.get(&to.version);
-            let expected_version = version.and_then(|version| version.reports.clone());
+            let expected_version = version.and_then(|version| version.reported_version.clone());
             self.plan_node(upgrade, node, (from, to), expected_version, true)
         });
         moves.collect()
@@ -310,7 +310,7 @@ impl Network {
         node: &NodeName,
         (from, to): (Revision, Revision),
         expected_version: Option<String>,
-        back: bool,
+        rollback: bool,
     ) -> Result<NodeUpgrade, StepFailure> {
         let spec = self.upgrade_specs.get(&(node.clone(), to.upgrade)).cloned();
         let spec = spec.ok_or_else(|| {
@@ -327,7 +327,7 @@ impl Network {
             node: node.clone(),
             from: from.version,
             to: to.version,
-            rollback: back,
+            rollback,
             expected_version,
             genesis: self
                 .adapter
@@ -345,7 +345,7 @@ impl Network {
         // Wait for nodes that concurrent faults keep down.
         let nodes = fault.targets.nodes().to_vec();
         let free = |reply| Message::Unaffected(nodes.clone(), reply);
-        if self.engine.query_within(self.plan.limits.start, free).await.is_none() {
+        if self.engine.query_within(self.plan.timeouts.start, free).await.is_none() {
             let observed = format!("{} did not recover from other faults in time", nodes.join(", "));
             return Err(BatchError::Infrastructure(observed));
         }
@@ -385,15 +385,20 @@ impl Network {
     /// Checks that a node whose genesis was changed reports the new one.
     async fn check_genesis(&self, one: &NodeUpgrade) -> Option<FailedCheck> {
         let (given, rpc) = (one.genesis.as_ref()?, self.rpc.get(&one.node)?);
-        let ask = || async {
+        let request = || async {
             self.adapter
                 .reported_genesis(rpc)
                 .await
                 .map_err(|error| error.to_string())
         };
-        let observed = match poll_until(self.plan.limits.start, ask).await {
+        let observed = match poll_until(self.plan.timeouts.start, request).await {
             Ok(reports) if reports == *given => {
-                one.record(&self.engine, UpgradeState::Genesis { reports });
+                one.record(
+                    &self.engine,
+                    UpgradeState::Genesis {
+                        reported_genesis: reports,
+                    },
+                );
                 return None;
             }
             Ok(reports) => format!("it reports: {reports}"),
@@ -426,19 +431,19 @@ impl Network {
             UpgradeState::Failed {
                 code,
                 expected,
-                seen: observed,
+                observed,
             },
         );
     }
 
     /// Waits until a batch has caught up and the network has made progress, and returns the quorum height.
-    async fn wait_for_gate(&self, fault: &Fault, Gate { grow, within }: Gate) -> Result<u64, BatchError> {
+    async fn wait_for_gate(&self, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
         let from = self.engine.query(Message::Missing).await.quorum_height;
-        let request = |reply| Message::Gate(fault.id.clone(), from.saturating_add(grow), reply);
+        let request = |reply| Message::Gate(fault.id.clone(), from.saturating_add(blocks), reply);
         let observed = match self.engine.query_within(within, request).await {
             Some(observed) => observed,
             None => {
-                let now = |reply| Message::GateNow(fault.id.clone(), from.saturating_add(grow), reply);
+                let now = |reply| Message::GateNow(fault.id.clone(), from.saturating_add(blocks), reply);
                 self.engine.query(now).await
             }
         };
@@ -446,7 +451,7 @@ impl Network {
             code,
             node,
             expected: format!(
-                "{} caught up and the network committed {grow} blocks from height {from}, within {within}",
+                "{} caught up and the network committed {blocks} blocks from height {from}, within {within}",
                 fault.targets.nodes().join(", ")
             ),
             observed,
@@ -477,7 +482,7 @@ impl NodeUpgrade {
             node: self.node.clone(),
             from: self.from.clone(),
             to: self.to.clone(),
-            back: self.rollback,
+            rollback: self.rollback,
             state,
         });
     }
@@ -490,7 +495,7 @@ pub(super) async fn replace(
     prober: &Prober,
     fault: &Fault,
     moves: &[NodeUpgrade],
-    limit: Ms,
+    timeout: Ms,
 ) -> Result<(), BatchError> {
     let nodes: Vec<NodeName> = moves.iter().map(|one| one.node.clone()).collect();
     let record = |state, detail: String| {
@@ -561,13 +566,18 @@ pub(super) async fn replace(
     }
     // Wait for every node even if one has failed, so that the state of the whole batch is known.
     let restarted =
-        join_all((moves.iter().zip(&before)).map(|(one, before)| prober.wait_for_restart(&one.node, before, limit)));
+        join_all((moves.iter().zip(&before)).map(|(one, before)| prober.wait_for_restart(&one.node, before, timeout)));
     let mut failures = Vec::new();
     let mut evidence = Vec::new();
     for (one, restarted) in moves.iter().zip(restarted.await) {
-        match one.verify(restarted, limit) {
+        match one.verify(restarted, timeout) {
             Ok((observed, reports)) => {
-                one.record(engine, UpgradeState::Verified { reports });
+                one.record(
+                    engine,
+                    UpgradeState::Verified {
+                        reported_version: reports,
+                    },
+                );
                 evidence.push(observed);
             }
             Err(failure) => failures.push(failure),
@@ -591,7 +601,7 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
         code: "infra/key-not-moved".to_owned(),
         node: Some(from.node.clone()),
         expected: format!("the consensus key of {} is unused until {} has it", from.node, to.node),
-        seen: format!("{observed}; {} was not started, to prevent double signing", to.node),
+        observed: format!("{observed}; {} was not started, to prevent double signing", to.node),
     };
     let generation = || async { prober.generation(&from.node).await.map_err(refused) };
     let before = generation().await?;
@@ -663,7 +673,7 @@ impl NodeUpgrade {
     fn verify(
         &self,
         restarted: Result<(String, String), StartFailure>,
-        limit: Ms,
+        timeout: Ms,
     ) -> Result<(String, String), FailedCheck> {
         let failure = |code, expected, observed| FailedCheck {
             code,
@@ -671,7 +681,7 @@ impl NodeUpgrade {
             expected,
             observed,
         };
-        let up = || format!("{} runs version {} and responds within {limit}", self.node, self.to);
+        let up = || format!("{} runs version {} and responds within {timeout}", self.node, self.to);
         match (restarted, &self.expected_version) {
             (Ok((_, reports)), Some(expected_version)) if reports != *expected_version => Err(failure(
                 "upgrade/version",
@@ -683,7 +693,7 @@ impl NodeUpgrade {
             )),
             (Ok(observed), _) => Ok(observed),
             (Err(StartFailure::Exited(observed)), _) => Err(failure(EXITED, up(), observed)),
-            (Err(StartFailure::Unreachable(observed)), _) => Err(failure("upgrade/silent", up(), observed)),
+            (Err(StartFailure::Unreachable(observed)), _) => Err(failure("upgrade/unreachable", up(), observed)),
         }
     }
 }
@@ -698,7 +708,7 @@ pub(super) fn batch_failure(failures: Vec<FailedCheck>, code: Option<&'static st
         code: code.unwrap_or(of_first),
         class: Class::ExpectationFailed,
         expected,
-        seen: observed.join("; "),
+        observed: observed.join("; "),
     }
 }
 
@@ -708,6 +718,6 @@ fn infra_failure(upgrade: &Upgrade, observed: String) -> StepFailure {
         code: "infra/fault-failed",
         class: Class::Infrastructure,
         expected: format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to),
-        seen: observed,
+        observed,
     }
 }

@@ -38,18 +38,18 @@ impl Judge {
             }
             affected.extend(theirs);
         }
-        if let Some(most) = chaos.most.filter(|most| affected.len() > *most) {
+        if let Some(max_targets) = chaos.max_targets.filter(|max_targets| affected.len() > *max_targets) {
             return Err(format!(
-                "{} nodes would be targeted at once, more than the limit of {most}",
+                "{} nodes would be targeted at once, more than the limit of {max_targets}",
                 affected.len()
             ));
         }
-        if chaos.halts {
+        if chaos.allow_halt {
             return Ok(());
         }
         let mut effects = self.effects(&in_effect, &self.absent());
         effects.extend(effect_of(&self.plan, &tracked.fault, &tracked.targets));
-        if required_behavior(&self.net, &effects) == ExpectedLiveness::MustGoOn {
+        if required_behavior(&self.net, &effects) == ExpectedLiveness::MustProgress {
             return Ok(());
         }
         let why = trialnet_model::quorum::evaluate(&self.net, &effects).explanation;
@@ -132,7 +132,7 @@ impl Judge {
             expected: "at least one verified chaos fault".to_owned(),
             observed: format!("0 of {all} verified; {skipped} skipped"),
             ..DraftFinding::new(
-                "evidence/nothing-rehearsed",
+                "evidence/no-faults-injected",
                 Class::Inconclusive,
                 self.ready.unwrap_or(self.now),
             )

@@ -11,7 +11,7 @@ const POD_DELETED: &str = "infra/pod-deleted";
 
 /// Infrastructure findings that would name a wrong cause after a deletion.
 const CONSEQUENCES: [&str; 4] = [
-    "infra/fault-stronger",
+    "infra/fault-exceeded-scope",
     "infra/fault-no-effect",
     "infra/revert-failed",
     "infra/exit-at-start",

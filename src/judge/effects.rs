@@ -14,7 +14,7 @@ pub(super) fn in_flight_blocks(net: &NetworkModel) -> u64 {
 /// Returns the plan's network with its genesis voting powers. One extra, unlinked entry holds the power of keys that
 /// belong to no node of the plan, so that it counts toward the total.
 pub(super) fn net_of(plan: &Plan) -> NetworkModel {
-    let mut net = effects::net_of(plan, plan.network.engine);
+    let mut net = effects::net_of(plan, plan.network.consensus);
     net.powers.push(0);
     net
 }
@@ -34,7 +34,7 @@ pub(super) fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option
 /// Returns the required behavior of the chain under these effects. Without any effect it must make progress.
 pub(super) fn required_behavior(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     if effects.is_empty() {
-        return ExpectedLiveness::MustGoOn;
+        return ExpectedLiveness::MustProgress;
     }
     quorum::evaluate(net, effects).liveness
 }
@@ -101,8 +101,8 @@ pub(super) fn holds_quorum(net: &NetworkModel, nodes: &[usize]) -> bool {
 }
 
 /// Returns the weight of a node with this voting power in the quorum calculation.
-pub(super) fn weight(engine: ConsensusModel, power: u64) -> u128 {
-    match engine {
+pub(super) fn weight(consensus: ConsensusModel, power: u64) -> u128 {
+    match consensus {
         ConsensusModel::Bft => u128::from(power),
         ConsensusModel::Clique
         | ConsensusModel::Raft
@@ -112,8 +112,8 @@ pub(super) fn weight(engine: ConsensusModel, power: u64) -> u128 {
 }
 
 /// Whether `part` of the `total` weight is a quorum.
-pub(super) const fn is_quorum(engine: ConsensusModel, part: u128, total: u128) -> bool {
-    match engine {
+pub(super) const fn is_quorum(consensus: ConsensusModel, part: u128, total: u128) -> bool {
+    match consensus {
         ConsensusModel::Bft => part * 3 > total * 2,
         ConsensusModel::Clique | ConsensusModel::Raft => part * 2 > total,
         ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown => part > 0,

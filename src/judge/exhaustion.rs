@@ -30,21 +30,16 @@ impl Judge {
     pub(super) fn track_exhaustion(&mut self, record: &Record) {
         let now = self.now;
         match record {
-            Record::Trouble {
-                code,
-                node,
-                seen: observed,
-                ..
+            Record::InfraError {
+                code, node, observed, ..
             } if is_exhaustion(code) => {
                 let node = node.as_deref().and_then(|node| self.node_index(node));
                 if code != Resource::Memory.code() || !self.is_injected(Resource::Memory, node) {
                     self.mark_exhausted(now, observed);
                 }
             }
-            Record::Trouble {
-                node, seen: observed, ..
-            } => self.track_error(node.as_deref(), observed, now),
-            Record::Silent { node, detail, .. } => self.track_error(Some(node), detail, now),
+            Record::InfraError { node, observed, .. } => self.track_error(node.as_deref(), observed, now),
+            Record::RpcFailure { node, detail, .. } => self.track_error(Some(node), detail, now),
             Record::Log {
                 node, line, written, ..
             } => self.track_error(Some(node), line, written.unwrap_or(now)),
@@ -82,7 +77,7 @@ impl Judge {
     fn is_injected(&self, resource: Resource, node: Option<usize>) -> bool {
         self.faults.iter().any(|tracked| {
             let consumes = match tracked.fault.kind {
-                FaultKind::Fill(_) => resource == Resource::Disk,
+                FaultKind::DiskFill(_) => resource == Resource::Disk,
                 FaultKind::Stress(stress) => resource == Resource::Memory && stress.memory > 0,
                 _ => false,
             };

@@ -165,7 +165,7 @@ impl Judge {
             return;
         };
         let Some(began) = self.steps[step].began else { return };
-        match &expect.what {
+        match &expect.condition {
             Condition::Halt { of } => return self.evaluate_halt(step, expect, of, began),
             Condition::Recovery { of } => return self.evaluate_recovery(step, expect, of, began),
             _ => {}
@@ -207,7 +207,7 @@ impl Judge {
         match self.log_status(expect, Some(step), &nodes) {
             LogStatus::Pending if check == Check::Holds => return self.mark_met(step, expect),
             LogStatus::Pending => return,
-            LogStatus::Incomplete(why) => return self.mark_unobserved(step, expect, why),
+            LogStatus::Incomplete(reason) => return self.mark_unobserved(step, expect, reason),
             LogStatus::Complete | LogStatus::Untracked => {}
         }
         if check == Check::Holds && moment <= deadline && self.is_in_scope(step) {
@@ -222,14 +222,14 @@ impl Judge {
             return self.mark_disconnected(step, expect, node);
         }
         // Missing reports do not show that funds were lost.
-        if matches!(expect.what, Condition::Balances) && check != Check::Impossible {
+        if matches!(expect.condition, Condition::Balances) && check != Check::Impossible {
             return self.mark_unobserved(
                 step,
                 expect,
                 format!("not every node reported its balances within {within}"),
             );
         }
-        let was_polled = |i: &usize| self.nodes[*i].last_polled.is_some_and(|heard| heard > began);
+        let was_polled = |i: &usize| self.nodes[*i].last_polled.is_some_and(|polled_at| polled_at > began);
         let observed = if nodes.is_empty() {
             expect.scope() == ExpectScope::Network && self.nodes.iter().any(|node| node.sample_since(began).is_some())
         } else {
@@ -238,18 +238,18 @@ impl Judge {
         if check != Check::Impossible && !observed {
             return self.mark_unobserved(step, expect, "no sample in that time".to_owned());
         }
-        if matches!(expect.what, Condition::Progress { .. })
+        if matches!(expect.condition, Condition::Progress { .. })
             && let Some(late) = self.starvation_delay(began, within)
         {
             return self.mark_starved(step, expect, late, began);
         }
-        let unattributed = match expect.what {
+        let unattributed = match expect.condition {
             Condition::Progress { blocks } => self.has_unattributed_progress(step, blocks),
             _ => check == Check::Holds && !self.is_in_scope(step),
         };
         if unattributed {
-            let why = format!("met within {within}, but not verifiably while the faults were active");
-            return self.mark_unobserved(step, expect, why);
+            let reason = format!("met within {within}, but not verifiably while the faults were active");
+            return self.mark_unobserved(step, expect, reason);
         }
         let node = self.failing_node(expect, step, &nodes);
         self.mark_failed(step, expect, node, &format!("within {within}"));
@@ -284,7 +284,7 @@ impl Judge {
         // Nodes that the step names must respond throughout, even under a fault.
         let named = matches!(expect.scope(), ExpectScope::Nodes(_));
         let needs_rpc = !matches!(
-            expect.what,
+            expect.condition,
             Condition::Log { .. } | Condition::Restarts(_) | Condition::Tx { .. }
         );
         let gap = |i: &&usize| {
@@ -293,8 +293,8 @@ impl Judge {
             unresponsive || node.gap.is_some_and(|gap| gap > began) || !observed_to_end(i)
         };
         if let Some(&i) = nodes.iter().find(gap) {
-            let why = format!("{} was not observed continuously", self.nodes[i].name);
-            return self.mark_unobserved(step, expect, why);
+            let reason = format!("{} was not observed continuously", self.nodes[i].name);
+            return self.mark_unobserved(step, expect, reason);
         }
         self.mark_met(step, expect);
     }
@@ -313,8 +313,8 @@ impl Judge {
             && until < end
             && self.now >= until
         {
-            let why = format!("\"{of}\" ended before the chain was observed to halt for {time}");
-            return self.mark_unobserved(step, expect, why);
+            let reason = format!("\"{of}\" ended before the chain was observed to halt for {time}");
+            return self.mark_unobserved(step, expect, reason);
         }
         if self.now < end {
             return;
@@ -408,7 +408,7 @@ impl Judge {
         {
             return self.mark_disconnected(step, expect, node);
         }
-        let observed = |i: &usize| self.nodes[*i].last_polled.is_some_and(|heard| heard > from);
+        let observed = |i: &usize| self.nodes[*i].last_polled.is_some_and(|polled_at| polled_at > from);
         if !returning.iter().any(observed) && recovered.is_none() {
             return self.mark_unobserved(step, expect, "no sample in that time".to_owned());
         }
@@ -425,7 +425,7 @@ impl Judge {
 
     pub(super) fn mark_failed(&mut self, step: usize, expect: &Expect, node: Option<usize>, when: &str) {
         let observed = self.describe(expect, step);
-        let (code, class) = code_of(&expect.what);
+        let (code, class) = code_of(&expect.condition);
         let height = match node {
             Some(i) => self.nodes[i].last.as_ref().map(|observed| observed.height),
             None => Some(self.heights.quorum),
@@ -433,7 +433,7 @@ impl Judge {
         self.add_finding(DraftFinding {
             node,
             height,
-            expected: format!("{} {when}", describe_condition(&expect.what)),
+            expected: format!("{} {when}", describe_condition(&expect.condition)),
             observed: observed.clone(),
             since: self.steps[step].began.unwrap_or(self.now),
             step: Some(step),
@@ -443,10 +443,10 @@ impl Judge {
     }
 
     /// Marks the expectation as inconclusive because observations are missing.
-    fn mark_unobserved(&mut self, step: usize, expect: &Expect, why: String) {
-        let observed = format!("{why}; {}", self.describe(expect, step));
+    fn mark_unobserved(&mut self, step: usize, expect: &Expect, reason: String) {
+        let observed = format!("{reason}; {}", self.describe(expect, step));
         self.add_finding(DraftFinding {
-            expected: format!("observations to evaluate: {}", describe_condition(&expect.what)),
+            expected: format!("observations to evaluate: {}", describe_condition(&expect.condition)),
             observed: observed.clone(),
             step: Some(step),
             ..DraftFinding::new(
@@ -461,7 +461,7 @@ impl Judge {
     /// Returns a node that trialnet has no connection to, if that leaves the expectation undecided.
     fn disconnected_node(&self, expect: &Expect, step: usize, nodes: &[usize], deadline: Ms) -> Option<usize> {
         let is_disconnected = |i: &usize| self.nodes[*i].is_disconnected();
-        match expect.what {
+        match expect.condition {
             Condition::Height(_) | Condition::Progress { .. } if nodes.is_empty() => {
                 // The reachable nodes may be enough to prove a stall, if there is no quorum without them.
                 let certain = self
@@ -489,12 +489,12 @@ impl Judge {
             node: Some(node),
             expected: format!(
                 "a connection from trialnet to the node, to evaluate: {}",
-                describe_condition(&expect.what)
+                describe_condition(&expect.condition)
             ),
             observed: observed.clone(),
             step: Some(step),
             ..DraftFinding::new(
-                "infra/tunnel",
+                "infra/port-forward",
                 Class::Infrastructure,
                 self.steps[step].began.unwrap_or(self.now),
             )
@@ -509,7 +509,7 @@ impl Judge {
             self.describe(expect, step)
         );
         self.add_finding(DraftFinding {
-            expected: format!("timely polls, to evaluate: {}", describe_condition(&expect.what)),
+            expected: format!("timely polls, to evaluate: {}", describe_condition(&expect.condition)),
             observed: observed.clone(),
             step: Some(step),
             ..DraftFinding::new("evidence/starved", Class::Inconclusive, since)
@@ -529,14 +529,14 @@ impl Judge {
                 continue;
             };
             if expect.window != Window::Never
-                || matches!(expect.what, Condition::Halt { .. } | Condition::Recovery { .. })
+                || matches!(expect.condition, Condition::Halt { .. } | Condition::Recovery { .. })
             {
                 continue;
             }
             let began = self.steps[step].began.unwrap_or_default();
             let reading = self.log_status(&expect, None, &self.checked_nodes(&expect));
-            if let LogStatus::Incomplete(why) = reading {
-                self.mark_unobserved(step, &expect, why);
+            if let LogStatus::Incomplete(reason) = reading {
+                self.mark_unobserved(step, &expect, reason);
             } else if reading == LogStatus::Pending {
                 self.mark_unobserved(step, &expect, "the logs were not read to their end".to_owned());
             } else if self.nodes.iter().any(|node| node.sample_since(began).is_some()) {
@@ -554,7 +554,7 @@ impl Judge {
             let dues = match self.expectation(*step) {
                 None => Vec::new(),
                 Some(Expect {
-                    what: Condition::Recovery { of },
+                    condition: Condition::Recovery { of },
                     window,
                     ..
                 }) => {
@@ -568,7 +568,7 @@ impl Judge {
                 }
                 Some(
                     expect @ Expect {
-                        what: Condition::Halt { of },
+                        condition: Condition::Halt { of },
                         ..
                     },
                 ) => {
@@ -594,7 +594,7 @@ impl Judge {
             ExpectScope::Nodes(names) => names.iter().filter_map(|name| self.node_index(name)).collect(),
             ExpectScope::Unaffected => {
                 // A node that state-synced does not have earlier transactions.
-                let knows = |i: &usize| match &expect.what {
+                let knows = |i: &usize| match &expect.condition {
                     Condition::Tx { of } if self.plan.network.nodes[*i].sync == SyncMode::State => {
                         self.txs.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
                     }
@@ -602,12 +602,12 @@ impl Judge {
                 };
                 let started = || (0..self.nodes.len()).filter(|i| self.nodes[*i].started).filter(knows);
                 // A forbidden line may be read only after its node has been stopped permanently.
-                if matches!(expect.what, Condition::Log { .. }) && expect.window == Window::Never {
+                if matches!(expect.condition, Condition::Log { .. }) && expect.window == Window::Never {
                     return started().collect();
                 }
                 let free: Vec<usize> = started().filter(|i| !self.is_under_fault(*i)).collect();
                 // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
-                if matches!(expect.what, Condition::Lag(_)) && !free.is_empty() {
+                if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
                     return free;
                 }
                 started().filter(|i| !self.is_taken_out(*i)).collect()
@@ -620,7 +620,7 @@ impl Judge {
             return self.check_network(expect, step);
         }
         // Without `nodes`, a log line on one node is enough.
-        if let (Condition::Log { .. }, None) = (&expect.what, &expect.nodes) {
+        if let (Condition::Log { .. }, None) = (&expect.condition, &expect.nodes) {
             let holds = nodes.iter().any(|i| self.check_node(expect, step, *i) == Check::Holds);
             return if holds { Check::Holds } else { Check::Fails };
         }
@@ -654,7 +654,7 @@ impl Judge {
     fn failing_node(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<usize> {
         let check = |i: &usize| self.check_node(expect, step, *i);
         // Every node is wrong, or no sum has a majority, so no single node can be named.
-        if expect.what == Condition::Balances && nodes.iter().all(|i| check(i) == Check::Impossible) {
+        if expect.condition == Condition::Balances && nodes.iter().all(|i| check(i) == Check::Impossible) {
             return None;
         }
         let hopeless = nodes.iter().copied().find(|i| check(i) == Check::Impossible);
@@ -673,7 +673,7 @@ impl Judge {
     fn check_network(&self, expect: &Expect, step: usize) -> Check {
         let track = &self.steps[step];
         let began = track.began.unwrap_or_default();
-        let holds = match &expect.what {
+        let holds = match &expect.condition {
             Condition::Height(bounds) => in_bounds(*bounds, self.heights.quorum),
             Condition::Progress { blocks } => match &track.scope {
                 Some(scope) => scope.blocks >= *blocks,
@@ -699,7 +699,7 @@ impl Judge {
         };
         // A value from before the step may not have been refreshed yet.
         let if_refreshed = |holds: Option<bool>| to_check(holds.filter(|_| refreshed));
-        match &expect.what {
+        match &expect.condition {
             Condition::Height(bounds) => to_check(fresh.map(|observed| in_bounds(*bounds, observed.height))),
             Condition::Lag(bounds) => to_check(fresh.map(|observed| {
                 in_bounds(
@@ -723,7 +723,7 @@ impl Judge {
             }
             Condition::Restarts(bounds) => to_check(
                 node.last_polled
-                    .filter(|heard| *heard > began)
+                    .filter(|polled_at| *polled_at > began)
                     .map(|_| in_bounds(*bounds, node.restarts)),
             ),
             Condition::Log { contains } => {
@@ -790,7 +790,7 @@ impl Judge {
             .plan
             .versions
             .get(is)
-            .and_then(|version| version.reports.as_deref());
+            .and_then(|version| version.reported_version.as_deref());
         is == reported || reports == Some(reported)
     }
 
@@ -862,7 +862,9 @@ impl Judge {
         let others = self.steps.iter().enumerate().filter(|(other, _)| *other != step);
         let faults = self.faults.iter().filter_map(|tracked| tracked.revert_verified);
         let last_end = others.filter_map(|(_, track)| track.ended).chain(faults).max();
-        let lasted = load.lasts.unwrap_or_else(|| last_end.unwrap_or(self.now).since(began));
+        let lasted = load
+            .duration
+            .unwrap_or_else(|| last_end.unwrap_or(self.now).since(began));
         // Transaction counts are far below the precision limit of `f64`.
         #[expect(
             clippy::cast_precision_loss,
@@ -935,7 +937,9 @@ impl Judge {
                 let later = (0..self.nodes.len()).filter(|i| !self.nodes[*i].started);
                 tx.late_nodes = later.collect();
             }
-            TxEvent::Refused { node, why } => tx.refused = Some(format!("{node} rejected the transaction: {why}")),
+            TxEvent::Refused { node, reason } => {
+                tx.refused = Some(format!("{node} rejected the transaction: {reason}"))
+            }
             TxEvent::Committed { node, height, code } => {
                 let Some(&i) = self.by_name.get(node) else { return };
                 let other = tx.committed.values().find(|known| **known != (*height, *code));
@@ -977,7 +981,7 @@ impl Judge {
             }
             join_list(nodes.iter().map(|i| text(&self.nodes[*i], *i)))
         };
-        match &expect.what {
+        match &expect.condition {
             Condition::Height(_) if expect.nodes.is_none() => {
                 format!("quorum height is {}; {}", self.heights.quorum, self.describe_heights())
             }
@@ -1024,7 +1028,9 @@ impl Judge {
                     Some((height, BalancesResult::Known { sum, supply })) => {
                         format!("{sum} at height {height}, but the total supply is {supply}")
                     }
-                    Some((height, BalancesResult::Unknown { why })) => format!("unavailable at height {height}: {why}"),
+                    Some((height, BalancesResult::Unknown { reason })) => {
+                        format!("unavailable at height {height}: {reason}")
+                    }
                     None => "not reported yet".to_owned(),
                 };
                 format!("{}: {balance}", node.name)
@@ -1121,8 +1127,8 @@ fn or_unknown<T: ToString>(value: Option<T>) -> String {
 }
 
 /// Returns the code and class of a failed expectation.
-const fn code_of(what: &Condition) -> (&'static str, Class) {
-    match what {
+const fn code_of(condition: &Condition) -> (&'static str, Class) {
+    match condition {
         Condition::Height(_) => ("expect/height", Class::ExpectationFailed),
         Condition::Progress { .. } => ("expect/progress", Class::LivenessFailed),
         Condition::Halt { .. } => ("expect/halt", Class::ExpectationFailed),

@@ -70,7 +70,7 @@ impl Judge {
     pub(super) fn fault_scope(&self, expect: &Expect) -> Option<FaultScope> {
         // The other conditions do not become true merely because a fault ends.
         let restored_by_revert = matches!(
-            expect.what,
+            expect.condition,
             Condition::Progress { .. }
                 | Condition::Height(_)
                 | Condition::Tx { .. }
@@ -95,14 +95,14 @@ impl Judge {
         let from_steps = self.faults.iter().filter(|tracked| {
             tracked.step.is_some()
                 && tracked.repeat_of.is_none()
-                && tracked.fault.lasts != FaultDuration::Itself
+                && tracked.fault.duration != FaultDuration::Immediate
                 && !tracked.is_upgrading()
         });
         let faults: Vec<String> = from_steps
             .filter(|tracked| tracked.verified.is_some() && !awaits_target(tracked))
             // Kubernetes may restart a target before the step starts. Losing that race must not turn into a pass.
             .filter(|tracked| {
-                tracked.auto_restarts && tracked.is_declared() || !self.has_ended(&tracked.fault.id, &expect.what)
+                tracked.auto_restarts && tracked.is_declared() || !self.has_ended(&tracked.fault.id, &expect.condition)
             })
             .map(|tracked| tracked.fault.id.clone())
             .collect();
@@ -189,7 +189,7 @@ impl Judge {
     /// Decides an unmet expectation if one of the faults that it started under has ended. Returns whether it did.
     pub(super) fn decide_if_fault_ended(&mut self, step: usize, expect: &Expect) -> bool {
         let mut faults = self.steps[step].scope.iter().flat_map(|scope| &scope.faults);
-        let Some(id) = faults.find(|id| self.has_ended(id, &expect.what)).cloned() else {
+        let Some(id) = faults.find(|id| self.has_ended(id, &expect.condition)).cloned() else {
             return false;
         };
         // The infrastructure error that ended the fault also ends the run, and is the cause to report.
@@ -203,7 +203,7 @@ impl Judge {
         }
         let when = format!("while \"{id}\" is active");
         let needs_blocks = matches!(
-            expect.what,
+            expect.condition,
             Condition::Progress { .. } | Condition::Height(_) | Condition::Tx { .. }
         );
         if needs_blocks && self.stalled_under(&id) {
@@ -214,7 +214,7 @@ impl Judge {
         self.add_finding(DraftFinding {
             expected: format!(
                 "{} {when}; hold the fault until a `heal` step, or wait for its `expect.recovery` first",
-                super::expect::describe_condition(&expect.what)
+                super::expect::describe_condition(&expect.condition)
             ),
             observed: observed.clone(),
             step: Some(step),
@@ -275,7 +275,7 @@ impl Judge {
             text += ", apart from blocks before this step or in flight";
         }
         let analysis = quorum::evaluate(&self.net, &self.effects(&set, &self.absent()));
-        if analysis.liveness == ExpectedLiveness::MustGoOn {
+        if analysis.liveness == ExpectedLiveness::MustProgress {
             text = format!("{text}, although a quorum was online: {}", analysis.explanation);
         }
         text

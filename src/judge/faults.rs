@@ -59,7 +59,8 @@ pub(super) struct FaultTrack {
     pub(super) gated: Option<Ms>,
     /// For an upgrade batch: when it failed. The failure has its own finding.
     pub(super) failed: Option<Ms>,
-    /// How long after the revert its targets are not judged: the timeout of its `expect.recovery`, or `limits.settle`.
+    /// How long after the revert its targets are not judged: the timeout of its `expect.recovery`, or
+    /// `timeouts.settle`.
     pub(super) recovery_timeout: Ms,
     /// The max height when the revert was verified, and each node's consecutive caught-up samples since.
     pub(super) recovery: Option<(u64, BTreeMap<usize, u32>)>,
@@ -135,7 +136,10 @@ impl FaultTrack {
             })
         });
         let batches = plan.upgrades().flat_map(|(step, upgrade)| {
-            let both = upgrade.batches.iter().flat_map(|batch| [&batch.forth, &batch.back]);
+            let both = upgrade
+                .batches
+                .iter()
+                .flat_map(|batch| [&batch.forward, &batch.rollback]);
             both.map(|fault| Self::new(plan, Some(step.index), fault))
         });
         let scheduled = plan.chaos.iter().flat_map(|chaos| {
@@ -158,7 +162,7 @@ impl FaultTrack {
         };
         let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
             Action::Expect(Expect {
-                what: Condition::Recovery { of },
+                condition: Condition::Recovery { of },
                 window: Window::Within(within),
                 ..
             }) if *of == fault.id => Some(*within),
@@ -187,7 +191,7 @@ impl FaultTrack {
             manual_heal: None,
             gated: None,
             failed: None,
-            recovery_timeout: recovery_timeout.unwrap_or(plan.limits.settle),
+            recovery_timeout: recovery_timeout.unwrap_or(plan.timeouts.settle),
             recovery: None,
             recovered: None,
             skipped: None,
@@ -244,7 +248,7 @@ impl FaultTrack {
 
     /// Returns the time from which its effect is no longer certain.
     pub(super) fn certain_until(&self) -> Option<Ms> {
-        let timed = match (self.fault.lasts, self.verified) {
+        let timed = match (self.fault.duration, self.verified) {
             (FaultDuration::For(time), Some(verified)) => Some(verified + time),
             _ => None,
         };
@@ -264,11 +268,11 @@ impl FaultTrack {
         // cluster node. It is unknown when a node needs to write to disk. Passing the height of an upgrade plan is a
         // failure, but not a safety violation.
         self.verified.is_some()
-            && !matches!(self.fault.lasts, FaultDuration::Itself)
+            && !matches!(self.fault.duration, FaultDuration::Immediate)
             && !self.auto_restarts
             && !matches!(
                 self.fault.kind,
-                FaultKind::Drain | FaultKind::Fill(_) | FaultKind::ReadOnly | FaultKind::Halt(_)
+                FaultKind::Drain | FaultKind::DiskFill(_) | FaultKind::DiskReadOnly | FaultKind::Halt(_)
             )
             && self.certain_until().is_none_or(|until| now < until)
     }
@@ -277,8 +281,10 @@ impl FaultTrack {
     /// the binary for an upgrade plan.
     pub(super) fn may_persist(&self) -> bool {
         let dead = matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop | FaultKind::Halt(_));
-        let held =
-            matches!(self.fault.lasts, FaultDuration::UntilHealed | FaultDuration::Platform) && !self.auto_restarts;
+        let held = matches!(
+            self.fault.duration,
+            FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
+        ) && !self.auto_restarts;
         dead && held && self.reverted.is_none()
     }
 
@@ -286,7 +292,7 @@ impl FaultTrack {
     fn explains_exit(&self) -> bool {
         match &self.fault.kind {
             // In `crash@12` the height follows the keyword. No other misbehavior excuses an exit.
-            FaultKind::Misbehave { how, .. } => how.split(['@', '=']).next() == Some("crash"),
+            FaultKind::Misbehave { behavior, .. } => behavior.split(['@', '=']).next() == Some("crash"),
             kind => kind.terminates_processes() || kind.blocks_writes(),
         }
     }
@@ -312,21 +318,21 @@ impl FaultTrack {
             FaultKind::Kill
             | FaultKind::Remove(_)
             | FaultKind::Drain
-            | FaultKind::Machine(_)
+            | FaultKind::NodeFailure(_)
             | FaultKind::Stop
             | FaultKind::Restart
             | FaultKind::Upgrade
             | FaultKind::Pause
-            | FaultKind::ReadOnly
+            | FaultKind::DiskReadOnly
             | FaultKind::Misbehave { .. } => true,
-            FaultKind::Fill(fill) => fill.is_full(),
+            FaultKind::DiskFill(fill) => fill.is_full(),
             FaultKind::Stress(stress) => stress.cpu > 0,
             FaultKind::Halt(_)
             | FaultKind::Cordon
             | FaultKind::Partition { .. }
             | FaultKind::Isolate
             | FaultKind::Delay { .. }
-            | FaultKind::Loss { .. }
+            | FaultKind::PacketLoss { .. }
             | FaultKind::Bandwidth { .. } => false,
         }
     }
@@ -363,7 +369,7 @@ impl FaultTrack {
     const fn stops_whole_node(&self) -> bool {
         let still = matches!(
             self.fault.kind,
-            FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::Machine(_)
+            FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::NodeFailure(_)
         );
         still && self.fault.component.is_none()
     }
@@ -397,7 +403,7 @@ impl Judge {
         let grace = self.grace_period();
         let tracked = &mut self.faults[at];
         // In these two states, the record does not list the fault's targets but other nodes or a subset.
-        if !resolved.is_empty() && !matches!(state, FaultState::Dropped | FaultState::Stronger) {
+        if !resolved.is_empty() && !matches!(state, FaultState::Dropped | FaultState::ExceededScope) {
             tracked.targets.clone_from(&resolved);
         }
         match state {
@@ -427,7 +433,7 @@ impl Judge {
                     growth: None,
                 });
             }
-            FaultState::ByHand => {
+            FaultState::ManualHeal => {
                 tracked.ending = tracked.ending.or(Some(now));
                 tracked.manual_heal = tracked.manual_heal.or(Some(now));
             }
@@ -439,9 +445,9 @@ impl Judge {
                 self.restart_settle();
             }
             // Probe results during the teardown are meaningless.
-            FaultState::NoEffect | FaultState::Stronger | FaultState::RevertFailed if self.closed.is_some() => {}
+            FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed if self.closed.is_some() => {}
             FaultState::NoEffect => self.report_fault_failure(at, "infra/fault-no-effect", &[], detail),
-            FaultState::Stronger => self.report_fault_failure(at, "infra/fault-stronger", &resolved, detail),
+            FaultState::ExceededScope => self.report_fault_failure(at, "infra/fault-exceeded-scope", &resolved, detail),
             FaultState::RevertFailed => self.report_fault_failure(at, "infra/revert-failed", &[], detail),
             FaultState::AlreadyEnded => {}
             FaultState::Dropped => {
@@ -477,7 +483,7 @@ impl Judge {
             // does.
             _ => {
                 tracked.no_effect = tracked.no_effect.or(Some(now));
-                if code == "infra/fault-stronger" {
+                if code == "infra/fault-exceeded-scope" {
                     tracked.exceeded_scope = true;
                     format!("{kind} \"{id}\" has only its declared effect")
                 } else {
@@ -623,7 +629,7 @@ impl Judge {
         let absent = self.absent();
         let effects = self.effects(set, &absent);
         if effects.is_empty() {
-            return (ExpectedLiveness::MustGoOn, vec![true; self.nodes.len()]);
+            return (ExpectedLiveness::MustProgress, vec![true; self.nodes.len()]);
         }
         let mut quorum_side = vec![false; self.nodes.len()];
         for side in sides(&self.net, &effects).into_iter().filter(|side| side.has_quorum) {
@@ -632,7 +638,7 @@ impl Judge {
             }
         }
         let required = match required_behavior(&self.net, &effects) {
-            ExpectedLiveness::MustGoOn if self.may_lack_links() => ExpectedLiveness::Undetermined,
+            ExpectedLiveness::MustProgress if self.may_lack_links() => ExpectedLiveness::Undetermined,
             required => required,
         };
         (required, quorum_side)
@@ -691,7 +697,8 @@ impl Judge {
         let same = set.iter().filter(other).eq(self.liveness_view.set.iter().filter(other))
             && absent == self.liveness_view.absent
             && self.liveness_view.required == Some(required);
-        let live_since = (required == ExpectedLiveness::MustGoOn).then(|| self.liveness_view.live_since.unwrap_or(now));
+        let live_since =
+            (required == ExpectedLiveness::MustProgress).then(|| self.liveness_view.live_since.unwrap_or(now));
         self.liveness_view = LivenessView {
             since: if same { self.liveness_view.since } else { now },
             live_since,
@@ -727,7 +734,7 @@ impl Judge {
         };
     }
 
-    /// Checks a sample for growth on a side without a quorum.
+    /// Checks whether a sample shows that a node's height rose while its side of a partition had no quorum.
     pub(super) fn check_cut_growth(&mut self, i: usize, height: u64, sent: Ms) {
         let slack = in_flight_blocks(&self.net);
         let now = self.now;
@@ -928,11 +935,11 @@ impl Judge {
     /// step. If so, a verified or failed revert is recorded in bounded time.
     pub(super) fn is_revert_expected(&self, tracked: &FaultTrack) -> bool {
         let runs = |step: usize| self.steps[step].began.is_some() && self.steps[step].ended.is_none();
-        let by_itself = match tracked.fault.lasts {
+        let by_itself = match tracked.fault.duration {
             FaultDuration::For(_) => tracked.verified.is_some(),
-            FaultDuration::Platform => tracked.verified.is_some() && tracked.auto_restarts,
+            FaultDuration::UntilKubeletRestart => tracked.verified.is_some() && tracked.auto_restarts,
             // The fault controller runs a chaos restart from start to finish.
-            FaultDuration::Itself => tracked.step.is_none_or(runs),
+            FaultDuration::Immediate => tracked.step.is_none_or(runs),
             FaultDuration::UntilHealed => false,
         };
         let ends = |step: &Step| match &step.action {

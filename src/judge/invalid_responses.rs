@@ -34,7 +34,7 @@ impl Judge {
         for (node, planned) in self.nodes.iter().zip(&self.plan.network.nodes) {
             let failure = match &node.rpc_failure {
                 _ if planned.start != Start::Auto => continue,
-                Some(streak) => (streak.cause != RpcFailure::Garbage, streak.detail.as_str()),
+                Some(streak) => (streak.cause != RpcFailure::InvalidResponse, streak.detail.as_str()),
                 None if node.last.is_none() => (true, "not observed"),
                 None => continue,
             };
@@ -53,7 +53,7 @@ impl Judge {
         let expected = draft
             .step
             .and_then(|step| self.expectation(step))
-            .map(|expect| &expect.what);
+            .map(|expect| &expect.condition);
         let query = match (&*draft.code, expected) {
             ("evidence/coverage", _) => Query::Headers,
             ("evidence/app-state", _) => Query::AppState,

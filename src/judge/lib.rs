@@ -245,8 +245,8 @@ impl Judge {
         let Some(track) = self.steps.get(step) else {
             return StepOutcome::Inconclusive("there is no such step".to_owned());
         };
-        if let Some(why) = self.taint_reason(step) {
-            return StepOutcome::Inconclusive(why);
+        if let Some(reason) = self.taint_reason(step) {
+            return StepOutcome::Inconclusive(reason);
         }
         match (&track.decided, self.expectation(step)) {
             (Some((_, outcome)), _) => outcome.clone(),
@@ -307,7 +307,7 @@ impl Judge {
     }
 
     /// Whether the quorum height is at least 1 and every auto-started node responds. The engine records `Ready` once
-    /// the nodes [have also caught up](Self::is_caught_up), or after waiting `limits.settle` for that.
+    /// the nodes [have also caught up](Self::is_caught_up), or after waiting `timeouts.settle` for that.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.waiting_for_ready().is_none()
@@ -361,7 +361,7 @@ impl Judge {
         Err(join_list(missing.into_iter().map(|(_, text)| text)))
     }
 
-    /// Whether `limits.settle` has expired, so that any unmet recovery condition is in the report.
+    /// Whether `timeouts.settle` has expired, so that any unmet recovery condition is in the report.
     #[must_use]
     pub const fn is_settle_over(&self) -> bool {
         self.settle_judged
@@ -378,7 +378,7 @@ impl Judge {
         self.track_invalid_responses(record);
         match record {
             Record::Sample(sample) => self.on_sample(sample),
-            Record::Silent {
+            Record::RpcFailure {
                 node,
                 sent,
                 cause,
@@ -411,7 +411,7 @@ impl Judge {
                 height,
                 powers,
             } => self.on_validator_set(node, *sent, *height, powers),
-            Record::Late { by, .. } => {
+            Record::PollDelay { by, .. } => {
                 self.poll_delays.push_back((self.now, *by));
                 if self.poll_delays.len() > 1000 {
                     self.poll_delays.pop_front();
@@ -440,8 +440,8 @@ impl Judge {
                 step,
                 node,
                 height,
-                told,
-            } => self.on_balances(*step, node, *height, told),
+                result,
+            } => self.on_balances(*step, node, *height, result),
             Record::Load {
                 id,
                 sent,
@@ -483,9 +483,9 @@ impl Judge {
                 node,
                 from,
                 to,
-                back,
+                rollback,
                 state,
-            } if self.closed.is_none() => self.on_upgrade(id, node, (from, to), *back, state),
+            } if self.closed.is_none() => self.on_upgrade(id, node, (from, to), *rollback, state),
             Record::Membership { id, node, power, state } if self.closed.is_none() => {
                 self.on_membership(id, node, *power, state);
             }
@@ -498,11 +498,11 @@ impl Judge {
                 self.proposals.push((id.clone(), *height));
                 self.attribute_plan_halts();
             }
-            Record::Trouble {
+            Record::InfraError {
                 code,
                 node,
                 expected,
-                seen: observed,
+                observed,
             } => self.on_infra_error(code, node.as_deref(), expected, observed),
             Record::Interrupted { signal } if self.closed.is_none() => {
                 self.interrupted = true;
@@ -588,7 +588,7 @@ impl Judge {
                 code,
                 class,
                 expected,
-                seen: observed,
+                observed,
             } => {
                 let now = self.now;
                 let track = &mut self.steps[step];
@@ -618,7 +618,7 @@ impl Judge {
     }
 
     fn is_disabled(&self, invariant: Invariant) -> bool {
-        self.plan.invariants.off.contains(&invariant)
+        self.plan.invariants.disabled.contains(&invariant)
     }
 
     fn expectation(&self, step: usize) -> Option<&Expect> {
@@ -632,7 +632,7 @@ impl Judge {
     fn is_fatal_pattern(&self, pattern: &str) -> bool {
         let looked_for = |step: &trialnet_model::Step| match &step.action {
             Action::Expect(Expect {
-                what: trialnet_model::Condition::Log { contains },
+                condition: trialnet_model::Condition::Log { contains },
                 ..
             }) => contains == pattern,
             _ => false,
@@ -669,7 +669,7 @@ impl Judge {
 const fn sent_at(record: &Record) -> Option<Ms> {
     match record {
         Record::Sample(sample) => Some(sample.sent),
-        Record::Silent { sent, .. } | Record::Peers { sent, .. } | Record::Validators { sent, .. } => Some(*sent),
+        Record::RpcFailure { sent, .. } | Record::Peers { sent, .. } | Record::Validators { sent, .. } => Some(*sent),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use trialnet_model::{Action, Invariant, Ms, crash};
 use super::effects::{is_quorum, weight};
 use super::findings::DraftFinding;
 use super::nodes::{Corruption, FailureStreak, Reported, describe_cause};
-use super::{Judge, format_duration};
+use super::{Judge, MAX_GAP, format_duration};
 
 /// The number of consecutive lagging samples that make a finding.
 const LAG_SAMPLES: u32 = 3;
@@ -27,7 +27,7 @@ const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 const MAX_STALL_FACTOR: u64 = 3;
 
 /// Infrastructure errors after which liveness cannot be judged, because the infrastructure that ran the nodes is gone.
-const INFRA_LOST_CODES: [&str; 2] = ["infra/guard-died", "infra/lease-lost"];
+const INFRA_LOST_CODES: [&str; 2] = ["infra/supervisor-exited", "infra/lease-lost"];
 
 impl Judge {
     /// Returns the longest stall that is currently allowed.
@@ -40,7 +40,7 @@ impl Judge {
     fn stall_spans(&self) -> impl Iterator<Item = (Ms, Ms)> {
         let judged = self.stalled != Reported::Yes
             && !self.infra_lost
-            && self.liveness_view.required == Some(ExpectedLiveness::MustGoOn);
+            && self.liveness_view.required == Some(ExpectedLiveness::MustProgress);
         let ready = self.ready.filter(|_| judged && !self.is_disabled(Invariant::MaxStall));
         let spans = ready.map(|ready| {
             let grew = ready.max(self.heights.quorum_grew);
@@ -51,13 +51,13 @@ impl Judge {
                 (since, Ms(through.0.saturating_mul(MAX_STALL_FACTOR))),
             ]
         });
-        let judged_from = |(from, limit)| (self.timer_start(self.stalled, from, limit), limit);
+        let judged_from = |(from, timeout)| (self.timer_start(self.stalled, from, timeout), timeout);
         spans.into_iter().flatten().map(judged_from)
     }
 
     /// Returns the deadlines by which the quorum height must grow.
     pub(super) fn stalls_due(&self) -> impl Iterator<Item = Ms> {
-        self.stall_spans().map(|(from, limit)| from + limit)
+        self.stall_spans().map(|(from, timeout)| from + timeout)
     }
 
     /// Reports a stall of the quorum height. An ongoing stall counts only up to its last observation: without
@@ -65,14 +65,14 @@ impl Judge {
     pub(super) fn check_stall(&mut self) {
         let now = self.now;
         // This runs for every record, so the cheap check comes first.
-        if !self.stall_spans().any(|(from, limit)| now.since(from) > limit) {
+        if !self.stall_spans().any(|(from, timeout)| now.since(from) > timeout) {
             return;
         }
         let Some(until) = self.stall_confirmed_until() else {
             return;
         };
-        let duration = self.stall_spans().find(|(from, limit)| until.since(*from) > *limit);
-        let Some((from, limit)) = duration else { return };
+        let duration = self.stall_spans().find(|(from, timeout)| until.since(*from) > *timeout);
+        let Some((from, timeout)) = duration else { return };
         let q = self.heights.quorum;
         let observed = format!(
             "quorum height stayed at {q} for {}; {}",
@@ -81,19 +81,19 @@ impl Judge {
         );
         let draft = DraftFinding {
             height: Some(q),
-            expected: format!("the quorum height grows within {limit}"),
+            expected: format!("the quorum height grows within {timeout}"),
             observed,
             ..DraftFinding::new("liveness/stall", Class::LivenessFailed, from)
         };
-        self.stalled = self.report_unless_starved(draft, limit);
+        self.stalled = self.report_unless_starved(draft, timeout);
     }
 
     /// Returns the time until which the quorum height certainly did not grow: the latest time at which enough nodes to
     /// block a quorum were observed at or below it. A dead process counts as observed now.
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
-        let engine = self.net.consensus;
-        let weigh = |power: &u64| weight(engine, *power);
+        let consensus = self.net.consensus;
+        let weigh = |power: &u64| weight(consensus, *power);
         let total: u128 = self.net.powers.iter().map(weigh).sum();
         let mut still: Vec<(Ms, u128)> = Vec::new();
         for (node, power) in self.nodes.iter().zip(&self.net.powers) {
@@ -101,7 +101,11 @@ impl Judge {
                 continue;
             }
             let last = node.last.as_ref().map(|observed| observed.sent);
-            let until = if node.alive == Some(false) {
+            // A node that exited unobserved may have followed the chain until then.
+            let may_have_grown = node
+                .exited_unobserved
+                .is_some_and(|at| self.now.since(at) <= self.stall_limit());
+            let until = if node.alive == Some(false) && !may_have_grown {
                 Some(self.now)
             } else {
                 last
@@ -113,7 +117,7 @@ impl Judge {
         let mut blocking = self.net.powers.last().map_or(0, weigh);
         still.into_iter().find_map(|(until, weight)| {
             blocking += weight;
-            (!is_quorum(engine, total.saturating_sub(blocking), total)).then_some(until)
+            (!is_quorum(consensus, total.saturating_sub(blocking), total)).then_some(until)
         })
     }
 
@@ -153,14 +157,16 @@ impl Judge {
         let (Some(streak), Some(ready)) = (&node.rpc_failure, self.ready) else {
             return;
         };
-        let limit = match streak.cause {
+        let timeout = match streak.cause {
             RpcFailure::Opening => FORWARD_OPEN_TIMEOUT,
             RpcFailure::Tunnel => FORWARD_LOST_TIMEOUT,
-            RpcFailure::Timeout | RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Garbage => RPC_FAILURE_TIMEOUT,
+            RpcFailure::Timeout | RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
+                RPC_FAILURE_TIMEOUT
+            }
         };
-        let since = self.timer_start(streak.reported, streak.since.max(ready), limit);
+        let since = self.timer_start(streak.reported, streak.since.max(ready), timeout);
         let duration = streak.last.since(since);
-        if streak.reported == Reported::Yes || duration <= limit {
+        if streak.reported == Reported::Yes || duration <= timeout {
             return;
         }
         let process = match node.alive {
@@ -180,23 +186,23 @@ impl Judge {
         );
         let (code, class, expected) = match streak.cause {
             RpcFailure::Tunnel | RpcFailure::Opening => (
-                "infra/tunnel",
+                "infra/port-forward",
                 Class::Infrastructure,
                 "a connection from trialnet to the node",
             ),
             RpcFailure::Timeout => ("liveness/hang", Class::LivenessFailed, "an RPC response"),
-            RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Garbage => {
-                ("liveness/silent", Class::LivenessFailed, "an RPC response")
+            RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
+                ("liveness/unreachable", Class::LivenessFailed, "an RPC response")
             }
         };
         let draft = DraftFinding {
             node: Some(i),
             height: Some(node.max_height),
-            expected: format!("{expected} at least every {limit}, as no fault targets this node"),
+            expected: format!("{expected} at least every {timeout}, as no fault targets this node"),
             observed,
             ..DraftFinding::new(code, class, since)
         };
-        let reported = self.report_unless_starved(draft, limit);
+        let reported = self.report_unless_starved(draft, timeout);
         if let Some(streak) = &mut self.nodes[i].rpc_failure {
             streak.reported = reported;
         }
@@ -259,7 +265,7 @@ impl Judge {
                 "a validator set without any voting power for {}; it is ignored",
                 format_duration(duration)
             ),
-            ..DraftFinding::new("liveness/garbage", Class::LivenessFailed, since)
+            ..DraftFinding::new("liveness/invalid-response", Class::LivenessFailed, since)
         };
         self.add_finding(draft);
     }
@@ -296,8 +302,8 @@ impl Judge {
             ..DraftFinding::new("liveness/lag", Class::LivenessFailed, since)
         };
         // The node fell behind before that was observed, possibly while it was starved of CPU.
-        let limit = self.plan.invariants.max_stall;
-        if self.report_unless_starved_since(draft, since.since(limit), limit) == Reported::Inconclusive {
+        let timeout = self.plan.invariants.max_stall;
+        if self.report_unless_starved_since(draft, since.since(timeout), timeout) == Reported::Inconclusive {
             // Restart the count with the next sample.
             self.nodes[i].behind = (0, sent);
         }
@@ -306,14 +312,19 @@ impl Judge {
     /// Processes an event of a node's process.
     pub(super) fn on_node_event(&mut self, name: &str, event: &NodeEvent) {
         let Some(i) = self.node_index(name) else { return };
+        let (now, node) = (self.now, &mut self.nodes[i]);
+        if matches!(event, NodeEvent::Exited { .. }) && node.alive != Some(false) {
+            let is_stale = node.last.as_ref().is_some_and(|last| now.since(last.sent) > MAX_GAP);
+            node.exited_unobserved = is_stale.then_some(now);
+        }
         match event {
             NodeEvent::Started { generation, .. } => self.on_process_started(i, *generation),
-            NodeEvent::Exited { asked: true, .. } => {
+            NodeEvent::Exited { requested: true, .. } => {
                 self.nodes[i].restarted = false;
                 self.on_requested_exit(i);
             }
             NodeEvent::Exited {
-                asked: false,
+                requested: false,
                 component,
                 code,
                 signal,
@@ -322,8 +333,8 @@ impl Judge {
                 ..
             } => {
                 self.nodes[i].alive = Some(false);
-                let how = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
-                self.nodes[i].exit = Some(how.clone());
+                let exit = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
+                self.nodes[i].exit = Some(exit.clone());
                 self.nodes[i].exit_code = *code;
                 self.attribute_halt_exit(i);
                 // A corrupted node that fails to start counts against the chain, even while the fault that held it down
@@ -346,7 +357,7 @@ impl Judge {
                     node: Some(i),
                     height: Some(self.nodes[i].max_height),
                     expected: "no unexpected exit".to_owned(),
-                    observed: how,
+                    observed: exit,
                     ..DraftFinding::new(code, class, self.now)
                 });
             }
@@ -370,7 +381,7 @@ impl Judge {
         self.record_restart(i);
         let by_step = self.is_start_step_running(i);
         let excused = by_step || self.is_restart_excused(i) || !self.is_past_startup();
-        let settle = self.plan.limits.settle;
+        let settle = self.plan.timeouts.settle;
         let known = self.nodes[i].crashed;
         let node = &mut self.nodes[i];
         node.alive = Some(true);
@@ -414,7 +425,7 @@ impl Judge {
             height: Some(self.nodes[i].max_height),
             expected: "faults affect only their targets".to_owned(),
             observed: "the process was terminated, but no step targets this node".to_owned(),
-            ..DraftFinding::new("infra/fault-stronger", Class::Infrastructure, self.now)
+            ..DraftFinding::new("infra/fault-exceeded-scope", Class::Infrastructure, self.now)
         });
     }
 
@@ -470,15 +481,15 @@ impl Judge {
 
     /// Returns the poll delay if trialnet was so starved of CPU since `since` that a timeout of `limit` proves nothing
     /// about the chain.
-    pub(super) fn starvation_delay(&self, since: Ms, limit: Ms) -> Option<Ms> {
+    pub(super) fn starvation_delay(&self, since: Ms, timeout: Ms) -> Option<Ms> {
         let late = self.max_poll_delay(since);
-        (late > tolerable_delay(limit)).then_some(late)
+        (late > tolerable_delay(timeout)).then_some(late)
     }
 
     /// Returns when a timer starts: at `from`, or after the last excessive poll delay if the earlier result was
     /// inconclusive.
-    fn timer_start(&self, reported: Reported, from: Ms, limit: Ms) -> Ms {
-        let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(limit);
+    fn timer_start(&self, reported: Reported, from: Ms, timeout: Ms) -> Ms {
+        let is_excessive = |(_, by): &&(Ms, Ms)| *by > tolerable_delay(timeout);
         let last = self.poll_delays.iter().rev().find(is_excessive);
         let after = last
             .filter(|_| reported == Reported::Inconclusive)
@@ -487,23 +498,23 @@ impl Judge {
     }
 
     /// Reports a liveness failure, or `evidence/starved` if polls were too late to judge it.
-    pub(super) fn report_unless_starved(&mut self, draft: DraftFinding, limit: Ms) -> Reported {
+    pub(super) fn report_unless_starved(&mut self, draft: DraftFinding, timeout: Ms) -> Reported {
         let since = draft.since;
-        self.report_unless_starved_since(draft, since, limit)
+        self.report_unless_starved_since(draft, since, timeout)
     }
 
     /// Reports a liveness failure, or `evidence/starved` if polls were too late since `since`, which may precede the
     /// failure.
-    fn report_unless_starved_since(&mut self, draft: DraftFinding, since: Ms, limit: Ms) -> Reported {
+    fn report_unless_starved_since(&mut self, draft: DraftFinding, since: Ms, timeout: Ms) -> Reported {
         let liveness = draft.class == Class::LivenessFailed;
-        let Some(late) = self.starvation_delay(since, limit).filter(|_| liveness) else {
+        let Some(late) = self.starvation_delay(since, timeout).filter(|_| liveness) else {
             self.add_finding(draft);
             return Reported::Yes;
         };
         self.add_finding(DraftFinding {
             expected: format!(
                 "polls at most {} late, to evaluate: {}",
-                format_duration(tolerable_delay(limit)),
+                format_duration(tolerable_delay(timeout)),
                 draft.expected
             ),
             observed: format!("polls up to {} late, and {}", format_duration(late), draft.observed),
@@ -525,6 +536,6 @@ fn describe_exit(component: &str, code: Option<i32>, signal: Option<i32>) -> Str
 }
 
 /// Returns the longest poll delay that is tolerable when judging a timeout of `limit`.
-const fn tolerable_delay(limit: Ms) -> Ms {
-    Ms(limit.0 / 5)
+const fn tolerable_delay(timeout: Ms) -> Ms {
+    Ms(timeout.0 / 5)
 }

@@ -27,7 +27,7 @@ impl Judge {
     /// Returns how far the logs of `nodes` have been read for the deadline of `step`, or for the end of the run if it
     /// is `None`.
     pub(super) fn log_status(&self, expect: &Expect, step: Option<usize>, nodes: &[usize]) -> LogStatus {
-        let (Condition::Log { .. }, Some(reads)) = (&expect.what, &self.log_reads) else {
+        let (Condition::Log { .. }, Some(reads)) = (&expect.condition, &self.log_reads) else {
             return LogStatus::Untracked;
         };
         let Some(gaps) = reads.get(&step) else {

@@ -19,6 +19,8 @@ pub(super) struct NodeTrack {
     pub(super) started: bool,
     /// Whether its process is running; `None` until the backend reports it.
     pub(super) alive: Option<bool>,
+    /// When its process last exited, if it had not responded for `MAX_GAP` by then. Its final height is unknown.
+    pub(super) exited_unobserved: Option<Ms>,
     /// Whether it exited unexpectedly. Its RPC failures are then not a separate finding.
     pub(super) crashed: bool,
     /// A description of its last unrequested exit, including its last log lines.
@@ -110,6 +112,7 @@ impl NodeTrack {
             name: node.name.clone(),
             started: node.start == Start::Auto,
             alive: None,
+            exited_unobserved: None,
             crashed: false,
             exit: None,
             exit_code: None,
@@ -164,7 +167,7 @@ impl NodeTrack {
     /// Describes the node's state briefly.
     pub(super) fn describe(&self) -> String {
         match (&self.last, &self.rpc_failure) {
-            (_, Some(streak)) if streak.cause == RpcFailure::Garbage => {
+            (_, Some(streak)) if streak.cause == RpcFailure::InvalidResponse => {
                 format!("{} invalid response ({})", self.name, streak.detail)
             }
             (_, Some(streak)) => format!("{} unreachable ({})", self.name, describe_cause(streak.cause)),
@@ -180,7 +183,7 @@ pub(super) const fn describe_cause(cause: RpcFailure) -> &'static str {
         RpcFailure::Refused => "connection refused",
         RpcFailure::Timeout => "request timed out",
         RpcFailure::Broken => "connection broken",
-        RpcFailure::Garbage => "invalid responses",
+        RpcFailure::InvalidResponse => "invalid responses",
         RpcFailure::Tunnel => "trialnet's port-forward is down",
         RpcFailure::Opening => "trialnet's port-forward is not open yet",
     }
@@ -326,7 +329,7 @@ impl Judge {
         let floor = node.floor;
         node.floor = floor.max(sample.height);
         let least = floor.saturating_sub(self.pending.depth.saturating_sub(1));
-        if sample.height < least && !self.is_disabled(Invariant::HeightBack) {
+        if sample.height < least && !self.is_disabled(Invariant::HeightRegression) {
             let before = if least == floor {
                 "as this node reported before".to_owned()
             } else {
@@ -337,7 +340,7 @@ impl Judge {
                 height: Some(sample.height),
                 expected: format!("a height of {least} or more, {before}"),
                 observed: format!("height {}", sample.height),
-                ..DraftFinding::new("safety/height-back", Class::SafetyViolated, sample.sent)
+                ..DraftFinding::new("safety/height-regression", Class::SafetyViolated, sample.sent)
             });
         }
     }
@@ -359,15 +362,15 @@ impl Judge {
 
     /// Recomputes the quorum height. A node's height still counts after it is killed, so the result never decreases.
     fn update_quorum_height(&mut self, at: Ms) {
-        let engine = self.net.consensus;
-        let total = self.net.powers.iter().map(|power| weight(engine, *power)).sum();
+        let consensus = self.net.consensus;
+        let total = self.net.powers.iter().map(|power| weight(consensus, *power)).sum();
         // Only nodes above the quorum height can raise it.
         let above = || {
             let votes = self.nodes.iter().zip(&self.net.powers);
             let above = votes.filter(|(node, _)| node.max_height > self.heights.quorum);
-            above.map(|(node, power)| (node.max_height, weight(engine, *power)))
+            above.map(|(node, power)| (node.max_height, weight(consensus, *power)))
         };
-        if !is_quorum(engine, above().map(|(_, power)| power).sum(), total) {
+        if !is_quorum(consensus, above().map(|(_, power)| power).sum(), total) {
             return;
         }
         let mut reached: Vec<(u64, u128)> = above().collect();
@@ -375,7 +378,7 @@ impl Judge {
         let mut part = 0;
         for (best, power) in reached {
             part += power;
-            if is_quorum(engine, part, total) {
+            if is_quorum(consensus, part, total) {
                 if self.heights.quorum == 0 {
                     self.heights.first_quorum = best;
                     // Without a known initial height, the history before the run may be long, pruned or absent.
@@ -501,7 +504,7 @@ impl Judge {
         let shown = |powers: &[u64]| join_list(powers.iter().map(u64::to_string));
         let expected = format!("validators with the scenario's voting powers: {}", shown(&declared));
         self.on_infra_error(
-            "infra/found-powers",
+            "infra/attach-powers",
             Some(node),
             &expected,
             &format!("voting powers {}", shown(&observed)),

@@ -86,13 +86,13 @@ fn plan(nodes: usize) -> Plan {
     Plan {
         format: FORMAT,
         scenario: "test".to_owned(),
-        about: None,
+        description: None,
         seed: 7,
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: ConsensusModel::Bft,
+            consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "1".to_owned(),
@@ -107,7 +107,7 @@ fn plan(nodes: usize) -> Plan {
             links: (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b))).collect(),
         },
         versions: indexmap::IndexMap::new(),
-        limits: Limits {
+        timeouts: Timeouts {
             start: Ms::secs(30),
             run: Ms::secs(600),
             settle: Ms::secs(5),
@@ -115,12 +115,12 @@ fn plan(nodes: usize) -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(3),
             max_lag: 5,
-            off: std::collections::BTreeSet::new(),
+            disabled: std::collections::BTreeSet::new(),
         },
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
-        sums: Vec::new(),
+        quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         chaos: None,
     }
@@ -133,11 +133,11 @@ fn names(nodes: &[usize]) -> Vec<String> {
 /// Adds steps to a plan. Each `with_*` method returns the index of the new step.
 trait PlanExt {
     fn step(&mut self, id: Option<&str>, action: Action) -> usize;
-    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: FaultDuration) -> usize;
+    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], duration: FaultDuration) -> usize;
     fn with_split(&mut self, id: &str, sides: &[&[usize]]) -> usize;
     fn with_delay(&mut self, id: &str, latency: u64) -> usize;
-    fn with_load(&mut self, rate: f64, nodes: &[usize], lasts: u64) -> usize;
-    fn with_expect(&mut self, what: Condition, nodes: Option<&[usize]>, window: Window) -> usize;
+    fn with_load(&mut self, rate: f64, nodes: &[usize], duration: u64) -> usize;
+    fn with_expect(&mut self, condition: Condition, nodes: Option<&[usize]>, window: Window) -> usize;
     fn with_heal(&mut self, id: &str) -> usize;
     fn fault_mut(&mut self, step: usize) -> &mut Fault;
 }
@@ -157,7 +157,7 @@ impl PlanExt for Plan {
             id: id.map(str::to_owned),
             name: None,
             when: None,
-            go_on: false,
+            continue_on_failure: false,
             background: false,
             line: 1 + index,
             action,
@@ -165,12 +165,12 @@ impl PlanExt for Plan {
         index
     }
 
-    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], lasts: FaultDuration) -> usize {
+    fn with_fault(&mut self, id: &str, kind: FaultKind, targets: &[usize], duration: FaultDuration) -> usize {
         let fault = Fault {
             id: id.to_owned(),
             kind,
             targets: Targets::Nodes(names(targets)),
-            lasts,
+            duration,
             component: None,
             wipe: false,
             on_restart: trialnet_model::OnRestart::Reapply,
@@ -201,22 +201,29 @@ impl PlanExt for Plan {
         self.with_fault(id, kind, &nodes, FaultDuration::UntilHealed)
     }
 
-    /// Adds a load of `rate` transactions per second to these nodes for `lasts` milliseconds.
-    fn with_load(&mut self, rate: f64, nodes: &[usize], lasts: u64) -> usize {
+    /// Adds a load of `rate` transactions per second to these nodes for `duration` milliseconds.
+    fn with_load(&mut self, rate: f64, nodes: &[usize], duration: u64) -> usize {
         let load = Load {
             id: "l".to_owned(),
             rate,
             size: 100,
             nodes: names(nodes),
-            lasts: Some(Ms(lasts)),
+            duration: Some(Ms(duration)),
             call: None,
         };
         self.step(Some("l"), Action::Load(load))
     }
 
-    fn with_expect(&mut self, what: Condition, nodes: Option<&[usize]>, window: Window) -> usize {
+    fn with_expect(&mut self, condition: Condition, nodes: Option<&[usize]>, window: Window) -> usize {
         let nodes = nodes.map(names);
-        self.step(None, Action::Expect(Expect { what, nodes, window }))
+        self.step(
+            None,
+            Action::Expect(Expect {
+                condition,
+                nodes,
+                window,
+            }),
+        )
     }
 
     fn with_heal(&mut self, id: &str) -> usize {
@@ -382,7 +389,7 @@ impl Sim {
     }
 
     fn rpc_failure(&mut self, i: usize, cause: RpcFailure) {
-        self.push(Record::Silent {
+        self.push(Record::RpcFailure {
             node: format!("validator-{i}"),
             sent: Ms(self.at),
             cause,
@@ -430,16 +437,16 @@ impl Sim {
         );
     }
 
-    fn exited(&mut self, i: usize, asked: bool) {
+    fn exited(&mut self, i: usize, requested: bool) {
         self.node(
             i,
             NodeEvent::Exited {
                 component: "node".to_owned(),
                 pid: 101,
                 generation: 1,
-                code: (!asked).then_some(13),
-                signal: asked.then_some(9),
-                asked,
+                code: (!requested).then_some(13),
+                signal: requested.then_some(9),
+                requested,
                 tail: vec!["first words".to_owned(), "last words".to_owned()],
                 cause: None,
             },
@@ -554,7 +561,7 @@ impl Sim {
         // Every finding in the report was also returned by `feed`.
         for finding in &report.findings {
             let is_same = |found: &&Finding| found.code == finding.code && found.step == finding.step;
-            let cut_off = finding.code == "run/cut-off";
+            let cut_off = finding.code == "run/incomplete";
             assert!(
                 cut_off || self.findings.iter().any(|found| is_same(&found)),
                 "not announced: {finding:?}"
@@ -568,7 +575,7 @@ impl Sim {
 fn assert_passed(report: &Report) {
     assert_eq!(report.verdict, Verdict::Passed, "{:#?}", report.findings);
     assert!(report.findings.is_empty());
-    assert_eq!(report.coverage.compared, report.coverage.of);
+    assert_eq!(report.coverage.compared, report.coverage.total);
     assert!(
         report.steps.iter().all(|step| step.state == verdict::StepEnd::Ok),
         "{:#?}",
@@ -591,7 +598,7 @@ fn assert_finding<'a>(report: &'a Report, code: &str, class: Class, node: Option
             .iter()
             .any(|(known, ..)| *known == code)
     );
-    assert!(!finding.expected.is_empty() && !finding.seen.is_empty());
+    assert!(!finding.expected.is_empty() && !finding.observed.is_empty());
     finding
 }
 

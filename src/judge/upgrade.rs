@@ -73,7 +73,7 @@ impl Judge {
         id: &str,
         node: &str,
         (from, to): (&str, &str),
-        back: bool,
+        rollback: bool,
         state: &UpgradeState,
     ) {
         let now = self.now;
@@ -88,7 +88,7 @@ impl Judge {
                 node: i,
                 from: from.to_owned(),
                 to: to.to_owned(),
-                rollback: back,
+                rollback,
                 begun: now,
                 replaced: None,
                 verified: None,
@@ -99,7 +99,7 @@ impl Judge {
             });
             return;
         }
-        let known = |entry: &&mut NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, i, back);
+        let known = |entry: &&mut NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, i, rollback);
         let Some(entry) = self.node_upgrades.iter_mut().rev().find(known) else {
             return;
         };
@@ -116,23 +116,27 @@ impl Judge {
                     self.swap_keys(&keys.from, &keys.to);
                 }
             }
-            UpgradeState::Verified { reports } => {
+            UpgradeState::Verified {
+                reported_version: reported,
+            } => {
                 entry.verified = Some(now);
-                entry.reported_version = Some(reports.clone());
+                entry.reported_version = Some(reported.clone());
             }
-            UpgradeState::Genesis { reports } => entry.genesis = Some(reports.clone()),
+            UpgradeState::Genesis {
+                reported_genesis: reported,
+            } => entry.genesis = Some(reported.clone()),
             UpgradeState::Gated { .. } => {
                 entry.gated = Some(now);
-                self.on_gate_passed(step, i, back);
+                self.on_gate_passed(step, i, rollback);
             }
             UpgradeState::Failed {
                 code,
                 expected,
-                seen: observed,
+                observed,
             } => {
                 entry.failed = Some((now, observed.clone()));
                 let (begun, text) = (entry.begun, self.with_exit(i, observed));
-                for at in self.batches_of(step, i, back) {
+                for at in self.batches_of(step, i, rollback) {
                     self.faults[at].failed = Some(now);
                 }
                 self.views_stale = true;
@@ -160,13 +164,13 @@ impl Judge {
 
     /// Records that a node passed its gate. The last node of a batch completes the batch, and also any failed batch on
     /// these nodes, which a rollback or a later step has thus repaired.
-    fn on_gate_passed(&mut self, step: usize, i: usize, back: bool) {
+    fn on_gate_passed(&mut self, step: usize, i: usize, rollback: bool) {
         let now = self.now;
         let done = |entry: &NodeUpgrade| entry.gated.is_some();
-        for at in self.batches_of(step, i, back) {
+        for at in self.batches_of(step, i, rollback) {
             let tracked = &self.faults[at];
             let passed = tracked.targets.iter().all(|node| {
-                let last = |entry: &&NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, *node, back);
+                let last = |entry: &&NodeUpgrade| (entry.step, entry.node, entry.rollback) == (step, *node, rollback);
                 self.node_upgrades.iter().rev().find(last).is_some_and(done)
             });
             if !passed {
@@ -188,12 +192,12 @@ impl Judge {
     }
 
     /// Returns the fault indices of the step's upgrade or rollback batches that contain the node.
-    fn batches_of(&self, step: usize, i: usize, back: bool) -> Vec<usize> {
+    fn batches_of(&self, step: usize, i: usize, rollback: bool) -> Vec<usize> {
         let Some(Action::Upgrade(upgrade)) = self.plan.steps.get(step).map(|step| &step.action) else {
             return Vec::new();
         };
         let batches = upgrade.batches.iter();
-        let ids = batches.map(|batch| if back { &batch.back } else { &batch.forth });
+        let ids = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
         let ids: Vec<&str> = ids.map(|fault| fault.id.as_str()).collect();
         let matching = |at: &usize| {
             let tracked = &self.faults[*at];
@@ -282,7 +286,7 @@ impl Judge {
         let batches = upgrades.filter(ends).flat_map(|upgrade| &upgrade.batches);
         let ids: Vec<String> = batches
             .filter(|batch| batch.nodes().contains(name))
-            .map(|batch| batch.forth.id.clone())
+            .map(|batch| batch.forward.id.clone())
             .collect();
         self.mark_started(&ids);
     }
@@ -319,7 +323,7 @@ impl Judge {
         for (id, _) in reached {
             let upgrades = self.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
-            let mut stopped: Vec<String> = batches.map(|batch| batch.forth.id.clone()).collect();
+            let mut stopped: Vec<String> = batches.map(|batch| batch.forward.id.clone()).collect();
             stopped.push(id);
             self.mark_started(&stopped);
         }
@@ -379,11 +383,11 @@ impl Judge {
     /// Describes the result of an upgrade briefly.
     pub(super) fn describe_upgrade(&self, step: usize, upgrade: &Upgrade) -> String {
         let moved = self.upgraded_count(&upgrade.id);
-        let back = self
+        let rolled_back = self
             .node_upgrades
             .iter()
             .filter(|entry| entry.step == step && entry.rollback);
-        let back: Vec<String> = back
+        let rolled_back: Vec<String> = rolled_back
             .filter(|entry| entry.gated.is_some())
             .map(|entry| self.nodes[entry.node].name.clone())
             .collect();
@@ -398,10 +402,10 @@ impl Judge {
             upgrade.nodes().count(),
             upgrade.to
         );
-        if back.is_empty() {
+        if rolled_back.is_empty() {
             return text;
         }
-        format!("{text}; rolled back: {}", join_list(back))
+        format!("{text}; rolled back: {}", join_list(rolled_back))
     }
 
     /// Returns a finding's observation with a fatal log line of its node, which is more informative than the log's
@@ -441,11 +445,11 @@ impl Judge {
                     node: self.nodes[entry.node].name.clone(),
                     from: entry.from.clone(),
                     to: entry.to.clone(),
-                    back: entry.rollback,
+                    rollback: entry.rollback,
                     begun_ms: ms(entry.begun),
                     replaced_ms: entry.replaced.map(ms),
                     verified_ms: entry.verified.map(ms),
-                    reports: entry.reported_version.clone(),
+                    reported_version: entry.reported_version.clone(),
                     genesis: entry.genesis.clone(),
                     gated_ms: entry.gated.map(ms),
                     failed_ms: entry.failed.as_ref().map(|(at, _)| ms(*at)),

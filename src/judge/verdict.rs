@@ -23,7 +23,7 @@ const APP_STATE_MIN_BLOCKS: u64 = 10;
 const NO_PROGRESS_CODES: [&str; 5] = [
     "liveness/stall",
     "liveness/lag",
-    "liveness/silent",
+    "liveness/unreachable",
     "liveness/hang",
     "liveness/not-recovered",
 ];
@@ -66,10 +66,10 @@ impl Judge {
                 .map(|tracked| self.fault_report(tracked))
                 .collect(),
             upgrades: self.upgrade_reports(),
-            mixed: self.mixed_reports(),
+            mixed_versions: self.mixed_reports(),
             versions: self.current_versions(),
             timings: self.timings(),
-            off: self.plan.invariants.off.iter().copied().collect(),
+            disabled_invariants: self.plan.invariants.disabled.iter().copied().collect(),
         }
     }
 
@@ -145,21 +145,21 @@ impl Judge {
         // progress under a fault that exceeded its scope.
         let dependencies = draft.depends_on.iter().map(|at| &self.faults[*at]);
         let lacks_progress = NO_PROGRESS_CODES.contains(&&*draft.code);
-        let stronger = |tracked: &&FaultTrack| {
+        let exceeded_scope = |tracked: &&FaultTrack| {
             lacks_progress && tracked.exceeded_scope && entry.faults.contains(&tracked.fault.id)
         };
         let broken = dependencies
-            .chain(self.faults.iter().filter(stronger))
+            .chain(self.faults.iter().filter(exceeded_scope))
             .find_map(FaultTrack::invalid_reason);
-        let why = broken.clone().or_else(|| {
+        let reason = broken.clone().or_else(|| {
             let step = draft.step.filter(|step| self.is_expect(*step));
             step.and_then(|step| self.taint_reason(step))
         });
-        if let Some(why) = why
+        if let Some(reason) = reason
             && (broken.is_some() || draft.code.starts_with("expect/") || class == Class::Inconclusive)
         {
             class = Class::Infrastructure;
-            observed = format!("{observed}; but {why}");
+            observed = format!("{observed}; but {reason}");
         } else if let Some(cause) = self.exhaustion_behind(draft) {
             class = Class::Infrastructure;
             observed = format!("{observed}; probable cause: {cause}");
@@ -170,7 +170,7 @@ impl Judge {
             node: draft.node.map(|i| self.nodes[i].name.clone()),
             height: draft.height,
             expected: draft.expected.clone(),
-            seen: observed,
+            observed,
             since_ms: self.since_ready(draft.since),
             faults: entry.faults.clone(),
             step: draft.step,
@@ -305,7 +305,7 @@ impl Judge {
             return vec![(None, "the end of the last step".to_owned())];
         };
         let mut missing = Vec::new();
-        let mut stays = Vec::new();
+        let mut remaining = Vec::new();
         for (at, tracked) in self
             .faults
             .iter()
@@ -313,14 +313,14 @@ impl Judge {
             .filter(|(_, tracked)| tracked.is_declared())
         {
             if tracked.may_persist() || tracked.has_failed() {
-                stays.push(at);
+                remaining.push(at);
             } else {
                 missing.push((None, format!("the revert of \"{}\"", tracked.fault.id)));
             }
         }
-        let (required, quorum_side) = self.analyze_faults(&stays);
-        let held = |i: usize| stays.iter().any(|at| self.faults[*at].applies_to(i));
-        if required == ExpectedLiveness::MustGoOn {
+        let (required, quorum_side) = self.analyze_faults(&remaining);
+        let held = |i: usize| remaining.iter().any(|at| self.faults[*at].applies_to(i));
+        if required == ExpectedLiveness::MustProgress {
             for (i, node) in self.nodes.iter().enumerate() {
                 // A node that started late must catch up now, although the quorum analysis does not count it yet.
                 let counts = quorum_side[i] || node.join_by.is_some();
@@ -357,10 +357,10 @@ impl Judge {
     }
 
     pub(super) fn settle_due(&self) -> Option<Ms> {
-        Some(self.settle_mark?.1 + self.plan.limits.settle)
+        Some(self.settle_mark?.1 + self.plan.timeouts.settle)
     }
 
-    /// Reports the nodes that have not recovered when `limits.settle` expires.
+    /// Reports the nodes that have not recovered when `timeouts.settle` expires.
     pub(super) fn check_settle_timeout(&mut self) {
         if self.settle_judged || self.settle_due().is_none_or(|due| self.now <= due) {
             return;
@@ -375,11 +375,11 @@ impl Judge {
             let draft = DraftFinding {
                 node: Some(i),
                 height: self.nodes[i].last.as_ref().map(|observed| observed.height),
-                expected: format!("recovery within {} after the last step", self.plan.limits.settle),
+                expected: format!("recovery within {} after the last step", self.plan.timeouts.settle),
                 observed: format!("waiting for {text}; quorum height is {}", self.heights.quorum),
                 ..DraftFinding::new("liveness/not-recovered", Class::LivenessFailed, since)
             };
-            self.report_unless_starved(draft, self.plan.limits.settle);
+            self.report_unless_starved(draft, self.plan.timeouts.settle);
         }
     }
 
@@ -412,7 +412,7 @@ impl Judge {
         let compared = self.blocks.count_compared(goal);
         Coverage {
             compared,
-            of: compared.saturating_add(holes),
+            total: compared.saturating_add(holes),
             app_states: self.states.count_compared(u64::MAX),
         }
     }
@@ -460,7 +460,7 @@ impl Judge {
             if self.is_rpc_excused(i) || self.is_taken_out(i) {
                 continue;
             }
-            let heard = self.nodes[i].last_polled.unwrap_or(ready);
+            let polled_at = self.nodes[i].last_polled.unwrap_or(ready);
             if self.nodes[i].last.is_none() {
                 self.add_finding(DraftFinding {
                     node: Some(i),
@@ -468,8 +468,8 @@ impl Judge {
                     observed: "no sample".to_owned(),
                     ..DraftFinding::new("evidence/unreachable", Class::Inconclusive, ready)
                 });
-            } else if now.since(heard) > MAX_GAP.max(self.plan.invariants.max_stall) {
-                self.report_gap(i, heard, now.since(heard));
+            } else if now.since(polled_at) > MAX_GAP.max(self.plan.invariants.max_stall) {
+                self.report_gap(i, polled_at, now.since(polled_at));
             }
         }
         let met = |track: &super::expect::StepTrack| matches!(track.decided, Some((_, StepOutcome::Met(_))));
@@ -481,7 +481,7 @@ impl Judge {
                     "no expectation was met and no block was committed; {}",
                     self.describe_heights()
                 ),
-                ..DraftFinding::new("evidence/nothing-grew", Class::Inconclusive, ready)
+                ..DraftFinding::new("evidence/no-progress", Class::Inconclusive, ready)
             });
         }
         self.check_load_commits();
@@ -524,7 +524,7 @@ impl Judge {
             missing.push(DraftFinding {
                 expected: "records up to the end of the run".to_owned(),
                 observed: format!("the records end {} after the start", format_duration(now)),
-                ..DraftFinding::new("run/cut-off", Class::Interrupted, now)
+                ..DraftFinding::new("run/incomplete", Class::Interrupted, now)
             });
             return missing;
         }
@@ -574,7 +574,7 @@ impl Judge {
         for tracked in self.faults.iter().filter(|tracked| !tracked.has_failed()) {
             let id = &tracked.fault.id;
             if let (Some(planned), None) = (tracked.planned, tracked.verified)
-                && tracked.fault.lasts != FaultDuration::Itself
+                && tracked.fault.duration != FaultDuration::Immediate
             {
                 let expected = format!("a probe confirms the effect of \"{id}\"");
                 let draft = inconclusive(
@@ -644,7 +644,7 @@ impl Judge {
                 let what = if *drain { "drain" } else { "eviction" };
                 format!("{what} of {} is blocked", nodes.join(", "))
             }
-            Action::Corrupt(corrupt) => {
+            Action::CorruptFiles(corrupt) => {
                 format!(
                     "corrupt {} of {}",
                     corrupt.file,
@@ -669,7 +669,7 @@ impl Judge {
                 )
             }
             Action::Join { id, .. } => format!("join {id}"),
-            Action::Expect(expect) => format!("expect {}", describe_condition(&expect.what)),
+            Action::Expect(expect) => format!("expect {}", describe_condition(&expect.condition)),
         }
     }
 
@@ -704,7 +704,7 @@ impl Judge {
             state,
             began_ms: track.began.map(|at| self.since_ready(at)),
             ended_ms: track.ended.or(decided).map(|at| self.since_ready(at)),
-            seen: observed,
+            observed,
         }
     }
 
@@ -718,7 +718,7 @@ impl Judge {
             injected_ms: ms(tracked.injected),
             verified_ms: ms(tracked.verified),
             blocks: tracked.commits.map(|commits| commits.blocks()),
-            by_hand_ms: ms(tracked.manual_heal),
+            manual_heal_ms: ms(tracked.manual_heal),
             reverted_ms: ms(tracked.reverted),
             revert_verified_ms: ms(tracked.revert_verified),
             recovery_ms: tracked

@@ -364,7 +364,7 @@ pub async fn require_node_agents(client: &Client) -> Result<(), InfraError> {
     ensure_none_missing(
         &missing,
         expected,
-        "; `trialnet rbac --packets` prints a sufficient role",
+        "; `trialnet rbac --node-agent` prints a sufficient role",
     )
 }
 
@@ -375,7 +375,7 @@ pub async fn require_node_agents(client: &Client) -> Result<(), InfraError> {
 pub async fn require_attach_agents(client: &Client) -> Result<(), InfraError> {
     let missing = check_for(client, None, ATTACH_AGENTS).await?;
     let expected = "the credentials can create a namespace for the run and connect to the node agents";
-    let hint = "; `trialnet rbac --attach NAMESPACE --packets` prints a sufficient role";
+    let hint = "; `trialnet rbac --attach NAMESPACE --node-agent` prints a sufficient role";
     ensure_none_missing(&missing, expected, hint)
 }
 
@@ -386,11 +386,7 @@ pub async fn require_attach_agents(client: &Client) -> Result<(), InfraError> {
 pub async fn require_kube_nodes(client: &Client) -> Result<(), InfraError> {
     let missing = check_for(client, None, KUBE_NODES).await?;
     let expected = "the credentials can inject faults into cluster nodes";
-    ensure_none_missing(
-        &missing,
-        expected,
-        "; `trialnet rbac --machines` prints a sufficient role",
-    )
+    ensure_none_missing(&missing, expected, "; `trialnet rbac --nodes` prints a sufficient role")
 }
 
 /// Checks the permissions for attaching to the pods in `namespace`.
@@ -586,10 +582,10 @@ mod tests {
             "delete",
             "deletecollection",
         ];
-        let mut seen = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         for permission in RUN_PERMISSIONS {
             assert!(
-                seen.insert((permission.group, permission.resource, permission.names)),
+                visited.insert((permission.group, permission.resource, permission.names)),
                 "{} is listed twice",
                 permission.resource
             );
@@ -645,7 +641,7 @@ mod tests {
         assert_eq!(granted, needed.collect());
         assert!(!granted.iter().any(|right| right.contains('*')), "{granted:?}");
         assert!(
-            granted.contains("/secrets/trialnet-desk get") && !granted.contains("/secrets/ get"),
+            granted.contains("/secrets/trialnet-session get") && !granted.contains("/secrets/ get"),
             "the role must not read other namespaces' Secrets: {granted:?}"
         );
         assert_eq!(binding["subjects"][0]["kind"], "ServiceAccount");
@@ -730,14 +726,14 @@ mod tests {
             .find(|permission| !permission.names.is_empty())
             .unwrap();
         let of = review(permission, "get", None).spec.resource_attributes.unwrap();
-        assert_eq!(of.name.as_deref(), Some("trialnet-desk"));
+        assert_eq!(of.name.as_deref(), Some("trialnet-session"));
         let missing = MissingPermission {
             permission,
             verb: "get",
             reason: String::new(),
         };
         let message = missing.to_string();
-        assert!(message.starts_with("get secrets trialnet-desk ("), "{message}");
+        assert!(message.starts_with("get secrets trialnet-session ("), "{message}");
     }
 
     #[test]

@@ -201,8 +201,8 @@ impl Api {
         let Some(existing) = self.get::<Namespace>(None, object.name()).await? else {
             return Err(conflict);
         };
-        let wanted = &object.value["metadata"]["labels"];
-        let same = |label: &str| existing.labels().get(label).map(String::as_str) == wanted[label].as_str();
+        let expected = &object.value["metadata"]["labels"];
+        let same = |label: &str| existing.labels().get(label).map(String::as_str) == expected[label].as_str();
         if [objects::MANAGED_BY, objects::RUN].into_iter().all(same) {
             return self.apply_one(object).await;
         }
@@ -673,7 +673,7 @@ impl Failure {
             code: cause.code().to_owned(),
             node,
             expected,
-            seen: format!("{message}; for details, run `{command}`"),
+            observed: format!("{message}; for details, run `{command}`"),
         }
     }
 }
@@ -838,9 +838,9 @@ mod tests {
                 "GET" => MockResponse::Json(200, existing.clone()),
                 _ => ok(),
             });
-            let mut wanted = manifest("Namespace", "trialnet-s-1");
-            wanted.value["metadata"]["labels"] = json!({ objects::MANAGED_BY: "trialnet", objects::RUN: "r" });
-            let done = Api::new(client).apply_manifests(&[wanted]).await;
+            let mut expected = manifest("Namespace", "trialnet-s-1");
+            expected.value["metadata"]["labels"] = json!({ objects::MANAGED_BY: "trialnet", objects::RUN: "r" });
+            let done = Api::new(client).apply_manifests(&[expected]).await;
             assert_eq!(done.is_ok(), ours, "{done:?}");
             let changed = requests.lock().unwrap().iter().any(|request| request.method == "PATCH");
             assert_eq!(changed, ours);
@@ -896,7 +896,7 @@ mod tests {
             (error.code.as_str(), attempts, took),
             ("infra/cluster-busy", 1, Duration::ZERO)
         );
-        assert!(error.seen.starts_with("429 Too many requests.;"), "{error}");
+        assert!(error.observed.starts_with("429 Too many requests.;"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -944,7 +944,7 @@ mod tests {
             assert_eq!((error.code.as_str(), attempts), (code, 1));
             assert_eq!(error.expected, "StatefulSet a in trialnet-s-1 applied");
             assert_eq!(error.node.as_deref(), Some("a"));
-            assert!(error.seen.contains("`kubectl --context kind-x"), "{error}");
+            assert!(error.observed.contains("`kubectl --context kind-x"), "{error}");
             assert!(trialnet_model::codes::find(code).is_some(), "{code}");
         }
     }

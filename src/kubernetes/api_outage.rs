@@ -2,7 +2,7 @@
 //!
 //! The kube-apiserver processes are paused in the control-plane containers. A background shell there resumes them when
 //! the time is up, even if trialnet has died. The kubelet restarts an unresponsive API server only after more than
-//! [`LONGEST`].
+//! [`trialnet_model::MAX_API_OUTAGE`].
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use super::provider;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the API server to respond again after the outage.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-const NO_EFFECT: &str = "infra/api-answers";
+const NO_EFFECT: &str = "infra/api-outage-no-effect";
 
 /// A script that pauses kube-apiserver for `$0` seconds. It starts the job that resumes the server before pausing it.
 const PAUSE_SCRIPT: &str = r#"
@@ -38,8 +38,8 @@ kill -STOP $servers
 /// Pauses the API server for `time`, on behalf of the run with this namespace. Returns when it responds again.
 ///
 /// # Errors
-/// `infra/machine-shared` if other runs use the cluster; `infra/machine-docker`; `infra/api-answers` if it responds
-/// during the outage; `infra/cluster-unreachable` if it does not recover.
+/// `infra/kube-node-shared` if other runs use the cluster; `infra/kube-node-docker`; `infra/api-outage-no-effect` if it
+/// responds during the outage; `infra/cluster-unreachable` if it does not recover.
 pub(super) async fn pause_api_server(
     api: &Api,
     client: &Client,
@@ -87,7 +87,7 @@ async fn check_no_other_runs(api: &Api, namespace: &str) -> Result<(), InfraErro
         .map(|run| run.name_any());
     match runs.find(|of| of != namespace) {
         Some(of) => Err(infra_error(
-            "infra/machine-shared",
+            "infra/kube-node-shared",
             "no other run in the cluster during an API server outage",
             format!("{of} also uses it; run the scenarios sequentially, or on separate clusters"),
         )),

@@ -3,8 +3,8 @@
 //!
 //! Nothing is created, labeled or annotated, so nothing has to be restored. When a fault deletes a pod, its controller
 //! recreates it under the same name (a StatefulSet) or a new one (a Deployment); [`PodBindings`] tracks each node from
-//! pod to pod. The pods have no supervisor. Instead, the node agents ([`super::packets`]) cut links and pause or kill
-//! processes, under leases that the kernel enforces, and run probes from inside the pods.
+//! pod to pod. The pods have no supervisor. Instead, the node agents ([`super::node_agents`]) cut links and pause or
+//! kill processes, under leases that the kernel enforces, and run probes from inside the pods.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,11 +137,11 @@ impl PodBindings {
             };
             // An extra pod of a known workload either replaces one of that workload's pods or is surplus.
             let known = |pod: &watch::Pod| {
-                let made = |binding: &PodBinding| {
+                let has_same_owner = |binding: &PodBinding| {
                     (binding.owner.is_some() && binding.owner == pod.owner)
                         || (binding.workload.is_some() && binding.workload == pod.workload)
                 };
-                self.0.iter().any(made)
+                self.0.iter().any(has_same_owner)
             };
             let unknown_workload = || free.iter().find(|pod| !known(pod));
             if let Some(pod) = same_name
@@ -160,14 +160,14 @@ impl PodBindings {
             let binding =
                 (self.0.iter()).find(|binding| binding.uid == pod.uid || binding.previous_uids.contains(&pod.uid));
             pod.node = binding.map(|binding| binding.node.clone());
-            let past =
+            let predates_attach =
                 |ended: &Terminated| binding.is_some_and(|binding| binding.exited_before_attach.contains(&ended.id));
             let first = binding.filter(|binding| binding.initial_uid == pod.uid);
             for container in &mut pod.containers {
                 let before = first.and_then(|binding| binding.restarts.get(&container.name));
                 container.initial_restarts = before.copied().unwrap_or_default();
                 if matches!(container.state, State::Running { .. }) {
-                    container.last = container.last.take().filter(|ended| !past(ended));
+                    container.last = container.last.take().filter(|ended| !predates_attach(ended));
                 }
             }
         }
@@ -303,7 +303,7 @@ impl Attached {
         }
     }
 
-    async fn do_reserve(&self, wanted: &[NodeRequest]) -> Result<Addresses, InfraError> {
+    async fn do_reserve(&self, requests: &[NodeRequest]) -> Result<Addresses, InfraError> {
         let shared = &self.shared;
         let handle = shared.cluster_handle().await?;
         let Attach {
@@ -312,16 +312,16 @@ impl Attached {
         let pods = handle.api.list::<v1::Pod>(Some(namespace), selector).await;
         let pods = pods.map_err(Failure::into_infra_error)?.into_iter();
         let pods: Vec<_> = pods.map(|pod| watch::convert_pod(pod, None)).filter(is_live).collect();
-        let nodes: Vec<_> = wanted.iter().map(|wanted| wanted.node.clone()).collect();
+        let nodes: Vec<_> = requests.iter().map(|requests| requests.node.clone()).collect();
         let bindings = bind_pods(&handle.api, &shared.attach, &nodes, &pods)?;
-        let addresses = wanted.iter().map(|wanted| {
-            let ports = wanted.ports.iter().map(|port| (port.name.to_string(), port.number));
+        let addresses = requests.iter().map(|requests| {
+            let ports = requests.ports.iter().map(|port| (port.name.to_string(), port.number));
             let of = NodeAddresses {
                 ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 ports: ports.collect(),
                 volumes: BTreeMap::new(),
             };
-            (wanted.node.clone(), of)
+            (requests.node.clone(), of)
         });
         let addresses = Addresses {
             nodes: addresses.collect(),
@@ -346,7 +346,7 @@ impl Attached {
         } = &shared.attach;
         let pods = PodWatcher::spawn_attached(&handle.api, namespace, selector, bindings.clone());
         let logs = Logs::spawn(handle.client.clone(), namespace, pods.clone(), &shared.options.run_dir)
-            .map_err(|error| infra_error("infra/run-folder", "log files can be created", error.to_string()))?;
+            .map_err(|error| infra_error("infra/run-directory", "log files can be created", error.to_string()))?;
         let read = |view: &NamespaceView| {
             if view.synced {
                 Ok(())
@@ -411,7 +411,7 @@ impl Attached {
             return Ok(());
         }
         Err(infra_error(
-            "infra/found-pods",
+            "infra/attach-pods",
             "pods that can reach each other on any port, as link probes require",
             format!(
                 "no two pods in {} could connect to each other: a NetworkPolicy may allow only the chain's ports; \
@@ -451,7 +451,7 @@ impl Attached {
         let resumes = |view: &NamespaceView| view.pod_of(node).is_none_or(|pod| pod.restarts_with_data);
         if !shared.network()?.pods.with_view(resumes) {
             return Err(node_infra_error(
-                "infra/found-pods",
+                "infra/attach-pods",
                 node,
                 "a pod whose processes can be killed",
                 "its containers are not restarted (`restartPolicy: Never`), or have no volume and would lose their \
@@ -488,12 +488,12 @@ impl Attached {
     async fn do_probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
         let agents = self.shared.agents(Some(node), "CPU stress in")?;
         let target = agents.target(node, None)?;
-        let request = AgentRequest::Stressed {
+        let request = AgentRequest::MeasureStress {
             containers: target.ids(),
             fault: fault.to_owned(),
         };
         let observed = match agents.request(&target.host, &request, REQUEST_TIMEOUT).await? {
-            Reply::Stressed(observed) => observed,
+            Reply::StressUsage(observed) => observed,
             other => return Err(unexpected_reply(&target.host, &other)),
         };
         let each = target.containers.into_iter().zip(observed);
@@ -573,8 +573,8 @@ impl Attached {
         })
     }
 
-    async fn do_probe(&self, links: &[LinkId], look: &LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
-        self.probe(None)?.links(links, look).await
+    async fn do_probe(&self, links: &[LinkId], options: &LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        self.probe(None)?.links(links, options).await
     }
 
     /// Stops the watch and the log streams, and deregisters the run from the node agents. The pods are not modified.
@@ -602,13 +602,8 @@ impl UdpProber for Attached {
         Ok(self.probe(Some(node))?.listen(node).await?.0)
     }
 
-    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, volley: ProbeBurst) -> Result<Ms, InfraError> {
-        let request = |pod| AgentRequest::Send {
-            pod,
-            to,
-            sender,
-            volley,
-        };
+    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, burst: ProbeBurst) -> Result<Ms, InfraError> {
+        let request = |pod| AgentRequest::Send { pod, to, sender, burst };
         match self.probe(Some(node))?.request(node, request).await? {
             Reply::Sent { took } => Ok(took),
             other => Err(unexpected_reply(node, &other)),
@@ -618,10 +613,10 @@ impl UdpProber for Attached {
     async fn received(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), InfraError> {
         match self
             .probe(Some(node))?
-            .request(node, |pod| AgentRequest::Heard { pod, port })
+            .request(node, |pod| AgentRequest::ReadCounts { pod, port })
             .await?
         {
-            Reply::Heard { counts, overrun } => Ok((counts, overrun)),
+            Reply::Counts { counts, overrun } => Ok((counts, overrun)),
             other => Err(unexpected_reply(node, &other)),
         }
     }
@@ -845,7 +840,7 @@ impl Shared {
         InfraError {
             node: node.map(str::to_owned),
             ..infra_error(
-                "infra/not-offered",
+                "infra/unsupported",
                 format!("support for {operation} the attached pods in {}", self.attach.namespace),
                 "this requires a supervisor in the pod, which attached pods do not have; use another fault, or let \
                  trialnet deploy the nodes",
@@ -868,7 +863,7 @@ impl Shared {
 fn check_removable(node: &str, pod: &watch::Pod, persistence: Persistence) -> Result<(), InfraError> {
     let refused = |observed: String| {
         Err(node_infra_error(
-            "infra/found-pods",
+            "infra/attach-pods",
             node,
             "a pod that can be removed",
             observed,
@@ -876,7 +871,7 @@ fn check_removable(node: &str, pod: &watch::Pod, persistence: Persistence) -> Re
     };
     if pod.owner.is_none() {
         return refused(format!(
-            "{} would not be recreated: no controller owns it; kill its process instead, with `down = \"platform\"`",
+            "{} would not be recreated: no controller owns it; kill its process instead, with `restart = \"kubelet\"`",
             pod.name
         ));
     }
@@ -918,7 +913,7 @@ struct Change {
     crashed: Option<CrashedContainer>,
 }
 
-/// Appends a node's container starts and exits to `changes`, and updates `known`. `asked` returns whether a step
+/// Appends a node's container starts and exits to `changes`, and updates `known`. `expected` returns whether a step
 /// terminated a container.
 fn collect_changes(
     view: &NamespaceView,
@@ -955,7 +950,7 @@ fn collect_changes(
                     generation: known.generation,
                     code: ended.map(|ended| ended.code),
                     signal: ended.and_then(|ended| ended.signal),
-                    asked: expected,
+                    requested: expected,
                     tail: Vec::new(),
                     cause: None,
                 },
@@ -1012,7 +1007,7 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[watch::Pod]
     for AttachGroup { selector, nodes } in parts {
         // The selector was validated when the scenario was loaded.
         let parsed =
-            labels::parse(selector).map_err(|wrong| infra_error("infra/found-pods", "a label selector", wrong))?;
+            labels::parse(selector).map_err(|wrong| infra_error("infra/attach-pods", "a label selector", wrong))?;
         let own: Vec<&watch::Pod> = pods.iter().filter(|pod| parsed.matches(&pod.labels)).collect();
         for pod in &own {
             if let Some(other) = taken.insert(&pod.name, selector) {
@@ -1021,7 +1016,7 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[watch::Pod]
                     "{} is selected by {other} and by {selector}; make the selectors narrower",
                     pod.name
                 );
-                return Err(infra_error("infra/found-pods", expected, observed));
+                return Err(infra_error("infra/attach-pods", expected, observed));
             }
         }
         let own: Vec<watch::Pod> = own.into_iter().cloned().collect();
@@ -1034,7 +1029,13 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[watch::Pod]
 }
 
 /// Returns the error for a pod count that differs from the node count.
-fn count_mismatch(api: &Api, attach: &Attach, selector: &str, wanted: usize, mut pods: Vec<watch::Pod>) -> InfraError {
+fn count_mismatch(
+    api: &Api,
+    attach: &Attach,
+    selector: &str,
+    requests: usize,
+    mut pods: Vec<watch::Pod>,
+) -> InfraError {
     let namespace = &attach.namespace;
     let selectors = [attach.selector.as_str(), selector];
     let selector = selectors
@@ -1051,8 +1052,8 @@ fn count_mismatch(api: &Api, attach: &Attach, selector: &str, wanted: usize, mut
     };
     let command = api.kubectl(Some(namespace), &format!("get pods --selector '{selector}'"));
     infra_error(
-        "infra/found-pods",
-        format!("{wanted} pods in {namespace} matching {selector}, one per node of the scenario"),
+        "infra/attach-pods",
+        format!("{requests} pods in {namespace} matching {selector}, one per node of the scenario"),
         format!("{found}; change `count` or the selector; `{command}` lists the pods"),
     )
 }
@@ -1064,12 +1065,12 @@ impl Deployer for Attached {
 
     fn reserve<'a>(
         &'a self,
-        wanted: &'a [NodeRequest],
+        requests: &'a [NodeRequest],
         links: &'a [LinkId],
     ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
         // This is called only once.
         drop(self.shared.links.set(links.to_vec()));
-        self.do_reserve(wanted).boxed()
+        self.do_reserve(requests).boxed()
     }
 
     fn run_job<'a>(&'a self, _job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
@@ -1152,9 +1153,9 @@ impl NodeOps for Attached {
     fn probe_packets<'a>(
         &'a self,
         pairs: &'a [(NodeName, NodeName)],
-        volley: ProbeBurst,
+        burst: ProbeBurst,
     ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
-        udp_probe::probe(self, pairs, volley).boxed()
+        udp_probe::probe(self, pairs, burst).boxed()
     }
 
     fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
@@ -1168,13 +1169,13 @@ impl NodeOps for Attached {
     fn probe_links<'a>(
         &'a self,
         links: &'a [LinkId],
-        look: LinkProbeOptions,
+        options: LinkProbeOptions,
     ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
         async move {
             if links.is_empty() {
                 return Ok(Vec::new());
             }
-            self.do_probe(links, &look).await
+            self.do_probe(links, &options).await
         }
         .boxed()
     }
@@ -1303,15 +1304,15 @@ mod tests {
 
     #[test]
     fn rollout_rebinds_nodes_to_new_revision() {
-        let made = |name: &str, uid: &str, owner: &str, workload: &str| watch::Pod {
+        let owned_pod = |name: &str, uid: &str, owner: &str, workload: &str| watch::Pod {
             workload: Some(workload.to_owned()),
             ..pod(name, uid, owner)
         };
         let (x, y) = ("Deployment/x", "Deployment/y");
-        let old = [made("x-1-a", "a", "x1", x), made("y-1-b", "b", "y1", y)];
+        let old = [owned_pod("x-1-a", "a", "x1", x), owned_pod("y-1-b", "b", "y1", y)];
         let mut bindings = PodBindings::new(&nodes(2), &Selector::default(), old.to_vec());
         // The new pods exist before the old ones are deleted.
-        let new = [made("x-2-c", "c", "x2", x), made("y-2-d", "d", "y2", y)];
+        let new = [owned_pod("x-2-c", "c", "x2", x), owned_pod("y-2-d", "d", "y2", y)];
         bindings.rebind(&view([old.clone(), new.clone()].concat()));
         assert_eq!(bound_uids(&bindings), [("validator-0", "a"), ("validator-1", "b")]);
         // The second old pod is deleted first.
@@ -1320,7 +1321,7 @@ mod tests {
         bindings.rebind(&view(new.to_vec()));
         assert_eq!(bound_uids(&bindings), [("validator-0", "c"), ("validator-1", "d")]);
         // A different workload takes over from y.
-        let other = made("z-0", "e", "z", "StatefulSet/z");
+        let other = owned_pod("z-0", "e", "z", "StatefulSet/z");
         bindings.rebind(&view(vec![new[0].clone(), other]));
         assert_eq!(bound_uids(&bindings), [("validator-0", "c"), ("validator-1", "e")]);
     }
@@ -1356,16 +1357,19 @@ mod tests {
 
     #[test]
     fn pod_without_controller_or_volume_is_not_removed() {
-        let made = watch::Pod {
+        let owned_pod = watch::Pod {
             has_persistent_volume: true,
             ..pod("tm-0", "a", "s")
         };
-        let refused =
-            |pod: &watch::Pod, persistence| check_removable("v-0", pod, persistence).err().map(|error| error.seen);
-        assert_eq!(refused(&made, Persistence::Volume), None);
+        let refused = |pod: &watch::Pod, persistence| {
+            check_removable("v-0", pod, persistence)
+                .err()
+                .map(|error| error.observed)
+        };
+        assert_eq!(refused(&owned_pod, Persistence::Volume), None);
         let unowned = watch::Pod {
             owner: None,
-            ..made.clone()
+            ..owned_pod.clone()
         };
         assert!(
             refused(&unowned, Persistence::Volume)
@@ -1374,7 +1378,7 @@ mod tests {
         );
         let ephemeral = watch::Pod {
             has_persistent_volume: false,
-            ..made
+            ..owned_pod
         };
         assert!(
             refused(&ephemeral, Persistence::Volume)
@@ -1410,13 +1414,16 @@ mod tests {
         good.rebind(&view(vec![labelled("a", "full"), labelled("d", "full")]));
         assert_eq!(bound_uids(&good), [("v-0", "b"), ("f-0", "a")]);
         let few = bind(vec![part("role=validator", &["v-0", "v-1"])]).unwrap_err();
-        assert!(few.expected.contains("2 pods") && few.seen.contains("1: b"), "{few}");
+        assert!(
+            few.expected.contains("2 pods") && few.observed.contains("1: b"),
+            "{few}"
+        );
         let twice = bind(vec![
             part("role=full", &["f-0"]),
             part("role!=none,role!=validator", &["x-0"]),
         ]);
         assert!(
-            twice.unwrap_err().seen.contains("a is selected by"),
+            twice.unwrap_err().observed.contains("a is selected by"),
             "one pod, two nodes"
         );
     }
@@ -1472,7 +1479,9 @@ mod tests {
                 .into_iter()
                 .map(|change| match change.event {
                     NodeEvent::Started { generation, .. } => format!("started {generation}"),
-                    NodeEvent::Exited { asked, code, .. } => format!("exited {asked} {code:?}"),
+                    NodeEvent::Exited {
+                        requested: asked, code, ..
+                    } => format!("exited {asked} {code:?}"),
                     NodeEvent::Wiped | NodeEvent::Damaged { .. } => "lost".to_owned(),
                 })
                 .collect::<Vec<_>>()

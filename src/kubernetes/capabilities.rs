@@ -31,12 +31,12 @@ pub struct ClusterCapabilities {
 }
 
 /// Detects the capabilities of the named cluster, or else of the current context's cluster if it is local. Returns
-/// `None` if no cluster is named and none responds within `limit`.
+/// `None` if no cluster is named and none responds within `timeout`.
 ///
 /// # Errors
 /// If the named cluster does not exist or does not respond.
-pub async fn detect(flags: &Flags, limit: Duration) -> Result<Option<ClusterCapabilities>, InfraError> {
-    let Some(api) = Box::pin(gc::connect(flags, limit)).await? else {
+pub async fn detect(flags: &Flags, timeout: Duration) -> Result<Option<ClusterCapabilities>, InfraError> {
+    let Some(api) = Box::pin(gc::connect(flags, timeout)).await? else {
         return Ok(None);
     };
     let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
@@ -49,9 +49,9 @@ async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
         Ok(()) => api.list::<Node>(None, "").await.map_err(Failure::into_infra_error),
         Err(error) => Err(error),
     };
-    let names = |wanted: fn(&Node) -> bool| {
+    let names = |predicate: fn(&Node) -> bool| {
         let nodes = nodes.clone()?.into_iter();
-        Ok::<_, InfraError>(nodes.filter(wanted).map(|node| node.name_any()).collect::<Vec<_>>())
+        Ok::<_, InfraError>(nodes.filter(predicate).map(|node| node.name_any()).collect::<Vec<_>>())
     };
     let is_plane = |node: &Node| node.labels().contains_key(CONTROL_PLANE);
     // One cluster node for the target, and one for the other nodes.
@@ -92,7 +92,11 @@ async fn check_outage_targets(cluster: &Cluster, names: Result<Vec<String>, Infr
     let names = names?;
     if names.is_empty() {
         let expected = "a cluster node that can be stopped or paused";
-        return Err(infra_error("infra/machines-few", expected, "the cluster has none"));
+        return Err(infra_error(
+            "infra/kube-nodes-insufficient",
+            expected,
+            "the cluster has none",
+        ));
     }
     for name in &names {
         kube_nodes::check_running(name, &cluster.name).await?;
@@ -147,6 +151,6 @@ mod tests {
         assert!(small.agents.unwrap_err().contains("missing permissions"));
         assert!(small.drains.unwrap_err().contains("1 of 1 are schedulable: plane"));
         let blind = mock_capabilities(&[("one", false), ("two", false)], "nodes").await;
-        assert!(blind.drains.unwrap_err().contains("rbac --machines"));
+        assert!(blind.drains.unwrap_err().contains("rbac --nodes"));
     }
 }

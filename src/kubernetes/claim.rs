@@ -18,7 +18,7 @@ use super::node_agents;
 use super::watch::Pod;
 
 /// The namespace annotation that holds a run's [`Claim`] as JSON.
-pub const CLAIM_ANNOTATION: &str = "trialnet.dev/strikes";
+pub const CLAIM_ANNOTATION: &str = "trialnet.dev/targets";
 
 /// The pods in a namespace that match any of the selectors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ impl Claim {
 /// Checks that no other run registered with the node agents targets any of the claimed pods (`own`).
 ///
 /// # Errors
-/// `infra/found-pods`, naming the pod and the other run; or an API error.
+/// `infra/attach-pods`, naming the pod and the other run; or an API error.
 pub async fn ensure_exclusive(api: &Api, run: &str, claim: &Claim, own: &[Pod]) -> Result<(), InfraError> {
     for (other, namespace) in node_agents::registered_runs(api)
         .await
@@ -93,7 +93,7 @@ pub async fn ensure_exclusive(api: &Api, run: &str, claim: &Claim, own: &[Pod]) 
         let theirs = theirs.and_then(|text| serde_json::from_str::<Claim>(text).ok());
         if let Some(pod) = theirs.and_then(|theirs| claim.overlapping_pod(&theirs, own)) {
             return Err(infra_error(
-                "infra/found-pods",
+                "infra/attach-pods",
                 format!("pods in {} that no other run targets", claim.namespace),
                 format!(
                     "{pod} is targeted by run {other} (namespace {namespace}), and the two runs' faults would be \
@@ -164,9 +164,9 @@ mod tests {
         let later = "2999-01-01T00:00:00Z";
         let full = Claim::of(&attach("chain", "app=tm", &["role=full", "role=seed"]));
         let refused = check_against(&full, later, false).await.unwrap_err();
-        assert_eq!(refused.code, "infra/found-pods");
+        assert_eq!(refused.code, "infra/attach-pods");
         assert!(
-            refused.seen.contains("watcher-x is targeted by run b") && refused.seen.contains("trialnet-b"),
+            refused.observed.contains("watcher-x is targeted by run b") && refused.observed.contains("trialnet-b"),
             "{refused}"
         );
         // Runs that are expired, terminating, or target other pods do not conflict.

@@ -20,7 +20,7 @@ pub(super) struct Invocation<'a> {
     /// The error code to report if the command fails.
     pub code: &'static str,
     /// The binary's name on PATH.
-    pub program: &'a str,
+    pub binary: &'a str,
     /// The arguments.
     pub args: Vec<String>,
     /// The timeout.
@@ -30,10 +30,10 @@ pub(super) struct Invocation<'a> {
 }
 
 impl<'a> Invocation<'a> {
-    pub(super) fn new(code: &'static str, program: &'a str, args: &[&str], timeout: Duration) -> Self {
+    pub(super) fn new(code: &'static str, binary: &'a str, args: &[&str], timeout: Duration) -> Self {
         Self {
             code,
-            program,
+            binary,
             args: args.iter().map(|arg| (*arg).to_owned()).collect(),
             timeout,
             run: None,
@@ -69,14 +69,14 @@ impl<'a> Invocation<'a> {
     ) -> Result<String, InfraError> {
         let Self {
             code,
-            program,
+            binary,
             args,
             timeout,
             run,
         } = self;
-        let expected = format!("`{program} {}` succeeds", args.join(" "));
+        let expected = format!("`{binary} {}` succeeds", args.join(" "));
         let failed = |observed: String| infra_error(code, expected.clone(), observed);
-        let mut child = Command::new(program)
+        let mut child = Command::new(binary)
             .args(&args)
             .envs(run.map(|run| (RUN_VARIABLE, run)))
             .stdin(stdin)
@@ -87,7 +87,7 @@ impl<'a> Invocation<'a> {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => failed(format!("{program} is not on PATH; install it")),
+                io::ErrorKind::NotFound => failed(format!("{binary} is not on PATH; install it")),
                 _ => failed(error.to_string()),
             })?;
         let feeder = feeder(&mut child);
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(sh("echo here; echo aside >&2", LONG).output().await.unwrap(), "here\n");
         let error = sh("echo why >&2; exit 3", LONG).output().await.unwrap_err();
         assert_eq!(error.code, "infra/image-load");
-        assert_eq!(error.seen, "exit status: 3: why");
+        assert_eq!(error.observed, "exit status: 3: why");
         assert!(error.expected.starts_with("`sh -c echo why"), "{error}");
     }
 
@@ -157,7 +157,7 @@ mod tests {
     async fn missing_binary_is_named() {
         let call = Invocation::new("infra/image-load", "no-such-program-anywhere", &[], LONG);
         let error = call.output().await.unwrap_err();
-        assert_eq!(error.seen, "no-such-program-anywhere is not on PATH; install it");
+        assert_eq!(error.observed, "no-such-program-anywhere is not on PATH; install it");
     }
 
     #[tokio::test(start_paused = true)]
@@ -176,7 +176,7 @@ mod tests {
             }
         });
         let error = sh(&script, Duration::from_secs(1)).output().await.unwrap_err();
-        assert_eq!(error.seen, "timed out after 1s: waiting");
+        assert_eq!(error.observed, "timed out after 1s: waiting");
         started.await.unwrap();
         tokio::time::resume();
         let process = std::path::Path::new("/proc").join(std::fs::read_to_string(pid).unwrap().trim());
@@ -202,13 +202,13 @@ mod tests {
             .output_with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
             .await;
         assert!(
-            error.unwrap_err().seen.ends_with("full"),
+            error.unwrap_err().observed.ends_with("full"),
             "the command's stderr takes precedence over the pipe error"
         );
         let error = sh("cat > /dev/null", LONG)
             .output_with_stdin(|_| Err(io::Error::other("changed")))
             .await
             .unwrap_err();
-        assert_eq!(error.seen, "could not write its stdin: changed");
+        assert_eq!(error.observed, "could not write its stdin: changed");
     }
 }

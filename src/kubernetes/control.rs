@@ -113,8 +113,8 @@ impl Shared {
         if let SupervisorRequest::Shape(shapes) = request {
             *lock(&self.shapes) = Some(shapes.clone());
         }
-        if let SupervisorRequest::Stress(wanted) = request {
-            *lock(&self.stress) = Some(wanted.clone());
+        if let SupervisorRequest::Stress(desired) = request {
+            *lock(&self.stress) = Some(desired.clone());
         }
     }
 
@@ -123,8 +123,8 @@ impl Shared {
         if let Some(shapes) = lock(&self.shapes).as_mut() {
             shapes.retain(|shape| !shape.drops);
         }
-        if let Some(wanted) = lock(&self.stress).as_mut() {
-            wanted.retain(|_, stress| !stress.drops);
+        if let Some(desired) = lock(&self.stress).as_mut() {
+            desired.retain(|_, stress| !stress.drops);
         }
     }
 }
@@ -166,17 +166,17 @@ impl Control {
         }
     }
 
-    /// Sends a request and waits up to `limit` for the response, including the time to connect. Waits longer while a
+    /// Sends a request and waits up to `timeout` for the response, including the time to connect. Waits longer while a
     /// busy cluster is still establishing the connection.
     ///
     /// # Errors
-    /// The supervisor's error, or `infra/supervisor-silent`.
+    /// The supervisor's error, or `infra/supervisor-timeout`.
     pub async fn request(&self, request: SupervisorRequest, timeout: Duration) -> Result<Reply, InfraError> {
         self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT))
             .await
     }
 
-    /// Sends a request and waits at most `limit`, even if the cluster is busy.
+    /// Sends a request and waits at most `timeout`, even if the cluster is busy.
     ///
     /// # Errors
     /// See [`Control::request`].
@@ -275,7 +275,7 @@ impl Control {
     fn no_response_error(&self, description: &str, observed: &str) -> InfraError {
         let Peer { node, component, .. } = &self.peer;
         node_infra_error(
-            "infra/supervisor-silent",
+            "infra/supervisor-timeout",
             node,
             format!("the supervisor of {component} handles the request {description}"),
             observed,
@@ -373,7 +373,7 @@ impl Connection {
                 generation,
                 code: None,
                 signal: Some(SIGKILL),
-                asked: requested,
+                requested,
                 tail,
                 cause: None,
             });
@@ -401,7 +401,7 @@ impl Connection {
             loop {
                 match lines.next_line().await {
                     Ok(Some(line)) => match serde_json::from_str::<SupervisorMessage>(&line) {
-                        Ok(SupervisorMessage::Answer { id: 0, result }) => {
+                        Ok(SupervisorMessage::Response { id: 0, result }) => {
                             return result.map_err(|error| error.to_string());
                         }
                         Ok(_) => {}
@@ -464,7 +464,7 @@ impl Connection {
                     Ok(Some(line)) => match serde_json::from_str::<SupervisorMessage>(&line) {
                         Ok(message) => {
                             if let Some(error_id) = self.handle_message(message).await
-                                && let Err(error) = write_line(&mut write, NO_REPLY_ID, &SupervisorRequest::Heed(error_id)).await
+                                && let Err(error) = write_line(&mut write, NO_REPLY_ID, &SupervisorRequest::Acknowledge(error_id)).await
                             {
                                 return error;
                             }
@@ -496,10 +496,10 @@ impl Connection {
     /// Handles a message from the supervisor. Returns the ID of an error that must be acknowledged.
     async fn handle_message(&mut self, message: SupervisorMessage) -> Option<u64> {
         match message {
-            SupervisorMessage::Answer { id, result } => self.complete(id, result),
+            SupervisorMessage::Response { id, result } => self.complete(id, result),
             SupervisorMessage::Event { number, .. } if number <= self.last_event => {}
             SupervisorMessage::Event { number, event } => {
-                if let NodeEvent::Exited { asked: requested, .. } = event {
+                if let NodeEvent::Exited { requested, .. } = event {
                     self.before_exit(requested).await;
                 }
                 self.last_event = number;
@@ -508,7 +508,7 @@ impl Connection {
                 self.record_event(event.clone());
                 self.update_status(&event);
             }
-            SupervisorMessage::Trouble { id, trouble: error } => {
+            SupervisorMessage::InfraError { id, error } => {
                 // The supervisor resends an error if the acknowledgment was lost.
                 if id == 0 || self.reported_errors.insert(id) {
                     self.record(error.into());
@@ -571,7 +571,7 @@ const fn ends_process(request: &SupervisorRequest) -> bool {
 async fn write_line(write: &mut (impl AsyncWrite + Unpin), id: u64, request: &SupervisorRequest) -> Result<(), String> {
     let call = Call {
         id,
-        ask: request.clone(),
+        request: request.clone(),
     };
     let line = json_line(&call).map_err(|error| error.to_string())?;
     write.write_all(&line).await.map_err(|error| error.to_string())?;
@@ -636,7 +636,7 @@ mod tests {
         async fn hello(&mut self, last: u64) -> u64 {
             let Call {
                 id,
-                ask: SupervisorRequest::Hello { after, .. },
+                request: SupervisorRequest::Hello { after, .. },
             } = self.call().await
             else {
                 panic!("the first request must be the handshake");
@@ -648,7 +648,7 @@ mod tests {
                 last,
                 container: 1,
             };
-            self.send(SupervisorMessage::Answer { id, result: Ok(reply) }).await;
+            self.send(SupervisorMessage::Response { id, result: Ok(reply) }).await;
             after
         }
 
@@ -699,7 +699,7 @@ mod tests {
             generation: 1,
             code: Some(0),
             signal: None,
-            asked: true,
+            requested: true,
             tail: Vec::new(),
             cause: None,
         };
@@ -742,16 +742,16 @@ mod tests {
             let control = Arc::clone(&control);
             async move { control.request(SupervisorRequest::Pause, TIMEOUT).await }
         });
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Pause);
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Pause);
         drop(supervisor);
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         assert_eq!(supervisor.hello(1).await, 1);
         let again = supervisor.call().await;
-        assert_eq!(again.ask, SupervisorRequest::Pause);
+        assert_eq!(again.request, SupervisorRequest::Pause);
         supervisor.started(1, 1).await;
         supervisor.started(2, 2).await;
         supervisor
-            .send(SupervisorMessage::Answer {
+            .send(SupervisorMessage::Response {
                 id: again.id,
                 result: Ok(Reply::Done),
             })
@@ -767,24 +767,24 @@ mod tests {
     async fn error_is_recorded_once_and_acknowledged_each_time() {
         let connector = fake_connector();
         let (_control, mut received) = open_control(&connector);
-        let error_message = |id| SupervisorMessage::Trouble {
+        let error_message = |id| SupervisorMessage::InfraError {
             id,
-            trouble: node_infra_error("infra/lease-lost", "n-0", "a renewal", "none came"),
+            error: node_infra_error("infra/lease-lost", "n-0", "a renewal", "none came"),
         };
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
         supervisor.send(error_message(7)).await;
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Heed(7));
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(7));
         // The acknowledgment is lost with the connection.
         drop(supervisor);
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
         supervisor.send(error_message(7)).await;
         supervisor.send(error_message(9)).await;
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Heed(7));
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Heed(9));
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(7));
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(9));
         for _ in 0..2 {
-            assert!(matches!(received.recv().await, Some(Record::Trouble { .. })));
+            assert!(matches!(received.recv().await, Some(Record::InfraError { .. })));
         }
         assert!(received.try_recv().is_err(), "an error was recorded twice");
     }
@@ -805,7 +805,7 @@ mod tests {
         assert_eq!(supervisor.hello(1).await, 0);
         let NodeEvent::Exited {
             generation: 3,
-            asked: false,
+            requested: false,
             tail,
             ..
         } = event(&mut received).await
@@ -825,14 +825,14 @@ mod tests {
         supervisor.hello(0).await;
         assert!(matches!(
             event(&mut received).await,
-            NodeEvent::Exited { asked: true, .. }
+            NodeEvent::Exited { requested: true, .. }
         ));
     }
 
     #[tokio::test(start_paused = true)]
     async fn crash_completes_on_disconnect_and_is_not_resent() {
         let connector = fake_connector();
-        let (control, _heard) = open_control(&connector);
+        let (control, _events) = open_control(&connector);
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
         let control = Arc::new(control);
@@ -840,16 +840,16 @@ mod tests {
             let control = Arc::clone(&control);
             async move { control.request(SupervisorRequest::Crash, TIMEOUT).await }
         });
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Crash);
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Crash);
         drop(supervisor);
         assert_eq!(pending.await.unwrap().unwrap(), Reply::Done);
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
         let pending = tokio::spawn(async move { control.request(SupervisorRequest::Start, TIMEOUT).await });
         let next = supervisor.call().await;
-        assert_eq!(next.ask, SupervisorRequest::Start);
+        assert_eq!(next.request, SupervisorRequest::Start);
         supervisor
-            .send(SupervisorMessage::Answer {
+            .send(SupervisorMessage::Response {
                 id: next.id,
                 result: Ok(Reply::Done),
             })
@@ -860,7 +860,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn link_state_is_replayed_first_even_when_empty() {
         let connector = fake_connector();
-        let (control, _heard) = open_control(&connector);
+        let (control, _events) = open_control(&connector);
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
         drop(supervisor);
@@ -868,7 +868,7 @@ mod tests {
         supervisor.hello(0).await;
         // No link state has been set, so none is sent: the supervisor may already have one.
         tokio::select! {
-            call = supervisor.call() => assert_eq!(call.ask, SupervisorRequest::Renew),
+            call = supervisor.call() => assert_eq!(call.request, SupervisorRequest::Renew),
             early = control.request(SupervisorRequest::Renew, TIMEOUT) => panic!("{early:?}"),
         }
         // A heal that times out while the container is down still takes effect later.
@@ -876,17 +876,17 @@ mod tests {
         let heal = control
             .request_within(SupervisorRequest::Shape(Vec::new()), Duration::from_millis(1))
             .await;
-        assert_eq!(heal.unwrap_err().code, "infra/supervisor-silent");
+        assert_eq!(heal.unwrap_err().code, "infra/supervisor-timeout");
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Shape(Vec::new()));
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Shape(Vec::new()));
         assert!(!control.has_link_faults());
     }
 
     #[tokio::test(start_paused = true)]
     async fn container_scoped_faults_are_not_replayed_to_new_container() {
         let connector = fake_connector();
-        let (control, _heard) = open_control(&connector);
+        let (control, _events) = open_control(&connector);
         let shape = |drops| LinkShape {
             link: trialnet_model::link::LinkId {
                 from: "n-0".into(),
@@ -907,9 +907,9 @@ mod tests {
             async move { control.request(SupervisorRequest::Shape(both), TIMEOUT).await }
         });
         let call = supervisor.call().await;
-        assert_eq!(call.ask, SupervisorRequest::Shape(both.clone()));
+        assert_eq!(call.request, SupervisorRequest::Shape(both.clone()));
         supervisor
-            .send(SupervisorMessage::Answer {
+            .send(SupervisorMessage::Response {
                 id: call.id,
                 result: Ok(Reply::Done),
             })
@@ -919,12 +919,12 @@ mod tests {
         // Reconnect to the same container.
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
-        assert_eq!(supervisor.call().await.ask, SupervisorRequest::Shape(both));
+        assert_eq!(supervisor.call().await.request, SupervisorRequest::Shape(both));
         drop(supervisor);
         let mut supervisor = FakeSupervisor::open(&connector, "pod-b");
         supervisor.hello(0).await;
         assert_eq!(
-            supervisor.call().await.ask,
+            supervisor.call().await.request,
             SupervisorRequest::Shape(vec![shape(false)])
         );
         drop(control);
@@ -938,7 +938,7 @@ mod tests {
             *counter.lock().unwrap() += 1;
             Box::pin(async { Err((RpcFailure::Refused, "no such pod".to_owned())) })
         });
-        let (records, _heard) = mpsc::unbounded_channel();
+        let (records, _events) = mpsc::unbounded_channel();
         let peer = peer();
         let control = Control::open(peer, connect, records);
         control.wait_until(|view| !view.reason.is_empty()).await;
@@ -946,8 +946,8 @@ mod tests {
             .request(SupervisorRequest::Renew, Duration::from_millis(250))
             .await
             .unwrap_err();
-        assert_eq!(error.code, "infra/supervisor-silent");
-        assert!(error.seen.contains("no such pod"), "{error}");
+        assert_eq!(error.code, "infra/supervisor-timeout");
+        assert!(error.observed.contains("no such pod"), "{error}");
         assert!(*attempts.lock().unwrap() > 1, "the connection is retried");
     }
 
@@ -962,14 +962,14 @@ mod tests {
             }
             open()
         });
-        let (records, _heard) = mpsc::unbounded_channel();
+        let (records, _events) = mpsc::unbounded_channel();
         let peer = peer();
         let control = Arc::new(Control::open(peer, connect, records));
         control.wait_until(|view| view.connecting).await;
         let soon = Duration::from_secs(2);
         assert!(control.request_within(SupervisorRequest::Renew, soon).await.is_err());
         let late = control.request(SupervisorRequest::Renew, soon).await.unwrap_err();
-        assert!(late.seen.contains("no response within 30s; not yet"), "{late}");
+        assert!(late.observed.contains("no response within 30s; not yet"), "{late}");
         let pending = tokio::spawn({
             let control = Arc::clone(&control);
             async move { control.request(SupervisorRequest::Pause, soon).await }
@@ -979,9 +979,11 @@ mod tests {
         let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
         supervisor.hello(0).await;
         let call = supervisor.call().await;
-        assert_eq!(call.ask, SupervisorRequest::Pause);
+        assert_eq!(call.request, SupervisorRequest::Pause);
         let result = Ok(Reply::Done);
-        supervisor.send(SupervisorMessage::Answer { id: call.id, result }).await;
+        supervisor
+            .send(SupervisorMessage::Response { id: call.id, result })
+            .await;
         pending.await.unwrap().unwrap();
     }
 }

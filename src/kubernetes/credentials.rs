@@ -29,17 +29,17 @@ pub type Credentials = BTreeMap<PullSecret, ByteString>;
 /// # Errors
 /// `infra/pull-secret` if a Secret does not exist or holds no registry credentials; see [`Api::get`] if it cannot be
 /// read.
-pub async fn read(api: &Api, wanted: &[PullSecret]) -> Result<Credentials, InfraError> {
+pub async fn read(api: &Api, requested: &[PullSecret]) -> Result<Credentials, InfraError> {
     let mut credentials = Credentials::new();
-    for secret in wanted {
+    for secret in requested {
         credentials.insert(secret.clone(), read_one(api, secret).await?);
     }
     Ok(credentials)
 }
 
-async fn read_one(api: &Api, wanted: &PullSecret) -> Result<ByteString, InfraError> {
-    let PullSecret { namespace, name } = wanted;
-    let expected = format!("the Secret {wanted} with registry credentials, named in `pull_secrets`");
+async fn read_one(api: &Api, requested: &PullSecret) -> Result<ByteString, InfraError> {
+    let PullSecret { namespace, name } = requested;
+    let expected = format!("the Secret {requested} with registry credentials, named in `pull_secrets`");
     let missing = |observed: String| infra_error(MISSING, expected.clone(), observed);
     let found = match api.get::<Secret>(Some(namespace), name).await {
         Ok(Some(found)) => found,
@@ -56,9 +56,9 @@ async fn read_one(api: &Api, wanted: &PullSecret) -> Result<ByteString, InfraErr
         Err(failure) if failure.cause == Cause::Forbidden => {
             let error = failure.into_infra_error();
             return Err(InfraError {
-                seen: format!(
-                    "{}; `trialnet rbac --pull-secret {wanted}` prints a sufficient role",
-                    error.seen
+                observed: format!(
+                    "{}; `trialnet rbac --pull-secret {requested}` prints a sufficient role",
+                    error.observed
                 ),
                 ..error
             });
@@ -110,21 +110,22 @@ mod tests {
         let none = read_from(|_| status(404, "NotFound", "")).await.unwrap_err();
         assert_eq!(none.code, MISSING);
         assert!(
-            none.expected.contains("ci/registry") && none.seen.contains("-n ci create secret docker-registry registry"),
+            none.expected.contains("ci/registry")
+                && none.observed.contains("-n ci create secret docker-registry registry"),
             "{none}"
         );
         let other = read_from(|_| MockResponse::Json(200, secret("Opaque", KEY)))
             .await
             .unwrap_err();
-        assert!(other.seen.contains("type Opaque"), "{other}");
+        assert!(other.observed.contains("type Opaque"), "{other}");
         let empty = read_from(|_| MockResponse::Json(200, secret(TYPE, "else")))
             .await
             .unwrap_err();
-        assert!(empty.seen.contains(KEY), "{empty}");
+        assert!(empty.observed.contains(KEY), "{empty}");
         let message =
             "secrets \"registry\" is forbidden: User \"me\" cannot get resource \"secrets\" in the namespace \"ci\"";
         let hidden = read_from(move |_| status(403, "Forbidden", message)).await.unwrap_err();
         assert_eq!(hidden.code, "infra/cluster-forbidden");
-        assert!(hidden.seen.contains("rbac --pull-secret ci/registry"), "{hidden}");
+        assert!(hidden.observed.contains("rbac --pull-secret ci/registry"), "{hidden}");
     }
 }

@@ -239,7 +239,7 @@ mod tests {
                 deleted
                     .iter()
                     .map(pod_deleted)
-                    .map(|error| format!("{}: {}", error.code, error.seen)),
+                    .map(|error| format!("{}: {}", error.code, error.observed)),
             );
         }
         errors

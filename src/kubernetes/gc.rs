@@ -109,8 +109,8 @@ pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
     Ok(found)
 }
 
-/// Deletes the namespaces that expired at least `older_than` ago, each within `limit`. Also deregisters runs without a
-/// namespace from the node agents, and uncordons the cluster nodes that such runs cordoned.
+/// Deletes the namespaces that expired at least `older_than` ago, each within `timeout`. Also deregisters runs without
+/// a namespace from the node agents, and uncordons the cluster nodes that such runs cordoned.
 pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Duration) -> GcReport {
     let namespaces = match api.list::<Namespace>(None, &selector()).await {
         Ok(namespaces) => namespaces,
@@ -204,7 +204,7 @@ pub async fn sweep_registered(
             None => format!("the namespace {} in the context {}", cluster.namespace, cluster.context),
         };
         let allowed = flags.allow_remote && flags.context.as_ref() == Some(&cluster.context);
-        let remote = (cluster.created.is_none() && !allowed).then(|| provider::why_remote(cluster));
+        let remote = (cluster.created.is_none() && !allowed).then(|| provider::remote_reason(cluster));
         let remote = remote.flatten();
         let queryable = Some(cluster).filter(|_| remote.is_none());
         if !older_than.is_zero() && !Box::pin(is_old(&entry, queryable, older_than)).await {
@@ -224,8 +224,8 @@ pub async fn sweep_registered(
             continue;
         }
         let leftovers = match Box::pin(unreachable_reason(cluster)).await {
-            Some(why) => vec![format!(
-                "the cluster of {what} does not respond: {why}; if it no longer exists, run `trialnet gc --forget \
+            Some(reason) => vec![format!(
+                "the cluster of {what} does not respond: {reason}; if it no longer exists, run `trialnet gc --forget \
                  {run}`"
             )],
             None => Box::pin(reaper::clean_up_run(run, cluster, timeout)).await,
@@ -248,7 +248,7 @@ async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than:
         let api = Api::new(client).with_timeout(provider::API_SERVER_TIMEOUT);
         expiry(&api.get::<Namespace>(None, &cluster.namespace).await.ok()??)
     };
-    let began = SystemTime::UNIX_EPOCH + Duration::from_millis(entry.began);
+    let began = SystemTime::UNIX_EPOCH + Duration::from_millis(entry.started_at);
     has_expired(
         Box::pin(read_expiry).await.unwrap_or(began),
         SystemTime::now(),
@@ -265,7 +265,7 @@ async fn unreachable_reason(cluster: &ClusterLocation) -> Option<String> {
         let client = provider::connect_registered(cluster).await?;
         provider::server_version(&client, provider::API_SERVER_TIMEOUT).await
     };
-    Box::pin(response).await.err().map(|error| error.seen)
+    Box::pin(response).await.err().map(|error| error.observed)
 }
 
 /// Removes an abandoned run from this host's registry, without touching its cluster resources.
@@ -310,14 +310,14 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
         }
         match Box::pin(provider::delete_created(&name)).await {
             Ok(()) => swept.done.push(format!("removed the kind cluster {name}")),
-            Err(error) => (swept.left).push(format!("could not remove the kind cluster {name}: {}", error.seen)),
+            Err(error) => (swept.left).push(format!("could not remove the kind cluster {name}: {}", error.observed)),
         }
     }
     swept
 }
 
 /// Connects to the cluster that `flags` name, or else to the current context if it is local. Returns `None` if no
-/// cluster is named and the default one is missing or does not respond within `limit`.
+/// cluster is named and the default one is missing or does not respond within `timeout`.
 ///
 /// # Errors
 /// If a named context, cluster or kubeconfig does not exist or does not respond.

@@ -76,7 +76,7 @@ impl BuiltImage {
 /// Builds an image from a binary on this host, given as a path or a name on PATH.
 ///
 /// # Errors
-/// `infra/program-missing` if it does not exist; `infra/image-program` if it cannot run in an image: a script, a binary
+/// `infra/binary-not-found` if it does not exist; `infra/image-binary` if it cannot run in an image: a script, a binary
 /// for another platform, or one with a missing library.
 pub fn from_binary(program: &Path) -> Result<BuiltImage, InfraError> {
     from_binary_named(program, None)
@@ -117,7 +117,7 @@ pub fn from_binary_named(program: &Path, called: Option<&str>) -> Result<BuiltIm
 /// dynamically linked, the command starts with its own loader.
 ///
 /// # Errors
-/// `infra/image-program` if this trialnet is not a Linux binary.
+/// `infra/image-binary` if this trialnet is not a Linux binary.
 pub fn from_trialnet(exe: &Path) -> Result<TrialnetImage, InfraError> {
     // If the file was replaced while trialnet runs, use the running binary.
     let running = std::env::current_exe().is_ok_and(|current| current == exe);
@@ -203,7 +203,7 @@ fn open(path: &Path) -> Result<(Elf, impl Fn(String) -> InfraError + Clone + use
     let shown = path.display().to_string();
     let failed = move |observed: String| {
         infra_error(
-            "infra/image-program",
+            "infra/image-binary",
             format!("an image can be built from {shown}"),
             format!("{observed}; use a statically linked binary, or set `image` to an image in a registry"),
         )
@@ -219,7 +219,7 @@ fn open(path: &Path) -> Result<(Elf, impl Fn(String) -> InfraError + Clone + use
 fn locate(program: &Path) -> Result<PathBuf, InfraError> {
     let missing = |observed: String| {
         let expected = format!("the binary {} exists", program.display());
-        infra_error("infra/program-missing", expected, observed)
+        infra_error("infra/binary-not-found", expected, observed)
     };
     if program.components().count() > 1 || program.is_absolute() {
         return if program.is_file() {

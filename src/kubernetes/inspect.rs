@@ -146,12 +146,12 @@ fn requested(spec: &core::PodSpec) -> ResourceAmount {
         .map(of)
         .fold(ResourceAmount::default(), ResourceAmount::plus);
     let first = spec.init_containers.iter().flatten().map(of);
-    let most = first.fold(sum, |most, one| ResourceAmount {
-        cpu: most.cpu.max(one.cpu),
-        memory: most.memory.max(one.memory),
+    let max = first.fold(sum, |max, one| ResourceAmount {
+        cpu: max.cpu.max(one.cpu),
+        memory: max.memory.max(one.memory),
         pods: 0,
     });
-    ResourceAmount { pods: 1, ..most }
+    ResourceAmount { pods: 1, ..max }
 }
 
 fn amount(quantities: Option<&BTreeMap<String, Quantity>>) -> ResourceAmount {

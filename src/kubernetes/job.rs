@@ -130,7 +130,7 @@ impl Shared {
             let path = self.logs().join(format!("{pod}.out"));
             if let Err(error) = fs_err::tokio::write(&path, text).await {
                 return Err(infra_error(
-                    "infra/run-folder",
+                    "infra/run-directory",
                     "the output of a job",
                     error.to_string(),
                 ));
@@ -168,7 +168,7 @@ async fn create_pod(handle: &ClusterHandle, pod: Manifest) -> Result<(), InfraEr
             Ok(()) => return Ok(()),
             Err(refused) => refused,
         };
-        let is_transient = refused.seen.contains("serviceaccount") && refused.seen.contains("not found");
+        let is_transient = refused.observed.contains("serviceaccount") && refused.observed.contains("not found");
         if !is_transient || Instant::now() > deadline {
             return Err(refused);
         }
@@ -211,7 +211,7 @@ async fn wait_for_exit(pods: &PodWatcher, job: &Job, name: &str, start: Ms) -> R
         if left.is_zero() {
             let expected = match running {
                 true => format!("the job {} finishes within {}", job.name, job.timeout),
-                false => format!("the job {} starts within {start} (`limits.start`)", job.name),
+                false => format!("the job {} starts within {start} (`timeouts.start`)", job.name),
             };
             return Err(infra_error("infra/job-timeout", expected, observed));
         }

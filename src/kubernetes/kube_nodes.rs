@@ -27,13 +27,13 @@ use super::watch::NamespaceView;
 /// The label on a cluster node that a run has cordoned. Its value is the run's namespace.
 pub const CORDONED: &str = "trialnet.dev/cordoned-by";
 /// The label on a cluster node that a run has stopped or paused. Its value is the run's namespace.
-pub const STOPPED_BY: &str = "trialnet.dev/off-by";
+pub const STOPPED_BY: &str = "trialnet.dev/stopped-by";
 /// The label on control-plane nodes.
 pub(super) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The label by which the scheduler identifies a cluster node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
-const DOCKER: &str = "infra/machine-docker";
+const DOCKER: &str = "infra/kube-node-docker";
 /// Timeout for any docker command.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before retrying a failed `docker pause`.
@@ -65,7 +65,7 @@ pub(super) fn target_kube_nodes(
         let Some(host) = view.pod_of(node).and_then(|pod| pod.host.clone()) else {
             let observed = "its pod is not scheduled on any cluster node";
             return Err(node_infra_error(
-                "infra/machine-none",
+                "infra/kube-node-missing",
                 node,
                 "the node is scheduled on a cluster node",
                 observed,
@@ -73,7 +73,7 @@ pub(super) fn target_kube_nodes(
         };
         if let Some(other) = nodes_on(view, &host, nodes).find(|other| !targets.contains(other)) {
             return Err(node_infra_error(
-                "infra/machine-shared",
+                "infra/kube-node-shared",
                 node,
                 format!("only {} on the target cluster node", targets.join(", ")),
                 format!("{other} is also on {host}"),
@@ -103,7 +103,7 @@ pub(super) fn nodes_on<'a>(
 /// them, or the scheduler might spread those pods over all cluster nodes first.
 ///
 /// # Errors
-/// `infra/machines-few`, or any API failure.
+/// `infra/kube-nodes-insufficient`, or any API failure.
 pub async fn reserve_kube_nodes(api: &Api, dedicated: usize, others: bool) -> Result<Vec<String>, InfraError> {
     let kube_nodes = api.list::<Node>(None, "").await.map_err(Failure::into_infra_error)?;
     let open: Vec<String> = kube_nodes
@@ -115,7 +115,7 @@ pub async fn reserve_kube_nodes(api: &Api, dedicated: usize, others: bool) -> Re
     let needed = dedicated + usize::from(others);
     if open.len() < needed {
         return Err(infra_error(
-            "infra/machines-few",
+            "infra/kube-nodes-insufficient",
             format!(
                 "{needed} schedulable cluster nodes: one for each of the {dedicated} targets of cluster node faults, \
                  and one for any other nodes"
@@ -152,8 +152,8 @@ pub(super) fn is_schedulable(node: &Node) -> bool {
 /// Cordons a cluster node for the run with this namespace. Idempotent.
 ///
 /// # Errors
-/// `infra/machine-held` if it is already unschedulable for another reason, in which case it is left unchanged; any API
-/// failure.
+/// `infra/kube-node-state` if it is already unschedulable for another reason, in which case it is left unchanged; any
+/// API failure.
 pub async fn cordon(api: &Api, kube_node: &str, namespace: &str) -> Result<(), InfraError> {
     mark(api, kube_node, namespace, CORDONED).await
 }
@@ -161,7 +161,7 @@ pub async fn cordon(api: &Api, kube_node: &str, namespace: &str) -> Result<(), I
 /// Stops or pauses a node of the kind cluster `cluster` for the run with this namespace.
 ///
 /// # Errors
-/// As [`cordon`]; `infra/machine-docker` if docker fails or the cluster node is not part of that cluster.
+/// As [`cordon`]; `infra/kube-node-docker` if docker fails or the cluster node is not part of that cluster.
 pub async fn inject_outage(
     api: &Api,
     kube_node: &str,
@@ -212,7 +212,7 @@ async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Res
     let other = pods.map_err(Failure::into_infra_error)?.into_iter().filter(there);
     match other.filter_map(|pod| pod.namespace()).find(|of| of != namespace) {
         Some(of) => Err(infra_error(
-            "infra/machine-shared",
+            "infra/kube-node-shared",
             format!("no other run on the target cluster node {kube_node}"),
             format!("it hosts pods of {of}; run the scenarios sequentially, or use a cluster with more nodes"),
         )),
@@ -223,19 +223,19 @@ async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Res
 /// Verifies that a kind cluster node is stopped or paused, and returns the evidence.
 ///
 /// # Errors
-/// `infra/machine-held` if it is not; `infra/machine-docker` if docker fails.
+/// `infra/kube-node-state` if it is not; `infra/kube-node-docker` if docker fails.
 pub async fn verify_outage(kube_node: &str, cluster: &str, outage: Outage) -> Result<String, InfraError> {
-    let wanted = match outage {
+    let expected = match outage {
         Outage::Stop => "exited",
         Outage::Pause => PAUSED,
     };
     match inspect_container(kube_node).await? {
-        Some((state, of)) if state == wanted && of == cluster => {
+        Some((state, of)) if state == expected && of == cluster => {
             Ok(format!("{} reports that {kube_node} is {state}", env::kind_provider()))
         }
         observed => Err(infra_error(
-            "infra/machine-held",
-            format!("the container {kube_node} is {wanted}"),
+            "infra/kube-node-state",
+            format!("the container {kube_node} is {expected}"),
             format!("{} reports {observed:?}", env::kind_provider()),
         )),
     }
@@ -244,7 +244,7 @@ pub async fn verify_outage(kube_node: &str, cluster: &str, outage: Outage) -> Re
 /// Checks that the nodes of this cluster can be stopped or paused.
 ///
 /// # Errors
-/// `infra/machine-docker` unless it is a kind cluster.
+/// `infra/kube-node-docker` unless it is a kind cluster.
 pub fn check_outage_supported(cluster: &Cluster) -> Result<(), InfraError> {
     if cluster.provider == Provider::Kind {
         return Ok(());
@@ -282,7 +282,7 @@ pub(super) async fn docker(args: &[&str]) -> Result<String, InfraError> {
 async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &str) -> Result<(), InfraError> {
     let held = |observed: String| {
         infra_error(
-            "infra/machine-held",
+            "infra/kube-node-state",
             format!("{kube_node} is schedulable before the fault"),
             observed,
         )
@@ -398,14 +398,14 @@ async fn ensure_running(kube_node: &str) -> Result<(), InfraError> {
 /// Verifies that a cluster node is still cordoned by the run with this namespace.
 ///
 /// # Errors
-/// `infra/machine-held` if it is not; any API failure.
+/// `infra/kube-node-state` if it is not; any API failure.
 pub async fn verify_cordoned(api: &Api, kube_node: &str, namespace: &str) -> Result<(), InfraError> {
     let expected = format!("{kube_node} stays cordoned during the fault");
     let node = get_kube_node(api, kube_node, &expected).await?;
     let cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
     if !cordoned || node.labels().get(CORDONED).map(String::as_str) != Some(namespace) {
         return Err(infra_error(
-            "infra/machine-held",
+            "infra/kube-node-state",
             expected,
             "it was uncordoned outside this run",
         ));
@@ -416,13 +416,13 @@ pub async fn verify_cordoned(api: &Api, kube_node: &str, namespace: &str) -> Res
 /// Verifies that a restored cluster node is schedulable.
 ///
 /// # Errors
-/// `infra/machine-held` if it is not; any API failure.
+/// `infra/kube-node-state` if it is not; any API failure.
 pub async fn verify_schedulable(api: &Api, kube_node: &str) -> Result<(), InfraError> {
     let expected = format!("{kube_node} is schedulable again");
     match is_schedulable(&get_kube_node(api, kube_node, &expected).await?) {
         true => Ok(()),
         false => Err(infra_error(
-            "infra/machine-held",
+            "infra/kube-node-state",
             expected,
             "it is still cordoned or tainted",
         )),
@@ -431,13 +431,13 @@ pub async fn verify_schedulable(api: &Api, kube_node: &str) -> Result<(), InfraE
 
 async fn get_kube_node(api: &Api, kube_node: &str, expected: &str) -> Result<Node, InfraError> {
     let node = api.with_timeout(REQUEST_TIMEOUT).get::<Node>(None, kube_node).await;
-    let missing = || infra_error("infra/machine-held", expected, "the cluster node does not exist");
+    let missing = || infra_error("infra/kube-node-state", expected, "the cluster node does not exist");
     node.map_err(Failure::into_infra_error)?.ok_or_else(missing)
 }
 
-/// Restores all cluster nodes changed by the run with this namespace, within `limit`. Returns a message for each one
+/// Restores all cluster nodes changed by the run with this namespace, within `timeout`. Returns a message for each one
 /// that was not restored.
-pub async fn release(api: &Api, namespace: &str, limit: Duration) -> Vec<String> {
+pub async fn release(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
     let work = async {
         match list_faulted(api).await {
             Ok(faulted) => {
@@ -451,10 +451,10 @@ pub async fn release(api: &Api, namespace: &str, limit: Duration) -> Vec<String>
     };
     let late = || {
         vec![format!(
-            "cluster nodes may still be cordoned or stopped by {namespace}: no response within {limit:?}"
+            "cluster nodes may still be cordoned or stopped by {namespace}: no response within {timeout:?}"
         )]
     };
-    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| late())
+    tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| late())
 }
 
 /// Lists the cluster nodes that have a fault label, each with the namespace of its run.
@@ -585,27 +585,30 @@ mod tests {
         verify_cordoned(&api, "m", "mine").await.unwrap();
         cordon(&api, "m", "mine").await.unwrap();
         // Another run can neither cordon nor restore it.
-        assert_eq!(cordon(&api, "m", "other").await.unwrap_err().code, "infra/machine-held");
+        assert_eq!(
+            cordon(&api, "m", "other").await.unwrap_err().code,
+            "infra/kube-node-state"
+        );
         restore(&api, "m", "other").await.unwrap();
         assert!(!is_uncordoned(&state));
         assert_eq!(release(&api, "mine", REQUEST_TIMEOUT).await, [""; 0]);
         assert!(is_uncordoned(&state));
         verify_schedulable(&api, "m").await.unwrap();
         let observed = verify_cordoned(&api, "m", "mine").await.unwrap_err();
-        assert!(observed.seen.contains("uncordoned outside this run"), "{observed}");
+        assert!(observed.observed.contains("uncordoned outside this run"), "{observed}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_external_cordon_is_left_unchanged() {
         let (api, state) = mock_cluster(json!({}), true);
         let refused = cordon(&api, "m", "mine").await.unwrap_err();
-        assert_eq!(refused.code, "infra/machine-held");
+        assert_eq!(refused.code, "infra/kube-node-state");
         assert_eq!(release(&api, "mine", REQUEST_TIMEOUT).await, [""; 0]);
         assert_eq!(sweep(&api, &[], false).await, GcReport::default());
         assert!(!is_uncordoned(&state));
         assert_eq!(
             verify_schedulable(&api, "m").await.unwrap_err().code,
-            "infra/machine-held"
+            "infra/kube-node-state"
         );
     }
 
@@ -628,9 +631,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_cordon_lasts_only_while_its_lease_is_renewed() {
         let (api, state) = mock_cluster(json!({ CORDONED: "mine" }), true);
-        let (mut renewals, heard) = tokio::io::duplex(64);
+        let (mut renewals, receiver) = tokio::io::duplex(64);
         let lost = Mutex::new(Vec::new());
-        let holder = lease::hold(&api, "mine", Ms::secs(10), BufReader::new(heard).lines(), |error| {
+        let holder = lease::hold(&api, "mine", Ms::secs(10), BufReader::new(receiver).lines(), |error| {
             assert!(
                 !is_uncordoned(&state),
                 "the expiry is reported before the cluster node is restored"
@@ -662,11 +665,11 @@ mod tests {
         let (api, _) = mock_cluster(json!({}), false);
         assert_eq!(reserve_kube_nodes(&api, 1, false).await.unwrap(), ["m"]);
         let few = reserve_kube_nodes(&api, 1, true).await.unwrap_err();
-        assert_eq!(few.code, "infra/machines-few");
-        assert_eq!(few.seen, "1 of 1 are schedulable: m");
+        assert_eq!(few.code, "infra/kube-nodes-insufficient");
+        assert_eq!(few.observed, "1 of 1 are schedulable: m");
         let (api, _) = mock_cluster(json!({}), true);
         assert_eq!(
-            reserve_kube_nodes(&api, 1, false).await.unwrap_err().seen,
+            reserve_kube_nodes(&api, 1, false).await.unwrap_err().observed,
             "0 of 1 are schedulable: "
         );
     }

@@ -359,7 +359,12 @@ mod tests {
         let config = context.client_config().unwrap();
         assert_eq!(config.cluster_url, "https://first/");
         assert!(config.proxy_url.is_none() && config.root_cert.is_none() && config.auth_info.token.is_none());
-        assert!(load(&files[..1]).unwrap_err().seen.contains("missing: No such file"));
+        assert!(
+            load(&files[..1])
+                .unwrap_err()
+                .observed
+                .contains("missing: No such file")
+        );
     }
 
     #[test]
@@ -382,7 +387,7 @@ mod tests {
         let user = json!({ "exec": { "command": "./plugin", "installHint": "install the plugin" } });
         let context = context(dir.path(), &json!({ "server": "https://cluster" }), &user);
         let error = context.connect().await.err().unwrap();
-        assert!(error.seen.ends_with("; install the plugin"), "{error}");
+        assert!(error.observed.ends_with("; install the plugin"), "{error}");
     }
 
     /// Returns the first bytes that a proxy receives after each of its `replies`, for a server on loopback.
@@ -405,7 +410,7 @@ mod tests {
         tokio::select! {
             biased;
             received = serve => received,
-            answer = client.apiserver_version() => panic!("the proxy was not used: {answer:?}"),
+            response = client.apiserver_version() => panic!("the proxy was not used: {response:?}"),
         }
     }
 

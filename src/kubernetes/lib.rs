@@ -375,7 +375,7 @@ impl Kubernetes {
             pods.clone(),
             &shared.options.run_dir,
         )
-        .map_err(|error| infra_error("infra/run-folder", "log files can be created", error.to_string()))?;
+        .map_err(|error| infra_error("infra/run-directory", "log files can be created", error.to_string()))?;
         let nodes = specs.iter().map(|spec| {
             let controls = (spec.components.iter().enumerate())
                 .map(|(index, component)| shared.open_control(handle, &pods, spec, index, &component.name))
@@ -517,7 +517,7 @@ impl Kubernetes {
             let mut requests = Vec::new();
             for (other, control) in found.spec.components.iter().zip(&found.controls) {
                 if other.name != target {
-                    requests.push(self.send_or_defer(node, other, control, SupervisorRequest::Attend));
+                    requests.push(self.send_or_defer(node, other, control, SupervisorRequest::SiblingDown));
                 }
             }
             try_join_all(requests).await?;
@@ -547,7 +547,7 @@ impl Kubernetes {
         }
         let done = join_all(requests).await;
         let started = done.iter().any(Result::is_ok);
-        let failed = |error: &InfraError| !(started && error.code == "infra/node-runs");
+        let failed = |error: &InfraError| !(started && error.code == "infra/node-running");
         done.into_iter()
             .filter_map(Result::err)
             .find(failed)
@@ -605,9 +605,9 @@ impl Kubernetes {
         links: Vec<LinkId>,
         probe: LinkProbeOptions,
     ) -> Result<Vec<LinkEvidence>, InfraError> {
-        let timeout = probe.limit.duration() + REQUEST_TIMEOUT;
+        let timeout = probe.timeout.duration() + REQUEST_TIMEOUT;
         match control
-            .request(SupervisorRequest::Probe { links, look: probe }, timeout)
+            .request(SupervisorRequest::Probe { links, options: probe }, timeout)
             .await?
         {
             Reply::Links(evidence) => Ok(evidence),
@@ -734,7 +734,7 @@ impl Kubernetes {
         let node = self.shared.node(name)?;
         let (Some(agents), Some(volume)) = (self.shared.packets.get(), node.spec.volumes.first()) else {
             let observed = "no node agents are running, or the node has no volume";
-            let failed = node_infra_error("infra/not-offered", name, "a read-only volume", observed);
+            let failed = node_infra_error("infra/unsupported", name, "a read-only volume", observed);
             return if on { Err(failed) } else { Ok(()) };
         };
         let path = objects::pod::volume_path(volume);
@@ -742,7 +742,7 @@ impl Kubernetes {
             // Killing the processes closes all files that are open for writing.
             self.send_command(name, None, SupervisorRequest::Kill, REQUEST_TIMEOUT)
                 .await?;
-            self.send_command(name, None, SupervisorRequest::Lock(true), REQUEST_TIMEOUT)
+            self.send_command(name, None, SupervisorRequest::MarkReadOnly(true), REQUEST_TIMEOUT)
                 .await?;
             agents.remount(name, &path, true, REQUEST_TIMEOUT).await?;
             return self.do_start(name).await;
@@ -750,7 +750,7 @@ impl Kubernetes {
         agents.remount(name, &path, false, REQUEST_TIMEOUT).await?;
         let mut requests = Vec::new();
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
-            requests.push(self.send_or_defer(name, component, control, SupervisorRequest::Lock(false)));
+            requests.push(self.send_or_defer(name, component, control, SupervisorRequest::MarkReadOnly(false)));
         }
         try_join_all(requests).await.map(drop)
     }
@@ -763,7 +763,7 @@ impl Kubernetes {
                 match control.request(SupervisorRequest::Volume, QUERY_TIMEOUT).await? {
                     Reply::Volume(observed) => Ok(VolumeEvidence {
                         component: component.name.clone(),
-                        seen: observed,
+                        observed,
                     }),
                     other => Err(unexpected_reply(name, &other)),
                 }
@@ -795,10 +795,10 @@ impl Kubernetes {
         for (component, control) in node.spec.components.iter().zip(&node.controls) {
             requests.push(async move {
                 match control
-                    .request(SupervisorRequest::Stressed(fault.to_owned()), QUERY_TIMEOUT)
+                    .request(SupervisorRequest::MeasureStress(fault.to_owned()), QUERY_TIMEOUT)
                     .await?
                 {
-                    Reply::Stressed(observed) => Ok(StressEvidence {
+                    Reply::StressUsage(observed) => Ok(StressEvidence {
                         component: component.name.clone(),
                         observed,
                     }),
@@ -1000,7 +1000,7 @@ impl Kubernetes {
         else {
             let observed = "the fault targeted no cluster node";
             return Err(infra_error(
-                "infra/machine-none",
+                "infra/kube-node-missing",
                 format!("the cluster nodes of fault {fault}"),
                 observed,
             ));
@@ -1026,7 +1026,7 @@ impl Kubernetes {
                 (network.pods).with_view(|view| kube_nodes::nodes_on(view, kube_node, &known).next().cloned())
             {
                 return Err(node_infra_error(
-                    "infra/machine-held",
+                    "infra/kube-node-state",
                     &node,
                     format!("no pod of the network on {kube_node} while it is drained"),
                     "the node's pod is still there",
@@ -1131,7 +1131,7 @@ impl UdpProber for Kubernetes {
             .request_probe(node, SupervisorRequest::Listen, QUERY_TIMEOUT)
             .await?
         {
-            Reply::Listens { port } => port,
+            Reply::Listening { port } => port,
             other => return Err(unexpected_reply(node, &other)),
         };
         let ip = self
@@ -1142,10 +1142,10 @@ impl UdpProber for Kubernetes {
         udp_probe::pod_address(node, ip.as_deref(), port)
     }
 
-    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, volley: ProbeBurst) -> Result<Ms, InfraError> {
+    async fn send(&self, node: &str, to: Vec<SocketAddr>, sender: u16, burst: ProbeBurst) -> Result<Ms, InfraError> {
         // Sending takes a few seconds at most.
         match self
-            .request_probe(node, SupervisorRequest::Send { to, sender, volley }, REQUEST_TIMEOUT)
+            .request_probe(node, SupervisorRequest::Send { to, sender, burst }, REQUEST_TIMEOUT)
             .await?
         {
             Reply::Sent { took } => Ok(took),
@@ -1155,10 +1155,10 @@ impl UdpProber for Kubernetes {
 
     async fn received(&self, node: &str, port: u16) -> Result<(BTreeMap<u16, u32>, u64), InfraError> {
         match self
-            .request_probe(node, SupervisorRequest::Heard { port }, QUERY_TIMEOUT)
+            .request_probe(node, SupervisorRequest::ReadCounts { port }, QUERY_TIMEOUT)
             .await?
         {
-            Reply::Heard { counts, overrun } => Ok((counts, overrun)),
+            Reply::Counts { counts, overrun } => Ok((counts, overrun)),
             other => Err(unexpected_reply(node, &other)),
         }
     }
@@ -1171,7 +1171,7 @@ impl Shared {
         } = &self.options;
         if self.torn_down.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(infra_error(
-                "infra/guard-setup",
+                "infra/supervisor-setup",
                 "a run that is in progress",
                 "the run was already torn down",
             ));
@@ -1186,7 +1186,7 @@ impl Shared {
         }
         if let Err(error) = std::fs::create_dir_all(self.logs()) {
             return Err(infra_error(
-                "infra/run-folder",
+                "infra/run-directory",
                 "the log directory can be created",
                 error.to_string(),
             ));
@@ -1253,7 +1253,7 @@ impl Shared {
         let key = node_agents::register(&handle.api, run, &deployment).await?;
         let tamper = env::var(tamper::VARIABLE).unwrap_or_default();
         let tamper = Tamper::parse(&tamper)
-            .map_err(|error| infra_error("infra/guard-setup", "a known tamper mode", error.to_string()))?;
+            .map_err(|error| infra_error("infra/supervisor-setup", "a known tamper mode", error.to_string()))?;
         let agent_options = (options.lease, tamper);
         NodeAgents::new(
             &handle.api,
@@ -1269,7 +1269,7 @@ impl Shared {
     fn reaper_setup(&self, cluster: &Cluster) -> Result<reaper::Setup, InfraError> {
         let failed = |error: std::io::Error| {
             infra_error(
-                "infra/guard-setup",
+                "infra/supervisor-setup",
                 "a directory for the run registry",
                 error.to_string(),
             )
@@ -1395,7 +1395,7 @@ impl Shared {
                         },
                     })
                     .await
-                    .map_err(|why| (RpcFailure::Refused, why))?;
+                    .map_err(|reason| (RpcFailure::Refused, reason))?;
                 let bytes = port_forward::connect(client, &namespace, &pod, port).await?;
                 // A port-forward addresses the pod by name, not by UID.
                 if pods.get(&pod).is_none_or(|found| found.uid != uid) {
@@ -1514,7 +1514,7 @@ impl Shared {
         *pending_since = (last - sent_at >= RENEW_TIMEOUT).then_some(since);
         // An in-cluster observer does not poll over this path.
         if last - since > SLOW_RENEWAL && self.observer.get().is_none() {
-            self.record(Record::Late {
+            self.record(Record::PollDelay {
                 by: Ms::from(last - since),
                 interval: Ms::from(RENEW_TIMEOUT),
             });
@@ -1605,7 +1605,7 @@ fn expiry() -> Result<Ms, InfraError> {
     match env::expiry() {
         Ok(configured) => Ok(configured.unwrap_or(reaper::EXPIRY)),
         Err(error) => Err(infra_error(
-            "infra/guard-setup",
+            "infra/supervisor-setup",
             "a valid namespace expiry",
             error.to_string(),
         )),
@@ -1623,11 +1623,11 @@ impl Deployer for Kubernetes {
 
     fn reserve<'a>(
         &'a self,
-        wanted: &'a [NodeRequest],
+        requests: &'a [NodeRequest],
         links: &'a [LinkId],
     ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
         async move {
-            let addresses = objects::addresses(wanted, links)?;
+            let addresses = objects::addresses(requests, links)?;
             // Detect cluster problems before rendering anything.
             self.cluster_handle().await?;
             drop(self.shared.reserved.set((addresses.clone(), links.to_vec())));
@@ -1668,7 +1668,7 @@ impl Deployer for Kubernetes {
                 let opened = port_forward::connect(client, &namespace, &pod, objects::observer::PORT).await;
                 opened
                     .map(|bytes| Box::new(bytes) as Box<dyn ByteStream>)
-                    .map_err(|(_, why)| why)
+                    .map_err(|(_, reason)| reason)
             })
         }))
     }
@@ -1822,9 +1822,9 @@ impl NodeOps for Kubernetes {
     fn probe_packets<'a>(
         &'a self,
         pairs: &'a [(NodeName, NodeName)],
-        volley: ProbeBurst,
+        burst: ProbeBurst,
     ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
-        udp_probe::probe(self, pairs, volley).boxed()
+        udp_probe::probe(self, pairs, burst).boxed()
     }
 
     fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
@@ -1936,7 +1936,7 @@ fn owner() -> String {
 
 fn unexpected_reply(node: &str, reply: &Reply) -> InfraError {
     node_infra_error(
-        "infra/supervisor-silent",
+        "infra/supervisor-timeout",
         node,
         "a response that matches the request",
         format!("{reply:?}"),

@@ -78,7 +78,7 @@ async fn search(host: &str, port: u16, may_be_minikube: bool) -> Result<LocalClu
 
 async fn run(binary: &str, args: &[&str]) -> Result<String, String> {
     let output = Invocation::new(CONFIG, binary, args, TIMEOUT).output().await;
-    output.map_err(|error| error.seen)
+    output.map_err(|error| error.observed)
 }
 
 /// The `inspect` output of the running containers of kind and minikube.

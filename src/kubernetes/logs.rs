@@ -182,7 +182,7 @@ pub async fn dump(client: &Client, namespace: &str, dir: &Path) -> Vec<String> {
     for listed in [pods, sets, claims, services, maps, secrets, quotas] {
         match listed {
             Ok(objects) => missing.extend(objects.iter().filter_map(|object| object.write(&dir).err())),
-            Err(why) => missing.push(why),
+            Err(reason) => missing.push(reason),
         }
     }
     let spaces: Api<Namespace> = Api::all(client());
@@ -326,7 +326,7 @@ impl LogCollector {
         while let Some(ended) = tasks.join_next().await {
             match ended {
                 Ok(Ok(())) => {}
-                Ok(Err(why)) => missing.push(why),
+                Ok(Err(reason)) => missing.push(reason),
                 Err(error) => missing.push(format!("log stream task failed: {error}")),
             }
         }
@@ -443,7 +443,7 @@ impl Follower {
                 lock(&self.progress).record_gap(reason);
             }
         }
-        let incomplete = |why| Err(format!("{} may be missing lines: {why}", self.path.display()));
+        let incomplete = |reason| Err(format!("{} may be missing lines: {reason}", self.path.display()));
         missing.map_or(Ok(()), incomplete)
     }
 
@@ -526,12 +526,12 @@ impl Follower {
                 StreamEnd::Eof if !follow => return Ok(None),
                 StreamEnd::Eof => ended = true,
                 StreamEnd::Cancelled => ended = false,
-                StreamEnd::Broken(why) if !follow => {
+                StreamEnd::Broken(reason) if !follow => {
                     attempts += 1;
                     if attempts >= ATTEMPTS {
                         // The kubelet removes old containers, but a log that was followed to its end is complete
                         // anyway.
-                        return Ok(Some(why).filter(|_| !ended));
+                        return Ok(Some(reason).filter(|_| !ended));
                     }
                 }
                 StreamEnd::Broken(_) => ended = false,
@@ -613,8 +613,8 @@ async fn copy(
         let read = bytes.len();
         log.feed(bytes)?;
         stream.as_mut().consume(read);
-        if let Some(why) = log.kubelet_error.take() {
-            return Ok(StreamEnd::Broken(why));
+        if let Some(reason) = log.kubelet_error.take() {
+            return Ok(StreamEnd::Broken(reason));
         }
     }
 }
@@ -883,7 +883,7 @@ mod tests {
             let message = "unable to retrieve container logs for containerd://1";
             let stream = format!("{}{message}{end}", line(1, "a"));
             let end = copy(std::pin::pin!(Cursor::new(stream.as_bytes())), &mut log, false).await;
-            assert!(matches!(end, Ok(StreamEnd::Broken(why)) if why == message));
+            assert!(matches!(end, Ok(StreamEnd::Broken(reason)) if reason == message));
             assert_eq!(text(&log), "a\n");
             let end = copy(std::pin::pin!(Cursor::new(line(2, "b"))), &mut log, false).await;
             assert!(matches!(end, Ok(StreamEnd::Eof)));
@@ -930,7 +930,7 @@ mod tests {
                 lines.push((second.saturating_sub(u32::from(what == 3)), format!("{what}")));
             }
             let mut log = Log::new(Vec::new());
-            let read = |log: &mut Log<Vec<u8>>, most: usize, piece: usize, whole: bool| {
+            let read = |log: &mut Log<Vec<u8>>, max_bytes: usize, piece: usize, whole: bool| {
                 let since = log.since().map(Timestamp::as_second);
                 let stream: String = lines
                     .iter()
@@ -938,13 +938,13 @@ mod tests {
                     .map(|(at, text)| line(*at, text))
                     .collect();
                 log.begin();
-                let bytes = &stream.as_bytes()[..if whole { stream.len() } else { most.min(stream.len()) }];
+                let bytes = &stream.as_bytes()[..if whole { stream.len() } else { max_bytes.min(stream.len()) }];
                 for piece in bytes.chunks(piece) {
                     log.feed(piece).unwrap();
                 }
             };
-            for (most, piece) in breaks {
-                read(&mut log, most, piece, false);
+            for (max_bytes, piece) in breaks {
+                read(&mut log, max_bytes, piece, false);
             }
             read(&mut log, 0, 64, true);
             let expected: String = lines.iter().map(|(_, text)| format!("{text}\n")).collect();

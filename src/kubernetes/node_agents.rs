@@ -1,4 +1,4 @@
-//! Deploys and controls the node agents ([`trialnet_agent::packets`]), which inject packet faults into pods. In
+//! Deploys and controls the node agents ([`trialnet_agent::node_agent`]), which inject packet faults into pods. In
 //! attached pods they also pause and kill processes and run probes. The first run that needs the agents creates them,
 //! all runs share them, and the last one deletes them.
 //!
@@ -189,7 +189,7 @@ fn secret(key: &str) -> Manifest {
 /// key.
 ///
 /// # Errors
-/// `infra/agent-silent` if the agents' namespace is not trialnet's or cannot be created in time; any API failure.
+/// `infra/agent-timeout` if the agents' namespace is not trialnet's or cannot be created in time; any API failure.
 pub async fn register(api: &Api, run: (&str, &str), config: &AgentConfig) -> Result<Vec<u8>, InfraError> {
     let deadline = Instant::now() + REGISTER_TIMEOUT;
     loop {
@@ -207,7 +207,7 @@ pub async fn register(api: &Api, run: (&str, &str), config: &AgentConfig) -> Res
                 "the node agent namespace {SYSTEM} is ready within {}",
                 Ms::from(REGISTER_TIMEOUT)
             );
-            return Err(infra_error("infra/agent-silent", expected, observed));
+            return Err(infra_error("infra/agent-timeout", expected, observed));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -271,16 +271,16 @@ pub async fn registered_runs(api: &Api) -> Result<BTreeMap<String, String>, Fail
     Ok(system.as_ref().map(registered).unwrap_or_default())
 }
 
-/// Deregisters a run, if it is registered. The last run deletes the agents and waits up to `limit` for their namespace
-/// to disappear. Returns a message for each leftover.
-pub async fn deregister(api: &Api, run: &str, limit: Duration) -> Vec<String> {
-    match Box::pin(try_deregister(api, run, limit)).await {
+/// Deregisters a run, if it is registered. The last run deletes the agents and waits up to `timeout` for their
+/// namespace to disappear. Returns a message for each leftover.
+pub async fn deregister(api: &Api, run: &str, timeout: Duration) -> Vec<String> {
+    match Box::pin(try_deregister(api, run, timeout)).await {
         Ok(left) => left,
         Err(failure) => vec![format!("node agents in {SYSTEM}: {failure}")],
     }
 }
 
-async fn try_deregister(api: &Api, run: &str, limit: Duration) -> Result<Vec<String>, Failure> {
+async fn try_deregister(api: &Api, run: &str, timeout: Duration) -> Result<Vec<String>, Failure> {
     let Some(system) = api.get::<Namespace>(None, SYSTEM).await?.filter(is_ours) else {
         return Ok(Vec::new());
     };
@@ -295,11 +295,11 @@ async fn try_deregister(api: &Api, run: &str, limit: Duration) -> Result<Vec<Str
     }
     // An unregistered run may still have created the namespace. A run that is about to register finds it deleted and
     // creates a new one.
-    remove_unused(api, limit).await
+    remove_unused(api, timeout).await
 }
 
 /// Removes the agents if no run uses them.
-async fn remove_unused(api: &Api, limit: Duration) -> Result<Vec<String>, Failure> {
+async fn remove_unused(api: &Api, timeout: Duration) -> Result<Vec<String>, Failure> {
     loop {
         let Some(system) = api.get::<Namespace>(None, SYSTEM).await? else {
             return Ok(Vec::new());
@@ -323,7 +323,7 @@ async fn remove_unused(api: &Api, limit: Duration) -> Result<Vec<String>, Failur
             };
         }
         let uid = system.uid().unwrap_or_default();
-        return Ok(Box::pin(teardown::wait_until_deleted(api, SYSTEM, uid, limit)).await);
+        return Ok(Box::pin(teardown::wait_until_deleted(api, SYSTEM, uid, timeout)).await);
     }
 }
 
@@ -365,15 +365,15 @@ pub async fn find_unused(api: &Api) -> Result<Option<ClusterRun>, Failure> {
 }
 
 /// Deregisters runs whose namespaces no longer exist. Reports what was done, or with `dry_run` what would be done.
-pub async fn sweep(api: &Api, dry_run: bool, limit: Duration) -> GcReport {
+pub async fn sweep(api: &Api, dry_run: bool, timeout: Duration) -> GcReport {
     let mut swept = GcReport::default();
-    if let Err(failure) = Box::pin(try_sweep(api, dry_run, limit, &mut swept)).await {
+    if let Err(failure) = Box::pin(try_sweep(api, dry_run, timeout, &mut swept)).await {
         swept.left.push(format!("could not check for node agents: {failure}"));
     }
     swept
 }
 
-async fn try_sweep(api: &Api, dry_run: bool, limit: Duration, swept: &mut GcReport) -> Result<(), Failure> {
+async fn try_sweep(api: &Api, dry_run: bool, timeout: Duration, swept: &mut GcReport) -> Result<(), Failure> {
     let Some(system) = api.get::<Namespace>(None, SYSTEM).await?.filter(is_ours) else {
         return Ok(());
     };
@@ -393,7 +393,7 @@ async fn try_sweep(api: &Api, dry_run: bool, limit: Duration, swept: &mut GcRepo
         return Ok(());
     }
     for run in &stale {
-        let left = try_deregister(api, run, limit).await?;
+        let left = try_deregister(api, run, timeout).await?;
         if left.is_empty() {
             swept
                 .done
@@ -402,7 +402,7 @@ async fn try_sweep(api: &Api, dry_run: bool, limit: Duration, swept: &mut GcRepo
         swept.left.extend(left);
     }
     if all.is_empty() {
-        let left = remove_unused(api, limit).await?;
+        let left = remove_unused(api, timeout).await?;
         if left.is_empty() {
             (swept.done).push(format!("removed the unused node agents (namespace {SYSTEM})"));
         }
@@ -547,19 +547,19 @@ struct Deadlines {
 }
 
 impl Deadlines {
-    fn after(limit: Duration) -> Self {
-        let deadline = Instant::now() + limit;
+    fn after(timeout: Duration) -> Self {
+        let deadline = Instant::now() + timeout;
         Self {
             deadline,
             opening: deadline,
         }
     }
 
-    fn allowing_slow_connect(limit: Duration) -> Self {
-        let opening = Instant::now() + limit.max(PORT_FORWARD_TIMEOUT);
+    fn allowing_slow_connect(timeout: Duration) -> Self {
+        let opening = Instant::now() + timeout.max(PORT_FORWARD_TIMEOUT);
         Self {
             opening,
-            ..Self::after(limit)
+            ..Self::after(timeout)
         }
     }
 }
@@ -620,8 +620,8 @@ impl NodeAgents {
     /// exist.
     ///
     /// # Errors
-    /// `infra/agent-silent` or an agent's error; a missing pod or mount, if `read_only` is set.
-    pub async fn remount(&self, node: &str, path: &Path, read_only: bool, limit: Duration) -> Result<(), InfraError> {
+    /// `infra/agent-timeout` or an agent's error; a missing pod or mount, if `read_only` is set.
+    pub async fn remount(&self, node: &str, path: &Path, read_only: bool, timeout: Duration) -> Result<(), InfraError> {
         let inner = &self.inner;
         let location = inner.pods.with_view(|view| {
             let pod = view.pod_of(node)?;
@@ -639,7 +639,7 @@ impl NodeAgents {
         let mut state = inner.applied.lock().await;
         let connection = state.connections.remove(&host);
         let (connection, absent) = inner
-            .send_command(&host, connection, &request, Deadlines::allowing_slow_connect(limit))
+            .send_command(&host, connection, &request, Deadlines::allowing_slow_connect(timeout))
             .await?;
         state.connections.insert(host, connection);
         if read_only && !absent.is_empty() {
@@ -653,8 +653,8 @@ impl NodeAgents {
     /// startup timeout.
     ///
     /// # Errors
-    /// `infra/agent-cannot`; `infra/agent-silent` with the state of the agent's pod; any error that keeps that pod from
-    /// running.
+    /// `infra/agent-unsupported`; `infra/agent-timeout` with the state of the agent's pod; any error that keeps that
+    /// pod from running.
     pub async fn wait_until_ready(&self, requirements: AgentRequirements, start: Ms) -> Result<(), InfraError> {
         let inner = &self.inner;
         let hosts: BTreeSet<String> =
@@ -694,8 +694,12 @@ impl NodeAgents {
                 ),
             ];
             for (needed, what, cannot) in requirements {
-                if let Some(why) = cannot.clone().filter(|_| needed) {
-                    return Err(infra_error("infra/agent-cannot", format!("{what} on {host}"), why));
+                if let Some(reason) = cannot.clone().filter(|_| needed) {
+                    return Err(infra_error(
+                        "infra/agent-unsupported",
+                        format!("{what} on {host}"),
+                        reason,
+                    ));
                 }
             }
         }
@@ -715,7 +719,7 @@ impl NodeAgents {
     ///
     /// # Errors
     /// As [`NodeAgents::set_packet_rules`], or if there is no running container to pause.
-    pub async fn set_paused(&self, node: &str, on: bool, limit: Duration) -> Result<(), InfraError> {
+    pub async fn set_paused(&self, node: &str, on: bool, timeout: Duration) -> Result<(), InfraError> {
         let target = if on { Some(self.target(node, None)?) } else { None };
         {
             let paused = &mut lock(&self.inner.desired).paused;
@@ -726,7 +730,7 @@ impl NodeAgents {
         }
         let mut state = self.inner.applied.lock().await;
         self.inner
-            .apply(&mut state, Deadlines::allowing_slow_connect(limit))
+            .apply(&mut state, Deadlines::allowing_slow_connect(timeout))
             .await
     }
 
@@ -735,7 +739,12 @@ impl NodeAgents {
     ///
     /// # Errors
     /// As [`NodeAgents::set_packet_rules`].
-    pub async fn stress(&self, node: &str, all: &BTreeMap<String, Stress>, limit: Duration) -> Result<(), InfraError> {
+    pub async fn stress(
+        &self,
+        node: &str,
+        all: &BTreeMap<String, Stress>,
+        timeout: Duration,
+    ) -> Result<(), InfraError> {
         let now = self.target(node, None).map(|target| target.ids()).unwrap_or_default();
         {
             let busy = &mut lock(&self.inner.desired).stressors;
@@ -747,7 +756,7 @@ impl NodeAgents {
         }
         let mut state = self.inner.applied.lock().await;
         self.inner
-            .apply(&mut state, Deadlines::allowing_slow_connect(limit))
+            .apply(&mut state, Deadlines::allowing_slow_connect(timeout))
             .await
     }
 
@@ -755,24 +764,24 @@ impl NodeAgents {
     ///
     /// # Errors
     /// As [`NodeAgents::set_packet_rules`].
-    pub async fn kill(&self, target: &Target, limit: Duration) -> Result<(), InfraError> {
+    pub async fn kill(&self, target: &Target, timeout: Duration) -> Result<(), InfraError> {
         let request = AgentRequest::Kill {
             pod: target.pod.clone(),
             containers: target.ids(),
             tamper: self.inner.tamper,
         };
-        self.request(&target.host, &request, limit).await.map(drop)
+        self.request(&target.host, &request, timeout).await.map(drop)
     }
 
     /// Sends a request to a cluster node's agent on a separate connection, concurrently with rule updates.
     ///
     /// # Errors
-    /// `infra/agent-silent` or an agent's error.
-    pub async fn request(&self, host: &str, request: &AgentRequest, limit: Duration) -> Result<Reply, InfraError> {
+    /// `infra/agent-timeout` or an agent's error.
+    pub async fn request(&self, host: &str, request: &AgentRequest, timeout: Duration) -> Result<Reply, InfraError> {
         let inner = &self.inner;
         let connection = lock(&inner.idle_connections).get_mut(host).and_then(Vec::pop);
         let (connection, reply) = inner
-            .request(host, connection, request, Deadlines::allowing_slow_connect(limit))
+            .request(host, connection, request, Deadlines::allowing_slow_connect(timeout))
             .await?;
         lock(&inner.idle_connections)
             .entry(host.to_owned())
@@ -784,7 +793,7 @@ impl NodeAgents {
     /// Returns the source addresses of a node's packets, as its peers see them.
     ///
     /// # Errors
-    /// `infra/agent-cannot` if its pod has no IPv4 address of its own.
+    /// `infra/agent-unsupported` if its pod has no IPv4 address of its own.
     pub fn addresses(&self, node: &str) -> Result<Vec<Ipv4Addr>, InfraError> {
         let inner = &self.inner;
         inner.pods.with_view(|view| addresses(view, &inner.services, node))
@@ -793,12 +802,12 @@ impl NodeAgents {
     /// Replaces the packet rules: losses and rate limits from `shapes`, and delays from `slow`.
     ///
     /// # Errors
-    /// `infra/agent-silent` or an agent's error.
+    /// `infra/agent-timeout` or an agent's error.
     pub async fn set_packet_rules(
         &self,
         shapes: &[PacketShape],
         slow: &[LinkShape],
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(), InfraError> {
         {
             let desired = &mut lock(&self.inner.desired);
@@ -807,29 +816,29 @@ impl NodeAgents {
         }
         let mut state = self.inner.applied.lock().await;
         self.inner
-            .apply(&mut state, Deadlines::allowing_slow_connect(limit))
+            .apply(&mut state, Deadlines::allowing_slow_connect(timeout))
             .await
     }
 
-    /// Renews the leases. Call this at intervals of `limit`.
+    /// Renews the leases. Call this at intervals of `timeout`.
     ///
     /// # Errors
     /// If renewal has failed for so long that the rules in the kernel are about to expire.
-    pub async fn renew(&self, limit: Duration) -> Result<(), InfraError> {
+    pub async fn renew(&self, timeout: Duration) -> Result<(), InfraError> {
         let inner = &self.inner;
         if lock(&inner.desired).is_empty() {
             return Ok(());
         }
         let renewed = *lock(&inner.renewed);
-        let last = renewed.and_then(|renewed| final_renewal_deadline(renewed, inner.lease.duration(), limit));
-        let deadline = last.unwrap_or_else(|| Instant::now() + limit);
+        let last = renewed.and_then(|renewed| final_renewal_deadline(renewed, inner.lease.duration(), timeout));
+        let deadline = last.unwrap_or_else(|| Instant::now() + timeout);
         let renewing = async {
             let mut state = inner.applied.lock().await;
-            let limit = Deadlines {
+            let timeout = Deadlines {
                 deadline,
                 opening: deadline,
             };
-            inner.apply(&mut state, limit).await
+            inner.apply(&mut state, timeout).await
         };
         let failed = match tokio::time::timeout_at(deadline + RETRY_DELAY, renewing).await {
             Ok(Ok(())) => return Ok(()),
@@ -841,7 +850,7 @@ impl NodeAgents {
             ),
         };
         // An immediate failure is retried while there is time. A concurrent rule update also renews the leases.
-        let next = Instant::now() + limit;
+        let next = Instant::now() + timeout;
         let late = renewed.is_some_and(|renewed| next >= renewed + inner.lease.duration() * 4 / 5);
         if last.is_some() && late && *lock(&inner.renewed) == renewed {
             return Err(failed);
@@ -852,10 +861,10 @@ impl NodeAgents {
 }
 
 /// Returns the deadline for this renewal if it is the last chance before the rules expire, because the next one, up to
-/// twice `limit` from now, could be too late. The failure must be reported before the chain is seen to make progress.
-fn final_renewal_deadline(renewed: Instant, lease: Duration, limit: Duration) -> Option<Instant> {
+/// twice `timeout` from now, could be too late. The failure must be reported before the chain is seen to make progress.
+fn final_renewal_deadline(renewed: Instant, lease: Duration, timeout: Duration) -> Option<Instant> {
     let (now, due) = (Instant::now(), renewed + lease * 4 / 5);
-    (now + limit * 2 >= due).then(|| due.max(now + limit / 2))
+    (now + timeout * 2 >= due).then(|| due.max(now + timeout / 2))
 }
 
 /// Reapplies the rules when a pod is replaced, so that its faults persist, and when an agent is replaced, so that its
@@ -927,14 +936,14 @@ impl Inner {
             for (node, target) in &halted {
                 let same = view.pod_of(node).is_some_and(|pod| pod.uid == target.pod);
                 if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| same) {
-                    rules.halted = target.ids();
+                    rules.paused = target.ids();
                 }
             }
             for (node, (began, all)) in &busy {
                 // A node without running containers gets its stressors when it returns.
                 let now = target(view, node, None).map(|target| target.ids()).unwrap_or_default();
                 if let Some(rules) = rules_of(&mut rules, view, node) {
-                    rules.busy = now.iter().flat_map(|id| container_stressors(id, began, all)).collect();
+                    rules.stressors = now.iter().flat_map(|id| container_stressors(id, began, all)).collect();
                 }
             }
             Ok(rules)
@@ -955,7 +964,7 @@ impl Inner {
             // response.
             let connection = state.connections.remove(&host);
             pending.push(async move {
-                let request = AgentRequest::Hold {
+                let request = AgentRequest::Apply {
                     lease: self.lease,
                     pods: pods.clone(),
                     tamper: self.tamper,
@@ -996,7 +1005,7 @@ impl Inner {
         let named = |view: &NamespaceView| view.pods.values().find(|known| known.uid == pod)?.node.clone();
         let error = match interruption {
             Interruption::AgentExited => infra_error(
-                "infra/agent-silent",
+                "infra/agent-timeout",
                 format!("the node agent on {host} keeps running while it pauses, delays or stresses a pod"),
                 "it exited, which interrupted the fault until a new agent reapplied it",
             ),
@@ -1021,7 +1030,7 @@ impl Inner {
         limit: Deadlines,
     ) -> Result<(AgentConnection, Vec<String>), InfraError> {
         match self.request(host, connection, request, limit).await? {
-            (connection, Reply::Held { absent }) => Ok((connection, absent)),
+            (connection, Reply::Applied { absent }) => Ok((connection, absent)),
             (_, other) => Err(unexpected_reply(host, &other)),
         }
     }
@@ -1056,7 +1065,7 @@ impl Inner {
                 let state = lock(&self.placement_error).clone();
                 let state = state.unwrap_or_else(|| self.agents.with_view(|view| describe(view, host)));
                 let observed = format!("{observed}; {state}");
-                return Err(infra_error("infra/agent-silent", expected, observed));
+                return Err(infra_error("infra/agent-timeout", expected, observed));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -1068,7 +1077,7 @@ impl Inner {
         connection: Option<AgentConnection>,
         request: &AgentRequest,
     ) -> Result<(AgentConnection, AgentResponse), (RpcFailure, String)> {
-        let broken = |why| (RpcFailure::Broken, why);
+        let broken = |reason| (RpcFailure::Broken, reason);
         let mut connection = match connection {
             Some(connection) => connection,
             None => {
@@ -1109,26 +1118,26 @@ impl Inner {
             match connection.request(&hello).await.map_err(broken)? {
                 Ok(Reply::Hello {
                     incarnation,
-                    cannot,
-                    undelayed,
-                    unbound,
-                    unhalted,
-                    unstressed,
+                    loss_unsupported: cannot,
+                    delay_unsupported,
+                    rate_limit_unsupported,
+                    pause_unsupported,
+                    stress_unsupported,
                     ..
                 }) => {
                     connection.allowed = Some(pods);
                     connection.incarnation = incarnation;
                     connection.loss_unsupported = cannot;
-                    connection.delay_unsupported = undelayed;
-                    connection.rate_unsupported = unbound;
-                    connection.pause_unsupported = unhalted;
-                    connection.stress_unsupported = unstressed;
+                    connection.delay_unsupported = delay_unsupported;
+                    connection.rate_unsupported = rate_limit_unsupported;
+                    connection.pause_unsupported = pause_unsupported;
+                    connection.stress_unsupported = stress_unsupported;
                 }
                 other => return Ok((connection, other)),
             }
         }
-        let answer = connection.request(request).await.map_err(broken)?;
-        Ok((connection, answer))
+        let response = connection.request(request).await.map_err(broken)?;
+        Ok((connection, response))
     }
 
     /// Waits for an error that keeps an agent's pod from running.
@@ -1184,9 +1193,13 @@ fn packet_rules(
         if *loss > 0.0
             && let Some(rules) = rules_of(&mut rules, view, to).filter(|_| !senders.is_empty())
         {
-            match rules.lost.iter_mut().find(|rule| rule.loss.to_bits() == loss.to_bits()) {
+            match rules
+                .losses
+                .iter_mut()
+                .find(|rule| rule.loss.to_bits() == loss.to_bits())
+            {
                 Some(rule) => rule.from.extend(senders),
-                None => rules.lost.push(LossRule {
+                None => rules.losses.push(LossRule {
                     from: senders,
                     loss: *loss,
                 }),
@@ -1195,7 +1208,7 @@ fn packet_rules(
         if let Some(rate) = *rate
             && let Some(rules) = rules_of(&mut rules, view, from).filter(|_| !receivers.is_empty())
         {
-            rules.bounds.push(EgressLimit { to: receivers, rate });
+            rules.rate_limits.push(EgressLimit { to: receivers, rate });
         }
     }
     Ok(rules)
@@ -1215,7 +1228,7 @@ fn add_delays(
         for (from, to) in [(&link.from, &link.to), (&link.to, &link.from)] {
             let from = addresses(view, services, from)?;
             if let Some(rules) = rules_of(rules, view, to).filter(|_| !from.is_empty()) {
-                rules.slowed.push(DelayRule {
+                rules.delays.push(DelayRule {
                     from,
                     latency: *latency,
                     jitter: *jitter,
@@ -1228,13 +1241,13 @@ fn add_delays(
 
 /// Returns the stressors that apply to a container. `began` lists the containers in which they started.
 fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String, Stress>) -> Vec<CpuStressor> {
-    let stays = |(_, stress): &(&String, &Stress)| !stress.drops || began.iter().any(|id| id == container);
+    let is_kept = |(_, stress): &(&String, &Stress)| !stress.drops || began.iter().any(|id| id == container);
     let busy = |(fault, stress): (&String, &Stress)| CpuStressor {
         container: container.to_owned(),
         fault: fault.clone(),
         cpu: stress.cpu,
     };
-    all.iter().filter(stays).map(busy).collect()
+    all.iter().filter(is_kept).map(busy).collect()
 }
 
 /// Returns the rules of a node's pod, creating the entry if needed; `None` if the pod is not scheduled.
@@ -1287,7 +1300,7 @@ fn addresses(view: &NamespaceView, services: &[ServiceAddress], node: &str) -> R
     };
     let cannot = |observed: String| {
         let expected = "pods with their own IPv4 addresses, which packet faults require";
-        infra_error("infra/agent-cannot", expected, observed)
+        infra_error("infra/agent-unsupported", expected, observed)
     };
     if pod.host_network {
         return Err(cannot(format!(
@@ -1344,7 +1357,7 @@ fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
         return None;
     }
     let expected = format!("privileged pods for {NAME} in {SYSTEM}");
-    Some(infra_error("infra/agent-silent", expected, event.message.clone()))
+    Some(infra_error("infra/agent-timeout", expected, event.message.clone()))
 }
 
 /// A control connection to a node agent.
@@ -1378,8 +1391,8 @@ impl AgentConnection {
         // Some requests take time by design.
         let limit = REQUEST_TIMEOUT
             + match request {
-                AgentRequest::Reach { limit, .. } => limit.duration(),
-                AgentRequest::Send { volley, .. } => volley.spread.unwrap_or_default().duration(),
+                AgentRequest::ProbeConnections { timeout: limit, .. } => limit.duration(),
+                AgentRequest::Send { burst, .. } => burst.spread.unwrap_or_default().duration(),
                 _ => Duration::ZERO,
             };
         match tokio::time::timeout(limit, exchange).await {
@@ -1424,9 +1437,9 @@ mod tests {
                 "GET /api/v1/namespaces/trialnet-system" => found(&self.system),
                 "POST /api/v1/namespaces" => {
                     assert!(self.system.is_none(), "the namespace already exists");
-                    let made = json!({ "metadata": { "name": SYSTEM, "uid": "u", "annotations": {}, "labels": labels(),
+                    let existing = json!({ "metadata": { "name": SYSTEM, "uid": "u", "annotations": {}, "labels": labels(),
                         "resourceVersion": self.version.to_string(), "creationTimestamp": "2026-01-01T00:00:00Z" } });
-                    ok(self.system.insert(made))
+                    ok(self.system.insert(existing))
                 }
                 "PATCH /api/v1/namespaces/trialnet-system" => {
                     let Some(system) = &mut self.system else {
@@ -1454,8 +1467,8 @@ mod tests {
                         self.version += 1;
                         system["metadata"]["resourceVersion"] = self.version.to_string().into();
                     }
-                    let wanted = request.body["preconditions"]["resourceVersion"].as_str();
-                    if wanted != Some(self.version.to_string().as_str()) {
+                    let expected = request.body["preconditions"]["resourceVersion"].as_str();
+                    if expected != Some(self.version.to_string().as_str()) {
                         return status(409, "Conflict", "the object has been modified");
                     }
                     self.system = None;
@@ -1468,9 +1481,9 @@ mod tests {
                     let key = request.body["stringData"]["key"].as_str().unwrap();
                     assert_eq!(key.len(), 64);
                     let key = k8s_openapi::ByteString(key.as_bytes().to_vec());
-                    let made = json!({ "metadata": { "name": NAME }, "data": { "key": key } });
+                    let existing = json!({ "metadata": { "name": NAME }, "data": { "key": key } });
                     // Simulates another run creating it first, so the key must be read again.
-                    self.secret = Some(made);
+                    self.secret = Some(existing);
                     status(409, "AlreadyExists", "secrets \"trialnet-agent\" already exists")
                 }
                 "GET /apis/apps/v1/namespaces/trialnet-system/daemonsets/trialnet-agent" if self.set => {
@@ -1583,7 +1596,7 @@ mod tests {
                 ..Cluster::default()
             });
             let failed = register(&api, ("a", "trialnet-a"), &agent_config()).await.unwrap_err();
-            assert_eq!(failed.code, "infra/agent-silent", "{failed}");
+            assert_eq!(failed.code, "infra/agent-timeout", "{failed}");
         }
     }
 
@@ -1663,7 +1676,7 @@ mod tests {
             service("name", "c", 2),
             service("app", "node", 3),
         ];
-        let wanted = [
+        let expected = [
             shape("a", "b", 0.3),
             shape("c", "b", 0.3),
             shape("b", "a", 1.0),
@@ -1673,7 +1686,7 @@ mod tests {
                 ..shape("a", "b", 0.0)
             },
         ];
-        let rules = packet_rules(&view(), &services, &wanted).unwrap();
+        let rules = packet_rules(&view(), &services, &expected).unwrap();
         let addresses = |all: &[&str]| all.iter().map(|one| one.parse().unwrap()).collect::<Vec<Ipv4Addr>>();
         let into_b = LossRule {
             from: addresses(&["10.0.0.1", "10.96.0.1", "10.96.0.2"]),
@@ -1688,8 +1701,8 @@ mod tests {
             rate: 1_000_000,
         };
         let of = |lost: LossRule, bounds: Vec<EgressLimit>| Rules {
-            lost: vec![lost],
-            bounds,
+            losses: vec![lost],
+            rate_limits: bounds,
             ..Rules::default()
         };
         // An unscheduled pod has no rules.
@@ -1703,11 +1716,11 @@ mod tests {
     #[test]
     fn ipv6_and_host_network_pods_are_rejected() {
         let failed = packet_rules(&view(), &[], &[shape("d", "a", 0.5)]).unwrap_err();
-        assert_eq!(failed.code, "infra/agent-cannot", "{failed}");
+        assert_eq!(failed.code, "infra/agent-unsupported", "{failed}");
         let mut shared = view();
         shared.pods.get_mut("a-0").unwrap().host_network = true;
         let failed = packet_rules(&shared, &[], &[shape("b", "a", 0.5)]).unwrap_err();
-        assert_eq!(failed.code, "infra/agent-cannot", "{failed}");
+        assert_eq!(failed.code, "infra/agent-unsupported", "{failed}");
     }
 
     #[test]
@@ -1734,16 +1747,16 @@ mod tests {
             container("core", false, running()),
             container("side", false, waiting),
         ];
-        let wanted = Target {
+        let expected = Target {
             host: "m1".to_owned(),
             pod: "uid-a".to_owned(),
             containers: vec![("core".to_owned(), "core".to_owned())],
         };
-        assert_eq!(target(&view, "a", None), Ok(wanted.clone()));
-        assert_eq!(target(&view, "a", Some("core")), Ok(wanted));
+        assert_eq!(target(&view, "a", None), Ok(expected.clone()));
+        assert_eq!(target(&view, "a", Some("core")), Ok(expected));
         assert!(target(&view, "a", Some("side")).is_err());
         assert!(target(&view, "c", None).is_err());
-        assert!(target(&view, "nobody", None).is_err());
+        assert!(target(&view, "unknown", None).is_err());
     }
 
     #[test]
@@ -1782,11 +1795,11 @@ mod tests {
             rules: BTreeMap::new(),
         };
         let halted = Rules {
-            halted: vec!["c".to_owned()],
+            paused: vec!["c".to_owned()],
             ..Rules::default()
         };
         let bound = Rules {
-            bounds: vec![EgressLimit {
+            rate_limits: vec![EgressLimit {
                 to: Vec::new(),
                 rate: 1,
             }],

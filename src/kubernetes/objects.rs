@@ -96,7 +96,7 @@ pub struct Options {
     pub dedicated: BTreeSet<NodeName>,
     /// The `kubernetes.io/hostname` labels of the cluster nodes reserved for dedicated use; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
-    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`super::check_storage_class`].
+    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`super::storage`].
     pub pinned_to: Option<String>,
     /// The link faults that apply in new pods until their supervisors receive an update.
     pub shapes: Vec<LinkShape>,

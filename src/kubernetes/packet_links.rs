@@ -75,7 +75,7 @@ impl AgentProbe<'_> {
     /// Listens in a node's pod. Returns the addresses at which datagrams are counted and connections are accepted.
     pub(super) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), InfraError> {
         let (datagrams, connections) = match self.request(node, |pod| AgentRequest::Listen { pod }).await? {
-            Reply::Listens { datagrams, connections } => (datagrams, connections),
+            Reply::Listening { datagrams, connections } => (datagrams, connections),
             other => return Err(unexpected_reply(node, &other)),
         };
         let ip = self.pods.with_view(|view| view.pod_of(node)?.ip.clone());
@@ -96,15 +96,22 @@ impl AgentProbe<'_> {
             .zip(listening.into_iter().map(|(_, to)| to))
             .collect();
         let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
-        let (listening, limit) = (&listening, options.limit);
+        let (listening, timeout) = (&listening, options.timeout);
         let reached = try_join_all(ends.iter().map(|node| async move {
             let own: Vec<&LinkId> = links.iter().filter(|link| link.from == **node).collect();
             let to = own.iter().map(|link| listening[&link.to]).collect();
-            match self.request(node, |pod| AgentRequest::Reach { pod, to, limit }).await? {
-                Reply::Reached { answers, itself, open } => {
-                    let answers: BTreeMap<&NodeName, Option<Ms>> =
-                        own.into_iter().map(|link| &link.to).zip(answers).collect();
-                    Ok((answers, itself, open))
+            match self
+                .request(node, |pod| AgentRequest::ProbeConnections { pod, to, timeout })
+                .await?
+            {
+                Reply::Connections {
+                    connect_times,
+                    loopback,
+                    open,
+                } => {
+                    let connect_times: BTreeMap<&NodeName, Option<Ms>> =
+                        own.into_iter().map(|link| &link.to).zip(connect_times).collect();
+                    Ok((connect_times, loopback, open))
                 }
                 other => Err(unexpected_reply(node, &other)),
             }
@@ -112,12 +119,12 @@ impl AgentProbe<'_> {
         .await?;
         let reached: BTreeMap<&NodeName, _> = ends.into_iter().zip(reached).collect();
         let evidence = |link: &LinkId| {
-            let (answers, itself, open) = &reached[&link.from];
+            let (connect_times, loopback, open) = &reached[&link.from];
             let accepted = &reached[&link.to].2;
             Ok(LinkEvidence {
                 link: link.clone(),
-                first_byte: answers.get(&link.to).copied().flatten(),
-                past: itself.filter(|_| options.past),
+                first_byte: connect_times.get(&link.to).copied().flatten(),
+                baseline: loopback.filter(|_| options.baseline),
                 open: bytes_received(open.as_deref(), &self.agents.addresses(&link.to)?),
                 accepted: bytes_received(accepted.as_deref(), &self.agents.addresses(&link.from)?),
             })

@@ -173,10 +173,10 @@ impl Target {
             // A refusal here comes from the API server or the kubelet. The pod's own refusal arrives over the
             // port-forward.
             Ok(Err(error)) => {
-                let (cause, why) = self.classify_by_pod_state(&error_message(&error)).await;
+                let (cause, reason) = self.classify_by_pod_state(&error_message(&error)).await;
                 // Retrying does not fix missing RBAC permissions.
                 let permanent = cause == RpcFailure::Opening && is_denied(&error);
-                Err((if permanent { RpcFailure::Tunnel } else { cause }, why))
+                Err((if permanent { RpcFailure::Tunnel } else { cause }, reason))
             }
             Err(_) => Err(self
                 .classify_by_pod_state(&format!("not open within {} s", OPEN_TIMEOUT.as_secs()))
@@ -185,29 +185,30 @@ impl Target {
     }
 
     /// Attributes the failure of an open port-forward to the pod or to the port-forward itself.
-    async fn classify_failure(&self, why: &str) -> (RpcFailure, String) {
+    async fn classify_failure(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pod, port, .. } = self;
-        if is_refused(why) {
-            return (RpcFailure::Refused, format!("{pod}:{port}: {why}"));
+        if is_refused(reason) {
+            return (RpcFailure::Refused, format!("{pod}:{port}: {reason}"));
         }
-        self.classify_by_pod_state(why).await
+        self.classify_by_pod_state(reason).await
     }
 
     /// Attributes a failure by the pod's state, as the API server reports it.
-    async fn classify_by_pod_state(&self, why: &str) -> (RpcFailure, String) {
+    async fn classify_by_pod_state(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pods, pod, port } = self;
         let found = match timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await {
             Ok(Ok(found)) => found,
             Ok(Err(_)) | Err(_) => {
-                let why =
-                    format!("port-forward to {pod}:{port}: {why}, and the API server did not return the pod's status");
-                return (RpcFailure::Tunnel, why);
+                let reason = format!(
+                    "port-forward to {pod}:{port}: {reason}, and the API server did not return the pod's status"
+                );
+                return (RpcFailure::Tunnel, reason);
             }
         };
         match found.as_ref().map(not_running_reason) {
             None => (RpcFailure::Refused, format!("pod {pod} does not exist")),
             Some(Some(state)) => (RpcFailure::Refused, format!("pod {pod} {state}")),
-            Some(None) => (RpcFailure::Opening, format!("port-forward to {pod}:{port}: {why}")),
+            Some(None) => (RpcFailure::Opening, format!("port-forward to {pod}:{port}: {reason}")),
         }
     }
 }
@@ -221,8 +222,8 @@ fn is_denied(error: &Error) -> bool {
 }
 
 /// Returns whether the message reports a refused connection inside the pod.
-fn is_refused(why: &str) -> bool {
-    why.to_ascii_lowercase().contains("connection refused")
+fn is_refused(reason: &str) -> bool {
+    reason.to_ascii_lowercase().contains("connection refused")
 }
 
 /// Returns why the pod cannot be listening, or `None` if it can.
@@ -316,8 +317,8 @@ async fn forward_connection(
         Ok(connection) => relay(&mut local, connection, &target, &tunnel).await,
         Err(failed) => Err(failed),
     };
-    if let Err((cause, why)) = result {
-        tunnel.record_failure(cause, why);
+    if let Err((cause, reason)) = result {
+        tunnel.record_failure(cause, reason);
         // Reset the connection, so that the client sees an error rather than EOF.
         drop(local.set_zero_linger());
     }
@@ -337,13 +338,13 @@ async fn wait_for_open(mut opened: oneshot::Receiver<OpenResult>, target: &Targe
         return opened.unwrap_or_else(|_| never());
     }
     if tunnel.last_failure().is_none() {
-        let why = format!("port-forward to {pod}:{port}: {}", late(SLOW_OPEN_THRESHOLD));
-        tunnel.record_failure(RpcFailure::Opening, why);
+        let reason = format!("port-forward to {pod}:{port}: {}", late(SLOW_OPEN_THRESHOLD));
+        tunnel.record_failure(RpcFailure::Opening, reason);
     }
     let diagnose = async {
         // Distinguishes a busy cluster from an unreachable one.
-        let (cause, why) = target.classify_by_pod_state(&late(SLOW_OPEN_THRESHOLD)).await;
-        tunnel.record_failure(cause, why);
+        let (cause, reason) = target.classify_by_pod_state(&late(SLOW_OPEN_THRESHOLD)).await;
+        tunnel.record_failure(cause, reason);
         std::future::pending().await
     };
     let opened = tokio::select! {
@@ -479,9 +480,9 @@ impl Connection {
             }
             .boxed()
         });
-        let why = std::task::ready!(ending.poll_unpin(cx));
+        let reason = std::task::ready!(ending.poll_unpin(cx));
         self.poll_error(cx);
-        let broken = why.map(|why| (io::ErrorKind::ConnectionAborted, why));
+        let broken = reason.map(|reason| (io::ErrorKind::ConnectionAborted, reason));
         self.ended.get_or_insert(broken);
         Poll::Ready(())
     }
@@ -510,7 +511,7 @@ impl AsyncRead for Connection {
             if let Some(ended) = &self.ended {
                 return Poll::Ready(match ended {
                     None => Ok(()),
-                    Some((kind, why)) => Err(io::Error::new(*kind, why.clone())),
+                    Some((kind, reason)) => Err(io::Error::new(*kind, reason.clone())),
                 });
             }
             if self.ending.is_some() {
@@ -607,10 +608,10 @@ mod tests {
                 let to_pod = request.path.contains("/portforward");
                 if to_pod { forward() } else { pod() }
             });
-            let Err((observed, why)) = connect(client, "n", "a-0", 7).await else {
+            let Err((observed, reason)) = connect(client, "n", "a-0", 7).await else {
                 panic!("the port-forward should not open");
             };
-            assert!(observed == cause && why.contains(message), "{observed:?}: {why}");
+            assert!(observed == cause && reason.contains(message), "{observed:?}: {reason}");
         }
     }
 }

@@ -198,7 +198,7 @@ fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
 /// Returns why the cluster of a registered run may be changed only with `--allow-remote`; blocks like [`choose`].
 /// `None` if it is verified to be local, or if its context no longer resolves, in which case [`connect_registered`]
 /// fails.
-pub(super) fn why_remote(cluster: &ClusterLocation) -> Option<String> {
+pub(super) fn remote_reason(cluster: &ClusterLocation) -> Option<String> {
     local_cluster::verify(&resolve_registered(cluster).ok()?).err()
 }
 
@@ -345,10 +345,10 @@ pub(super) async fn connect_registered(cluster: &ClusterLocation) -> Result<Clie
 ///
 /// # Errors
 /// `infra/cluster-unreachable` with the cause.
-pub async fn server_version(client: &Client, limit: Duration) -> Result<Info, InfraError> {
-    let answer = with_retries(limit, || client.apiserver_version()).await;
-    answer.map_err(|why| {
-        let observed = why.to_string();
+pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, InfraError> {
+    let response = with_retries(timeout, || client.apiserver_version()).await;
+    response.map_err(|reason| {
+        let observed = reason.to_string();
         infra_error(
             UNREACHABLE,
             "the cluster's API server responds",
@@ -366,7 +366,7 @@ pub async fn wait_until_unreachable(client: &Client, threshold: Duration) -> Inf
         match server_version(client, threshold / 4).await {
             Ok(_) => (answered, unanswered) = (Instant::now(), 0),
             Err(error) => {
-                observed = error.seen;
+                observed = error.observed;
                 unanswered += 1;
             }
         }
@@ -403,20 +403,20 @@ impl Display for RequestError {
     }
 }
 
-/// Sends a request, retrying for up to `limit` while the API server is busy or the connection breaks. Refused
+/// Sends a request, retrying for up to `timeout` while the API server is busy or the connection breaks. Refused
 /// connections and rejected requests are not retried.
-pub(super) async fn with_retries<T, F>(limit: Duration, mut request: impl FnMut() -> F) -> Result<T, RequestError>
+pub(super) async fn with_retries<T, F>(timeout: Duration, mut request: impl FnMut() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = kube::Result<T>>,
 {
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     let mut last = None;
     loop {
         match tokio::time::timeout_at(deadline, request()).await {
-            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) if is_transient(&error) => last = Some(error_chain(&error)),
             Ok(Err(error)) => return Err(RequestError::Error(Box::new(error))),
-            Err(_) => return Err(RequestError::TimedOut(limit, last)),
+            Err(_) => return Err(RequestError::TimedOut(timeout, last)),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -704,7 +704,7 @@ mod tests {
                 let error = chosen(settings, flags).unwrap_err();
                 assert_eq!(error.code, "infra/cluster-remote");
                 assert!(
-                    error.seen.contains("--allow-remote") && error.seen.contains("https://"),
+                    error.observed.contains("--allow-remote") && error.observed.contains("https://"),
                     "{error}"
                 );
             }
@@ -760,7 +760,7 @@ mod tests {
     fn configuration_errors_include_the_remedy() {
         let error = chosen(Kubernetes::default(), context("gone")).unwrap_err();
         assert_eq!(error.code, "infra/cluster-config");
-        assert!(error.seen.contains("kind-work, minikube"), "{error}");
+        assert!(error.observed.contains("kind-work, minikube"), "{error}");
         let dir = tempfile::tempdir().unwrap();
         let of = |kubeconfig: PathBuf| {
             let flags = Flags {
@@ -771,11 +771,11 @@ mod tests {
         };
         let none = of(dir.path().join("none"));
         assert!(
-            none.seen.contains("--create") && none.seen.contains("No such file"),
+            none.observed.contains("--create") && none.observed.contains("No such file"),
             "{none}"
         );
         let empty = of(kubeconfig(dir.path(), &[]));
-        assert!(empty.seen.contains("--context"), "{empty}");
+        assert!(empty.observed.contains("--context"), "{empty}");
         let text = dir.path().join("text");
         std::fs::write(&text, "contexts: 7").unwrap();
         assert_eq!(of(text).code, "infra/cluster-config");
@@ -792,15 +792,25 @@ mod tests {
             ..Kubernetes::default()
         };
         let before = SystemTime::now();
-        let made = choose(&settings, &flags).unwrap();
-        assert!(made.created && made.provider == Provider::Kind && made.node_image.as_deref() == Some("node:1"));
-        assert_eq!(made.context, format!("kind-{}", made.name));
+        let created = choose(&settings, &flags).unwrap();
+        assert!(
+            created.created && created.provider == Provider::Kind && created.node_image.as_deref() == Some("node:1")
+        );
+        assert_eq!(created.context, format!("kind-{}", created.name));
         // kind's longest container name must be a valid hostname.
-        assert!(made.name.len() + "-external-load-balancer".len() <= 63, "{}", made.name);
+        assert!(
+            created.name.len() + "-external-load-balancer".len() <= 63,
+            "{}",
+            created.name
+        );
         // The name has the time in whole seconds.
         let meanwhile = before - Duration::from_secs(1)..=SystemTime::now();
-        assert!(meanwhile.contains(&created_at(&made.name).unwrap()), "{}", made.name);
-        assert_ne!(choose(&settings, &flags).unwrap().name, made.name);
+        assert!(
+            meanwhile.contains(&created_at(&created.name).unwrap()),
+            "{}",
+            created.name
+        );
+        assert_ne!(choose(&settings, &flags).unwrap().name, created.name);
         for flags in [
             context("kind-work"),
             Flags {
@@ -825,7 +835,7 @@ mod tests {
         ] {
             assert_eq!(created_at(name), None, "{name}");
             assert!(
-                delete_created(name).await.unwrap_err().seen.contains("not created"),
+                delete_created(name).await.unwrap_err().observed.contains("not created"),
                 "{name}"
             );
         }
@@ -846,7 +856,7 @@ mod tests {
             let client = connect(Some(&path), "here").await.unwrap();
             let error = server_version(&client, limit).await.unwrap_err();
             assert_eq!(error.code, "infra/cluster-unreachable");
-            assert!(error.seen.contains(message), "{error}");
+            assert!(error.observed.contains(message), "{error}");
         }
     }
 

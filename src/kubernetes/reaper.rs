@@ -36,7 +36,7 @@ use super::objects::{EXPIRES, RUN};
 use super::{kube_nodes, node_agents, provider, teardown};
 
 /// The protocol version.
-pub const PROTOCOL: u32 = 1;
+pub const PROTOCOL: u32 = 2;
 /// The time to live of a namespace.
 pub const EXPIRY: Ms = Ms(120_000);
 /// How often the expiry is extended.
@@ -91,7 +91,7 @@ pub fn expires_in(ahead: Ms) -> String {
 #[derive(Debug, Serialize, Deserialize)]
 struct RequestFrame {
     id: u64,
-    ask: Request,
+    request: Request,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -106,12 +106,12 @@ enum Request {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
-    Answer {
+    Response {
         id: u64,
         result: Response,
     },
     /// An infrastructure error.
-    Trouble(InfraError),
+    InfraError(InfraError),
 }
 
 /// Runs the reaper process, which exits after trialnet does.
@@ -133,14 +133,14 @@ async fn serve() -> io::Result<()> {
     };
     let RequestFrame {
         id,
-        ask: Request::Setup(setup),
+        request: Request::Setup(setup),
     } = serde_json::from_str(&line)?
     else {
         return Err(io::Error::other("the first request must be the setup"));
     };
     let result = register(&setup).map(|()| Outcome::default());
     let failed = result.is_err();
-    send_message(&sender, &Message::Answer { id, result });
+    send_message(&sender, &Message::Response { id, result });
     if failed {
         drop(sender);
         return flush(writer).await;
@@ -151,19 +151,19 @@ async fn serve() -> io::Result<()> {
             line = requests.next_line() => match line.ok().flatten().map(|line| serde_json::from_str::<RequestFrame>(&line)) {
                 // Trialnet died or sent an invalid request: either ends the run.
                 None | Some(Err(_)) => break (None, teardown::DEFAULT_TIMEOUT),
-                Some(Ok(RequestFrame { id, ask: Request::Teardown(timeout) })) => break (Some(id), timeout.duration()),
-                Some(Ok(RequestFrame { id, ask: Request::Leave })) => {
+                Some(Ok(RequestFrame { id, request: Request::Teardown(timeout) })) => break (Some(id), timeout.duration()),
+                Some(Ok(RequestFrame { id, request: Request::Leave })) => {
                     renewals.abort();
                     drop(renewals.await);
                     registry::remove_entry(&setup.state_dir, &setup.run);
                     let result = Ok(Outcome::default());
-                    send_message(&sender, &Message::Answer { id, result });
+                    send_message(&sender, &Message::Response { id, result });
                     drop(sender);
                     return flush(writer).await;
                 }
-                Some(Ok(RequestFrame { id, ask: Request::Setup(_) })) => {
-                    let result = Err(infra_error("infra/guard-protocol", "one setup request", "a second one"));
-                    send_message(&sender, &Message::Answer { id, result });
+                Some(Ok(RequestFrame { id, request: Request::Setup(_) })) => {
+                    let result = Err(infra_error("infra/supervisor-protocol", "one setup request", "a second one"));
+                    send_message(&sender, &Message::Response { id, result });
                 }
             },
             _ = term.recv() => break (None, teardown::DEFAULT_TIMEOUT),
@@ -182,8 +182,8 @@ async fn serve() -> io::Result<()> {
                     "namespace {namespace}: {message}; the reaper (process {pid}) keeps trying for {timeout}; after \
                      that, remove it with `trialnet gc`"
                 )];
-                let result = Ok(Outcome { left, goes_on: true });
-                send_message(&sender, &Message::Answer { id, result });
+                let result = Ok(Outcome { left, continues: true });
+                send_message(&sender, &Message::Response { id, result });
             }
             finishing.await
         }
@@ -192,8 +192,8 @@ async fn serve() -> io::Result<()> {
         registry::remove_entry(&setup.state_dir, &setup.run);
     }
     if let Some(id) = request_id {
-        let result = Ok(Outcome { left, goes_on: false });
-        send_message(&sender, &Message::Answer { id, result });
+        let result = Ok(Outcome { left, continues: false });
+        send_message(&sender, &Message::Response { id, result });
     }
     drop(sender);
     // The renewal task holds a sender until it is dropped.
@@ -211,26 +211,26 @@ async fn wait_until_unreachable(cluster: &ClusterLocation) -> String {
         // The teardown reports this error itself.
         return std::future::pending().await;
     };
-    provider::wait_until_unreachable(&client, API_LOST_AFTER).await.seen
+    provider::wait_until_unreachable(&client, API_LOST_AFTER).await.observed
 }
 
 /// Adds the run to the registry.
 fn register(setup: &Setup) -> Result<(), InfraError> {
-    let failed = |what: &str, observed: String| infra_error("infra/guard-setup", what, observed);
+    let failed = |what: &str, observed: String| infra_error("infra/supervisor-setup", what, observed);
     let process = |pid| ProcessId::from_pid(pid).ok_or_else(|| failed("a process table", format!("no process {pid}")));
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let entry = RunEntry {
         run: setup.run.clone(),
         scenario: setup.scenario.clone(),
         owner: process(setup.owner)?,
-        guard: process(std::process::id())?,
+        supervisor: process(std::process::id())?,
         run_dir: setup.run_dir.clone(),
         homes: setup.run_dir.join("homes"),
         slot: None,
-        began: Ms::from(began).0,
-        space: registry::pid_namespace(),
+        started_at: Ms::from(began).0,
+        pid_namespace: registry::pid_namespace(),
         cluster: Some(setup.cluster.clone()),
-        stays: false,
+        session: false,
     };
     registry::write_entry(&setup.state_dir, &entry)
         .map_err(|error| failed("an entry in the registry", error.to_string()))
@@ -267,7 +267,7 @@ async fn renew(setup: Setup, sender: mpsc::UnboundedSender<String>) {
             Ok(true) => existed = true,
             Ok(false) if existed => {
                 let gone = super::deletions::namespace_deleted(&cluster.namespace);
-                send_message(&sender, &Message::Trouble(gone));
+                send_message(&sender, &Message::InfraError(gone));
                 return;
             }
             // The namespace does not exist yet, or the API server is unreachable, which is reported elsewhere.
@@ -294,7 +294,7 @@ pub async fn clean_up_run(run: &str, cluster: &ClusterLocation, timeout: Duratio
             .map(|pid| format!("process {pid} did not exit"))
             .collect();
         if let Err(error) = Box::pin(provider::delete_created(name)).await {
-            left.push(format!("the cluster {name}: {}", error.seen));
+            left.push(format!("the cluster {name}: {}", error.observed));
         }
         return left;
     }
@@ -323,7 +323,7 @@ struct Outcome {
     /// Descriptions of the leftovers.
     left: Vec<String>,
     /// Whether the reaper continues the teardown after responding.
-    goes_on: bool,
+    continues: bool,
 }
 
 type Response = Result<Outcome, InfraError>;
@@ -350,7 +350,7 @@ struct Connection {
 
 impl Reaper {
     /// Starts a reaper. Call this before creating anything in the cluster. Its stderr goes to the file `log`, and its
-    /// errors go to `records`, including an unexpected exit (`infra/guard-died`).
+    /// errors go to `records`, including an unexpected exit (`infra/supervisor-exited`).
     ///
     /// # Errors
     /// If the process cannot be started, or cannot add the run to the registry.
@@ -360,8 +360,13 @@ impl Reaper {
         setup: Setup,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
-        let failed =
-            |error: io::Error| infra_error("infra/guard-setup", "a reaper for the namespace", error.to_string());
+        let failed = |error: io::Error| {
+            infra_error(
+                "infra/supervisor-setup",
+                "a reaper for the namespace",
+                error.to_string(),
+            )
+        };
         registry::prepare(&setup.state_dir).map_err(failed)?;
         let mut command = Command::new(exe);
         command
@@ -383,7 +388,11 @@ impl Reaper {
                 Err(error) => format!("it exited ({error}); trialnet will delete the namespace at the end of the run"),
             };
             if !task_exit_expected.load(Ordering::Relaxed) {
-                let died = infra_error("infra/guard-died", "the reaper runs until the run ends", observed);
+                let died = infra_error(
+                    "infra/supervisor-exited",
+                    "the reaper runs until the run ends",
+                    observed,
+                );
                 drop(records.send(Record::from(died)));
             }
             gone_sender.send_replace(true);
@@ -415,9 +424,9 @@ impl Reaper {
         self.connection.setup.cluster.created.is_some()
     }
 
-    /// Deletes the run's cluster resources within `limit` and returns descriptions of any leftovers. If the API server
-    /// is unresponsive, returns early while the reaper keeps trying. If the reaper is dead or unresponsive, trialnet
-    /// deletes them itself.
+    /// Deletes the run's cluster resources within `timeout` and returns descriptions of any leftovers. If the API
+    /// server is unresponsive, returns early while the reaper keeps trying. If the reaper is dead or unresponsive,
+    /// trialnet deletes them itself.
     ///
     /// Cancel safe: a later call waits for the same teardown, with the first call's timeout.
     pub async fn teardown(&self, timeout: Duration) -> Vec<String> {
@@ -445,7 +454,7 @@ impl Connection {
                 timeout * (1 + teardown::VOLUME_TIMEOUT_FACTOR) + SLACK,
             )
             .await;
-        if let Ok(Outcome { left, goes_on: true }) = response {
+        if let Ok(Outcome { left, continues: true }) = response {
             return left;
         }
         client::wait_or_kill(self.pid, &self.gone, response.is_ok().then_some(REQUEST_TIMEOUT)).await;
@@ -476,7 +485,7 @@ impl Connection {
 /// Exchanges messages with the reaper until it exits, with one request in flight at a time.
 async fn exchange_messages(
     child: &mut Child,
-    mut asked: mpsc::UnboundedReceiver<PendingRequest>,
+    mut requests: mpsc::UnboundedReceiver<PendingRequest>,
     records: &mpsc::UnboundedSender<Record>,
     exit_expected: &AtomicBool,
 ) {
@@ -491,23 +500,23 @@ async fn exchange_messages(
         tokio::select! {
             line = lines.next_line() => match line.ok().flatten().map(|line| serde_json::from_str::<Message>(&line)) {
                 None => return,
-                Some(Ok(Message::Answer { id, result })) => {
-                    if let Some((_, response)) = waiting.take_if(|(asked, _): &mut (u64, oneshot::Sender<Response>)| *asked == id) {
+                Some(Ok(Message::Response { id, result })) => {
+                    if let Some((_, response)) = waiting.take_if(|(requests, _): &mut (u64, oneshot::Sender<Response>)| *requests == id) {
                         // The caller may have given up.
                         drop(response.send(result));
                     }
                 }
-                Some(Ok(Message::Trouble(error))) => drop(records.send(Record::from(error))),
+                Some(Ok(Message::InfraError(error))) => drop(records.send(Record::from(error))),
                 Some(Err(error)) => {
-                    let invalid = infra_error("infra/guard-protocol", "a valid message from the reaper", error.to_string());
+                    let invalid = infra_error("infra/supervisor-protocol", "a valid message from the reaper", error.to_string());
                     drop(records.send(Record::from(invalid)));
                 }
             },
-            next_request = asked.recv(), if stdin.is_some() => match (next_request, &mut stdin) {
+            next_request = requests.recv(), if stdin.is_some() => match (next_request, &mut stdin) {
                 (Some((request, response)), Some(pipe)) => {
                     next += 1;
                     waiting = Some((next, response));
-                    let Ok(line) = json_line(&RequestFrame { id: next, ask: request }) else { return };
+                    let Ok(line) = json_line(&RequestFrame { id: next, request }) else { return };
                     if pipe.write_all(&line).await.is_err() || pipe.flush().await.is_err() {
                         return;
                     }
@@ -529,7 +538,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_teardown_returns_the_first_result() {
         let (requests, mut asked) = mpsc::unbounded_channel();
-        let nowhere = PathBuf::from("/no/such/folder");
+        let nowhere = PathBuf::from("/no/such/directory");
         let setup = Setup {
             run: "r".to_owned(),
             scenario: "s".to_owned(),
@@ -560,12 +569,12 @@ mod tests {
         };
         let response = tokio::select! {
             left = guard.teardown(teardown::DEFAULT_TIMEOUT) => panic!("returned before any response: {left:?}"),
-            question = asked.recv() => question.unwrap().1,
+            pending = asked.recv() => pending.unwrap().1,
         };
         let left = vec!["the namespace n".to_owned()];
         let done = Outcome {
             left: left.clone(),
-            goes_on: true,
+            continues: true,
         };
         response.send(Ok(done)).unwrap();
         assert_eq!(guard.teardown(teardown::DEFAULT_TIMEOUT).await, left);

@@ -29,15 +29,15 @@ use super::watch::PodWatcher;
 use super::{ClusterHandle, Kubernetes, KubernetesOptions, Network, Node, Shared, gc, reaper, teardown};
 
 /// The label on session namespaces and on their state Secret.
-pub const SESSION_LABEL: &str = "trialnet.dev/desk";
+pub const SESSION_LABEL: &str = "trialnet.dev/session";
 /// The name of the state Secret.
-pub const STATE_SECRET: &str = "trialnet-desk";
+pub const STATE_SECRET: &str = "trialnet-session";
 /// The Secret's key for the session state.
-const STATE_KEY: &str = "desk.json";
+const STATE_KEY: &str = "session.json";
 /// The Secret's key for the supervisors' token. No pod mounts this Secret.
 const TOKEN_KEY: &str = "control-token";
 /// The Secret's annotation with the holder and expiry of the session lock.
-const LOCK_ANNOTATION: &str = "trialnet.dev/held";
+const LOCK_ANNOTATION: &str = "trialnet.dev/lock";
 /// How long a lock stays valid if its holder dies.
 const LOCK_TTL: Ms = Ms(300_000);
 /// Timeout for connecting to the supervisors of a running network, or to a log stream.
@@ -69,7 +69,7 @@ impl std::fmt::Debug for SessionNamespace {
 pub struct SessionLock(String);
 
 /// Lists the session namespaces. Returns none if no cluster was specified and the default one does not respond within
-/// `limit`.
+/// `timeout`.
 ///
 /// # Errors
 /// If a specified cluster does not respond, or the namespaces cannot be listed.
@@ -120,7 +120,7 @@ impl SessionNamespace {
 
     fn state_error(&self, observed: &str) -> InfraError {
         let expected = format!("the Secret {STATE_SECRET} in the namespace {}", self.namespace);
-        infra_error("infra/desk-state", expected, observed)
+        infra_error("infra/session-state", expected, observed)
     }
 
     /// Returns the last saved session state.
@@ -222,8 +222,13 @@ impl SessionNamespace {
         };
         let pod = objects::pod_name(node);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(pods.log_stream(&pod, &params))).await;
-        let failed =
-            |observed: String| infra_error("infra/desk-log", format!("the log of {container} in {pod}"), observed);
+        let failed = |observed: String| {
+            infra_error(
+                "infra/session-log",
+                format!("the log of {container} in {pod}"),
+                observed,
+            )
+        };
         match stream {
             Ok(Ok(stream)) => Ok(Box::pin(stream)),
             Ok(Err(error)) => Err(failed(error.to_string())),

@@ -48,11 +48,11 @@ impl Pin {
         }
     }
 
-    async fn read(api: &Api, wanted: Option<&str>) -> Result<Option<Self>, Failure> {
+    async fn read(api: &Api, requested: Option<&str>) -> Result<Option<Self>, Failure> {
         let classes = api.list::<StorageClass>(None, "").await?.into_iter();
         // Of several defaults, Kubernetes takes the newest.
         let class = classes
-            .filter(|class| wanted.map_or_else(|| is_default_class(class), |name| class.name_any() == name))
+            .filter(|class| requested.map_or_else(|| is_default_class(class), |name| class.name_any() == name))
             .max_by_key(ResourceExt::creation_timestamp);
         let Some(class) = class.filter(|class| class.provisioner == MINIKUBE_HOSTPATH) else {
             return Ok(None);
@@ -72,7 +72,7 @@ impl Pin {
     #[must_use]
     pub fn conflict(&self) -> InfraError {
         infra_error(
-            "infra/machines-few",
+            "infra/kube-nodes-insufficient",
             "a dedicated cluster node for each target of `drain` and `cordon`",
             format!("{self}; {REMEDY}"),
         )

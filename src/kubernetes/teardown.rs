@@ -43,26 +43,26 @@ const FINAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Deletes a trialnet namespace and its contents, and waits until it and the volumes of its claims are gone.
 ///
 /// Idempotent, and safe on a partially created or deleted namespace. A namespace without trialnet's labels is left
-/// unchanged. Waits `limit` for the namespace and [`VOLUME_TIMEOUT_FACTOR`] times as long again for the volumes.
+/// unchanged. Waits `timeout` for the namespace and [`VOLUME_TIMEOUT_FACTOR`] times as long again for the volumes.
 /// Returns a message for each leftover, with the cluster's reason.
-pub async fn remove(api: &Api, namespace: &str, limit: Duration) -> Vec<String> {
-    let left = Box::pin(Removal::new(api, namespace).finish(limit)).await;
+pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
+    let left = Box::pin(Removal::new(api, namespace).finish(timeout)).await;
     if !left.is_empty() {
         return left;
     }
-    let limit = limit * VOLUME_TIMEOUT_FACTOR;
-    let deadline = Instant::now() + limit;
+    let timeout = timeout * VOLUME_TIMEOUT_FACTOR;
+    let deadline = Instant::now() + timeout;
     match tokio::time::timeout_at(deadline, Box::pin(wait_for_volume_deletion(api, namespace, deadline))).await {
         Ok(volumes) => volumes,
         Err(_) => vec![format!(
             "could not confirm that the volumes of {namespace} were deleted within {}",
-            Ms::from(limit)
+            Ms::from(timeout)
         )],
     }
 }
 
 /// Like [`remove`], but returns `None` without deleting if the namespace has changed since it was read.
-pub async fn remove_if_unchanged(api: &Api, read: &Namespace, limit: Duration) -> Option<Vec<String>> {
+pub async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Duration) -> Option<Vec<String>> {
     let namespace = read.name_any();
     if read.metadata.deletion_timestamp.is_none() {
         let params = DeleteParams {
@@ -78,15 +78,15 @@ pub async fn remove_if_unchanged(api: &Api, read: &Namespace, limit: Duration) -
             Ok(_) => {}
         }
     }
-    Some(remove(api, &namespace, limit).await)
+    Some(remove(api, &namespace, timeout).await)
 }
 
 /// Force-deletes the contents of a terminating trialnet namespace and waits until it is gone. Ignores a namespace with
-/// the same name but another UID. Returns a message for each leftover after `limit`.
-pub async fn wait_until_deleted(api: &Api, namespace: &str, uid: String, limit: Duration) -> Vec<String> {
+/// the same name but another UID. Returns a message for each leftover after `timeout`.
+pub async fn wait_until_deleted(api: &Api, namespace: &str, uid: String, timeout: Duration) -> Vec<String> {
     let mut removal = Removal::new(api, namespace);
     removal.uid = Some(uid);
-    Box::pin(removal.finish(limit)).await
+    Box::pin(removal.finish(timeout)).await
 }
 
 /// Returns whether trialnet created this namespace.
@@ -134,9 +134,9 @@ impl<'a> Removal<'a> {
         }
     }
 
-    /// Polls until the namespace is gone. Returns a message for each leftover after `limit`.
-    async fn finish(mut self, limit: Duration) -> Vec<String> {
-        let deadline = Instant::now() + limit;
+    /// Polls until the namespace is gone. Returns a message for each leftover after `timeout`.
+    async fn finish(mut self, timeout: Duration) -> Vec<String> {
+        let deadline = Instant::now() + timeout;
         let mut pause = POLL_DELAYS.0;
         loop {
             match tokio::time::timeout_at(deadline, Box::pin(self.poll())).await {
@@ -147,13 +147,13 @@ impl<'a> Removal<'a> {
                     let permanent = !failure.cause.is_transient();
                     self.last_failure = Some(failure);
                     if permanent {
-                        return self.leftovers(limit).await;
+                        return self.leftovers(timeout).await;
                     }
                 }
-                Err(_) => return self.leftovers(limit).await,
+                Err(_) => return self.leftovers(timeout).await,
             }
             if Instant::now() + pause >= deadline {
-                return self.leftovers(limit).await;
+                return self.leftovers(timeout).await;
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 3 / 2).min(POLL_DELAYS.1);
@@ -229,29 +229,29 @@ impl<'a> Removal<'a> {
     }
 
     /// Returns a message for each leftover.
-    async fn leftovers(self, limit: Duration) -> Vec<String> {
+    async fn leftovers(self, timeout: Duration) -> Vec<String> {
         let Self { api, namespace, .. } = self;
         if self.uid.is_none() {
-            let why = self
+            let reason = self
                 .last_failure
                 .map_or_else(|| "no response".to_owned(), |failure| failure.message);
             return vec![format!(
-                "could not read namespace {namespace} within {}: {why}",
-                Ms::from(limit)
+                "could not read namespace {namespace} within {}: {reason}",
+                Ms::from(timeout)
             )];
         }
         let show = api.kubectl(None, &format!("get namespace {namespace} -o yaml"));
-        let mut why: Vec<String> = self.reasons.into_iter().collect();
-        if why.is_empty() {
-            why.extend(self.last_failure.map(|failure| failure.to_string()));
+        let mut reason: Vec<String> = self.reasons.into_iter().collect();
+        if reason.is_empty() {
+            reason.extend(self.last_failure.map(|failure| failure.to_string()));
         }
-        if why.is_empty() {
-            why.push("the cluster reports no reason".to_owned());
+        if reason.is_empty() {
+            reason.push("the cluster reports no reason".to_owned());
         }
         let mut left = vec![format!(
             "namespace {namespace} still exists after {}: {}; run `{show}` for details",
-            Ms::from(limit),
-            why.join(" ")
+            Ms::from(timeout),
+            reason.join(" ")
         )];
         left.extend(Box::pin(contents(api, namespace)).await);
         left

@@ -294,14 +294,14 @@ impl PodWatcher {
     /// Waits until `condition` returns `Ok`. Evaluates it after every change and every half second.
     ///
     /// # Errors
-    /// The last error of `condition`, once `limit` has elapsed.
+    /// The last error of `condition`, once `timeout` has elapsed.
     pub async fn wait_until<T>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         mut condition: impl FnMut(&NamespaceView) -> Result<T, String>,
     ) -> Result<T, String> {
         let mut view = self.view.clone();
-        let deadline = Instant::now() + limit;
+        let deadline = Instant::now() + timeout;
         loop {
             let (observed, broken) = {
                 let view = view.borrow_and_update();
@@ -312,9 +312,9 @@ impl PodWatcher {
             };
             let now = Instant::now();
             if now >= deadline {
-                let broken = broken.map(|why| format!("; the watch is failing: {why}"));
-                let limit = Ms::from(limit);
-                return Err(format!("{observed} (after {limit}{})", broken.unwrap_or_default()));
+                let broken = broken.map(|reason| format!("; the watch is failing: {reason}"));
+                let timeout = Ms::from(timeout);
+                return Err(format!("{observed} (after {timeout}{})", broken.unwrap_or_default()));
             }
             let next = deadline.min(now + POLL_INTERVAL);
             if let Ok(Err(_)) = timeout_at(next, view.changed()).await {
@@ -333,7 +333,7 @@ impl PodWatcher {
         let PodError { mut error, crashed } = self.with_view(|view| view.diagnose_nodes(nodes, Instant::now()))?;
         if let Some(crashed) = crashed {
             let namespace = self.with_view(|view| view.namespace.clone());
-            error.seen += &logs::exit_log(client, &namespace, &crashed).await.explanation();
+            error.observed += &logs::exit_log(client, &namespace, &crashed).await.explanation();
         }
         Some(error)
     }
@@ -352,7 +352,7 @@ impl NamespaceView {
             };
             // This error ends the run and its namespace is deleted, so point to the saved copies.
             if self.seats.is_none() {
-                let observed = &mut found.error.seen;
+                let observed = &mut found.error.observed;
                 *observed = format!("{observed}; see objects/{kind}.{name}.yaml and events.jsonl in the run directory");
             }
             Some(found)
@@ -373,7 +373,7 @@ impl NamespaceView {
 
     fn with_kubectl_hint(&self, mut found: PodError, what: &str) -> PodError {
         let command = api::kubectl(self.context.as_deref(), Some(&self.namespace), what);
-        found.error.seen = format!("{}; for details, run: {command}", found.error.seen);
+        found.error.observed = format!("{}; for details, run: {command}", found.error.observed);
         found
     }
 
@@ -619,7 +619,7 @@ fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodEr
     let Container { name, .. } = container;
     if let Some(reason) = container.missing_binary() {
         let expected = format!("a binary to run in the image {}", container.image);
-        return Some(pod.error("infra/program-missing", &expected, reason));
+        return Some(pod.error("infra/binary-not-found", &expected, reason));
     }
     let (ended, over) = match &container.state {
         State::Terminated(ended) => (Some(ended), true),
@@ -1213,7 +1213,7 @@ mod tests {
             assert!(error.expected.contains("core"), "{error}");
             let has_log = matches!(code, "infra/crash-loop" | "infra/out-of-memory");
             assert_eq!(crashed.is_some(), has_log, "{state}");
-            assert!(!has_log || error.seen.contains("exit code"), "{error}");
+            assert!(!has_log || error.observed.contains("exit code"), "{error}");
         }
     }
 
@@ -1233,7 +1233,7 @@ mod tests {
             ("validator-0", "pod validator-0-0", "pod.validator-0-0"),
             ("validator-1", "statefulset validator-1", "statefulset.validator-1"),
         ] {
-            let observed = view.diagnose_nodes([&node.to_owned()], known).unwrap().error.seen;
+            let observed = view.diagnose_nodes([&node.to_owned()], known).unwrap().error.observed;
             let command = format!("kubectl --context kind-x -n space describe {object}; ");
             assert!(
                 observed.contains(&command) && observed.contains(&format!("objects/{kept}.yaml")),
@@ -1303,7 +1303,7 @@ mod tests {
             ));
             let expected = "the kubelet evicted pod v-0: The node was low on resource: memory.";
             assert_eq!(
-                view.eviction().map(|error| error.seen).as_deref(),
+                view.eviction().map(|error| error.observed).as_deref(),
                 found.then_some(expected)
             );
         }
@@ -1314,7 +1314,7 @@ mod tests {
         let status = json!({ "phase": "Failed", "reason": "Evicted", "message": "low on disk" });
         let found = diagnose_pod(&pod_with_status(status), &[], Instant::now()).unwrap();
         assert_eq!(found.error.code, "infra/evicted");
-        assert!(found.error.seen.contains("low on disk"), "{found:?}");
+        assert!(found.error.observed.contains("low on disk"), "{found:?}");
     }
 
     #[test]
@@ -1331,7 +1331,7 @@ mod tests {
         assert_eq!(diagnose_pod(&full, &[], now), None);
         let found = diagnose_pod(&full, &[], now + UNSCHEDULABLE_TIMEOUT * 2).unwrap();
         assert_eq!(found.error.code, "infra/unschedulable");
-        assert!(found.error.seen.contains("Insufficient cpu"), "{found:?}");
+        assert!(found.error.observed.contains("Insufficient cpu"), "{found:?}");
         let unbound = pod_with_status(status(
             "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
         ));

@@ -113,13 +113,13 @@ impl Client {
         self.pid
     }
 
-    /// Sends a request and waits up to `limit` for the response.
-    pub(super) async fn request(&self, request: LocalRequest, limit: Duration) -> CallResult {
+    /// Sends a request and waits up to `timeout` for the response.
+    pub(super) async fn request(&self, request: LocalRequest, timeout: Duration) -> CallResult {
         client::send_request(
             &self.requests,
             request,
             self.pid,
-            limit,
+            timeout,
             "it exited, and the nodes with it",
         )
         .await
@@ -131,13 +131,15 @@ impl Client {
         &self,
         grace: Ms,
         keep_homes: bool,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<String>, InfraError> {
         self.exit_expected.store(true, Ordering::Relaxed);
-        let response = self.request(LocalRequest::Teardown { grace, keep_homes }, limit).await;
-        client::wait_or_kill(self.pid, &self.exited, response.is_ok().then_some(limit)).await;
+        let response = self
+            .request(LocalRequest::Teardown { grace, keep_homes }, timeout)
+            .await;
+        client::wait_or_kill(self.pid, &self.exited, response.is_ok().then_some(timeout)).await;
         match response? {
-            Reply::Left(left) => Ok(left),
+            Reply::Leftovers(left) => Ok(left),
             other => Err(unexpected_reply(&other)),
         }
     }
@@ -146,7 +148,7 @@ impl Client {
 /// Builds the error for a response that does not match its request.
 pub(super) fn unexpected_reply(reply: &Reply) -> InfraError {
     infra_error(
-        "infra/guard-protocol",
+        "infra/supervisor-protocol",
         "a response that matches the request",
         format!("{reply:?}"),
     )
@@ -180,7 +182,7 @@ impl Connection {
                     (Some((request, response)), Some(pipe)) => {
                         self.last_id += 1;
                         self.waiting.insert(self.last_id, response);
-                        if write_call(pipe, &Call { id: self.last_id, ask: request }).await.is_err() {
+                        if write_call(pipe, &Call { id: self.last_id, request }).await.is_err() {
                             break;
                         }
                     }
@@ -206,7 +208,7 @@ impl Connection {
 
     fn handle_message(&mut self, line: &str) {
         let message = serde_json::from_str(line);
-        if let Ok(LocalMessage::Answer { id, result }) = message {
+        if let Ok(LocalMessage::Response { id, result }) = message {
             if let Some(response) = self.waiting.remove(&id) {
                 // The caller may have timed out.
                 drop(response.send(result));
@@ -216,10 +218,10 @@ impl Connection {
         let Some(shared) = self.shared.upgrade() else { return };
         match message {
             Ok(LocalMessage::Node { node, event }) => shared.on_node_event(node, event),
-            Ok(LocalMessage::Trouble(trouble)) => shared.record(Record::from(trouble)),
-            Ok(LocalMessage::Answer { .. }) => {}
+            Ok(LocalMessage::InfraError(error)) => shared.record(Record::from(error)),
+            Ok(LocalMessage::Response { .. }) => {}
             Err(error) => shared.record(Record::from(infra_error(
-                "infra/guard-protocol",
+                "infra/supervisor-protocol",
                 "a valid message from the local supervisor",
                 format!("{error}: {line}"),
             ))),

@@ -93,7 +93,7 @@ fn missing_binaries_error(missing: &BTreeMap<String, String>) -> InfraError {
         format!("{name} is {problem}: {hint}")
     });
     infra_error(
-        "infra/program-missing",
+        "infra/binary-not-found",
         format!("the binary {}", names.join(", ")),
         observed.collect::<Vec<_>>().join("; "),
     )
@@ -318,9 +318,9 @@ mod tests {
         ];
         let exe = std::env::current_exe().unwrap();
         let error = resolve_binaries(&specs, &exe).err().unwrap();
-        assert_eq!(error.code, "infra/program-missing");
+        assert_eq!(error.code, "infra/binary-not-found");
         assert!(error.expected.contains("/no/such, no-such-program-1"), "{error}");
-        assert!(error.seen.contains("not on PATH: make it"), "{error}");
+        assert!(error.observed.contains("not on PATH: make it"), "{error}");
         let found = resolve_binaries(&specs[2..], &exe).unwrap();
         assert!(found.path(&chain("sh"), &exe).is_absolute());
         assert_eq!(resolve_binary(&Program::Trialnet, &exe), Ok(exe));

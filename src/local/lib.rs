@@ -1,7 +1,7 @@
 //! The local backend: runs nodes as plain processes on the host, without root.
 //!
-//! The local supervisor ([`trialnet_agent::guard`]) owns the processes. Trialnet's own process checks process states
-//! and probes links, so that faults are verified independently of the component that injects them.
+//! The local supervisor ([`trialnet_agent::local_supervisor`]) owns the processes. Trialnet's own process checks
+//! process states and probes links, so that faults are verified independently of the component that injects them.
 
 mod address;
 mod client;
@@ -76,11 +76,11 @@ pub fn capabilities() -> &'static Capabilities {
             ),
             (
                 "pods",
-                "local nodes are processes, not pods that can be deleted or evicted; use `how = \"process\"`, or the \
-                 kubernetes backend",
+                "local nodes are processes, not pods that can be deleted or evicted; use `method = \"process\"`, or \
+                 the kubernetes backend",
             ),
             (
-                "machines",
+                "kube-nodes",
                 "there are no cluster nodes, only the host that trialnet itself runs on; use `stop` or `kill`, or the \
                  kubernetes backend",
             ),
@@ -91,8 +91,8 @@ pub fn capabilities() -> &'static Capabilities {
             ),
             (
                 "fill",
-                "`fill` needs a size-limited volume, and local nodes share the host's file system; use the kubernetes \
-                 backend",
+                "`disk_fill` needs a size-limited volume, and local nodes share the host's file system; use the \
+                 kubernetes backend",
             ),
             (
                 "read-only",
@@ -115,7 +115,7 @@ pub fn capabilities() -> &'static Capabilities {
             ),
             (
                 "observe-cluster",
-                "there is no cluster for the observer to run in; use `from = \"here\"`, or the kubernetes backend",
+                "there is no cluster for the observer to run in; use `from = \"host\"`, or the kubernetes backend",
             ),
         ]
         .into_iter()
@@ -246,12 +246,17 @@ impl Local {
             state_dir,
             tamper,
         } = &self.shared.options;
-        let failed =
-            |error: std::io::Error| infra_error("infra/guard-setup", "the local supervisor starts", error.to_string());
+        let failed = |error: std::io::Error| {
+            infra_error(
+                "infra/supervisor-setup",
+                "the local supervisor starts",
+                error.to_string(),
+            )
+        };
         check_run_id(run_id)?;
         if !*lock(&self.shared.homes_open) {
             return Err(infra_error(
-                "infra/guard-setup",
+                "infra/supervisor-setup",
                 "an active run",
                 "it was already torn down",
             ));
@@ -295,7 +300,7 @@ impl Local {
                 listen,
                 target,
                 source: (addresses.nodes.get(&link.from)).and_then(|from| address::link_source(from.ip)),
-                meter: address::meter(listen),
+                throughput_probe: address::meter(listen),
             });
         }
         let baseline = blocking(|| Ok(traffic::Baseline::read())).await?;
@@ -380,7 +385,7 @@ impl Local {
         })?;
         if up {
             let expected = "the node is down before its data is removed";
-            return Err(node_infra_error("infra/node-runs", node, expected, "it is running"));
+            return Err(node_infra_error("infra/node-running", node, expected, "it is running"));
         }
         let shared = self.shared.clone();
         blocking(move || shared.empty_home(&spec)).await
@@ -409,7 +414,7 @@ impl Local {
     async fn do_run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
         let Job {
             name,
-            program,
+            program: binary,
             args,
             env,
             user: _,
@@ -429,11 +434,11 @@ impl Local {
         let stderr = stdout.with_extension("err");
         let def = JobDef {
             name: name.clone(),
-            program: home::resolve_binary(program, exe)?,
+            binary: home::resolve_binary(binary, exe)?,
             args: args.clone(),
             env: home::environment(run_id, node.as_deref(), &home, env),
             home,
-            limit: *limit,
+            timeout: *limit,
             stdout: stdout.clone(),
             stderr: stderr.clone(),
         };
@@ -442,7 +447,7 @@ impl Local {
             .await?;
         let explanation = || home::explain_job_failure([&stderr, &stdout]);
         match reply {
-            Reply::Job { late: true, .. } => Err(infra_error(
+            Reply::Job { timed_out: true, .. } => Err(infra_error(
                 "infra/job-timeout",
                 format!("job {name} completes within {limit}"),
                 format!("it was still running{}", explanation()),
@@ -452,7 +457,7 @@ impl Local {
                 let bytes = blocking(move || {
                     let read = printed.iter().map(std::fs::read).collect::<Result<Vec<_>, _>>();
                     read.map_err(|error| {
-                        infra_error("infra/run-folder", "the job's output can be read", error.to_string())
+                        infra_error("infra/run-directory", "the job's output can be read", error.to_string())
                     })
                 });
                 Ok(JobOutput {
@@ -472,8 +477,8 @@ impl Local {
     }
 
     /// Sends a command to the local supervisor and waits for its acknowledgement.
-    async fn send_command(&self, request: LocalRequest, limit: Duration) -> Result<(), InfraError> {
-        self.supervisor().await?.request(request, limit).await.map(drop)
+    async fn send_command(&self, request: LocalRequest, timeout: Duration) -> Result<(), InfraError> {
+        self.supervisor().await?.request(request, timeout).await.map(drop)
     }
 
     async fn do_destroy(&self, Teardown { grace, keep_homes }: Teardown) -> Vec<String> {
@@ -545,7 +550,7 @@ impl Shared {
             .map(|component| ComponentDef {
                 name: component.name.clone(),
                 version: component.version.clone(),
-                program: binaries.path(&component.program, &self.options.exe),
+                binary: binaries.path(&component.program, &self.options.exe),
                 args: component.args.clone(),
                 env: home::environment(&self.options.run_id, Some(&spec.name), &home, &component.env),
                 log: self.log(&spec.name, &component.name),
@@ -573,7 +578,7 @@ impl Shared {
     /// Handles a node event from the local supervisor.
     fn on_node_event(&self, node: String, event: NodeEvent) {
         // Any exit status counts: a launcher script hides that its child was killed.
-        if matches!(event, NodeEvent::Exited { asked: false, .. }) && lock(&self.oom_kills).poll() {
+        if matches!(event, NodeEvent::Exited { requested: false, .. }) && lock(&self.oom_kills).poll() {
             self.record(host::oom_killed(Some(&node)).into());
         }
         // Record the event before updating the state, so that it precedes any record that follows from it.
@@ -609,7 +614,7 @@ impl Shared {
         *lock(&self.homes_open) = false;
         // Report before any slow work, so that the unreachable nodes are not blamed on the chain.
         let died = infra_error(
-            "infra/guard-died",
+            "infra/supervisor-exited",
             "the local supervisor runs until the run ends",
             observed,
         );
@@ -725,7 +730,7 @@ impl NodeOps for Local {
     fn remove_pod<'a>(&'a self, node: &'a str, _how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             Err(node_infra_error(
-                "infra/not-offered",
+                "infra/unsupported",
                 node,
                 "a pod",
                 "the local backend has no pods",
@@ -800,7 +805,7 @@ impl NodeOps for Local {
             rate.map(|rate| LinkRateLimit { from, to, rate })
         };
         self.send_command(
-            LocalRequest::Bound(shapes.iter().filter_map(rate_limit).collect()),
+            LocalRequest::LimitRates(shapes.iter().filter_map(rate_limit).collect()),
             REQUEST_TIMEOUT,
         )
         .boxed()
@@ -887,7 +892,7 @@ fn check_run_id(id: &str) -> Result<(), InfraError> {
     let fine = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if id.is_empty() || id.starts_with('.') || !id.chars().all(fine) {
         return Err(infra_error(
-            "infra/guard-setup",
+            "infra/supervisor-setup",
             "a run id of letters, digits, -, _ and .",
             format!("{id:?}"),
         ));

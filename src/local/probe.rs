@@ -30,12 +30,12 @@ pub(super) async fn links(
         routes.push(LinkProbe {
             link: link.clone(),
             address,
-            past: options.past.then(|| listener.to_string()),
-            knock: options.knocks.get(&link.to).cloned().unwrap_or_default(),
+            direct: options.baseline.then(|| listener.to_string()),
+            handshake: options.handshakes.get(&link.to).cloned().unwrap_or_default(),
             accepts: from.map(|from| (listener, from)),
         });
     }
-    link_probe::probe_links(routes, probe_source, options.limit).await
+    link_probe::probe_links(routes, probe_source, options.timeout).await
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
             port: "p2p".to_owned(),
         };
         let error = links(&Addresses::default(), &[link], Ms(50).into()).await.unwrap_err();
-        assert!(error.seen.contains("a -> b (p2p)"), "{error}");
+        assert!(error.observed.contains("a -> b (p2p)"), "{error}");
     }
 
     #[test]

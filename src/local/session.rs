@@ -24,7 +24,7 @@ impl Local {
     /// # Errors
     /// If nothing was reserved yet, or the supervisor cannot be made reachable in the registry directory.
     pub async fn detach(&self, time: Ms) -> Result<(), InfraError> {
-        self.send_command(LocalRequest::Stay(time), REQUEST_TIMEOUT).await
+        self.send_command(LocalRequest::Detach(time), REQUEST_TIMEOUT).await
     }
 
     /// Reconnects to the network of a session. Node events from now on are sent to `records`. Dropping the result
@@ -41,7 +41,7 @@ impl Local {
     ) -> Result<Self, InfraError> {
         let state_dir = registry::state_dir().map_err(|error| {
             infra_error(
-                "infra/guard-setup",
+                "infra/supervisor-setup",
                 "an accessible registry directory",
                 error.to_string(),
             )
@@ -54,15 +54,17 @@ impl Local {
         };
         let local = Self::new(options, records);
         let shared = &local.shared;
-        let client = Client::connect(&socket, entry.guard, Arc::downgrade(shared)).await;
+        let client = Client::connect(&socket, entry.supervisor, Arc::downgrade(shared)).await;
         let client = client.map_err(|error| {
             infra_error(
-                "infra/guard-died",
+                "infra/supervisor-exited",
                 format!("the local supervisor of {} at {}", entry.run, socket.display()),
                 error.to_string(),
             )
         })?;
+        let baseline = crate::blocking(|| Ok(crate::traffic::Baseline::read_closed())).await?;
         // These cannot fail, since the value was just created.
+        drop(shared.baseline.set(baseline));
         drop(shared.supervisor.set(client));
         drop(shared.addresses.set(addresses));
         let processes = match local

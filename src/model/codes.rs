@@ -41,9 +41,9 @@ mod tests {
 
     #[test]
     fn codes_are_unique_and_documented() {
-        let mut seen = BTreeSet::new();
+        let mut codes = BTreeSet::new();
         for (code, title, text) in all() {
-            assert!(seen.insert(code), "{code} is defined twice");
+            assert!(codes.insert(code), "{code} is defined twice");
             assert!(code.contains('/'), "{code} has no category prefix");
             assert!(
                 title.len() > 8 && title.len() <= 100,

@@ -22,7 +22,7 @@ pub struct Custom {
     pub separator: String,
     /// The handshake that makes a node respond on its `p2p` port: text, or hex bytes after `0x`. Empty if the node
     /// speaks first.
-    pub knock: String,
+    pub handshake: String,
     /// The RPC dialect.
     pub dialect: Dialect,
 }
@@ -104,7 +104,7 @@ pub enum HeightFormat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RpcQuery {
     /// The request.
-    pub ask: RpcRequest,
+    pub request: RpcRequest,
     /// A JSON pointer (RFC 6901) into a method's result or a GET's response body. Empty for the whole value.
     pub at: String,
 }
@@ -128,7 +128,7 @@ pub enum RpcRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockQuery {
     /// The request; a `null` response means that the node has no such block.
-    pub ask: RpcRequest,
+    pub request: RpcRequest,
     /// A JSON pointer to its hash.
     pub hash: String,
     /// A JSON pointer to its parent's hash.
@@ -162,9 +162,9 @@ impl Custom {
     /// Returns the handshake as bytes; `None` if the text after `0x` is not hex.
     #[must_use]
     pub fn handshake_bytes(&self) -> Option<Vec<u8>> {
-        match self.knock.strip_prefix("0x") {
+        match self.handshake.strip_prefix("0x") {
             Some(digits) => hex::decode(digits).ok(),
-            None => Some(self.knock.clone().into_bytes()),
+            None => Some(self.handshake.clone().into_bytes()),
         }
     }
 }
@@ -172,7 +172,7 @@ impl Custom {
 /// Returns the names in braces in `text`, which are potential placeholders.
 pub fn placeholders(text: &str) -> impl Iterator<Item = &str> {
     pieces(text).filter_map(|piece| match piece {
-        Piece::Placeholder(word) => Some(word),
+        Piece::Placeholder(name) => Some(name),
         Piece::Text(_) => None,
     })
 }
@@ -185,9 +185,9 @@ pub fn fill(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     for piece in pieces(text) {
         match piece {
             Piece::Text(text) => filled.push_str(text),
-            Piece::Placeholder(word) => match value(word) {
+            Piece::Placeholder(name) => match value(name) {
                 Some(value) => filled.push_str(&value),
-                None => filled.extend(["{", word, "}"]),
+                None => filled.extend(["{", name, "}"]),
             },
         }
     }
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn fill_replaces_only_known_placeholders() {
-        let value = |word: &str| (word == "name").then(|| "node-0".to_owned());
+        let value = |name: &str| (name == "name").then(|| "node-0".to_owned());
         for (text, filled) in [
             ("", ""),
             ("{name}", "node-0"),
@@ -241,7 +241,7 @@ mod tests {
         ] {
             assert_eq!(fill(text, value), filled, "{text}");
         }
-        let words: Vec<&str> = placeholders("{ip}:{rpc} {\"x\"} {y").collect();
-        assert_eq!(words, ["ip", "rpc"]);
+        let names: Vec<&str> = placeholders("{ip}:{rpc} {\"x\"} {y").collect();
+        assert_eq!(names, ["ip", "rpc"]);
     }
 }

@@ -13,14 +13,14 @@ pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect
         FaultKind::Kill
         | FaultKind::Remove(_)
         | FaultKind::Drain
-        | FaultKind::Machine(_)
+        | FaultKind::NodeFailure(_)
         | FaultKind::Pause
         | FaultKind::Stop
         | FaultKind::Restart
         | FaultKind::Upgrade
         | FaultKind::Halt(_)
-        | FaultKind::ReadOnly => Some(Effect::Down(nodes())),
-        FaultKind::Fill(fill) => fill.is_full().then(|| Effect::Down(nodes())),
+        | FaultKind::DiskReadOnly => Some(Effect::Down(nodes())),
+        FaultKind::DiskFill(fill) => fill.is_full().then(|| Effect::Down(nodes())),
         FaultKind::Partition { sides, .. } => {
             let name = |node: usize| plan.network.nodes.get(node).map(|node| &node.name);
             let side_of = |node: usize| {
@@ -40,7 +40,7 @@ pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect
         FaultKind::Misbehave { byzantine: false, .. }
         | FaultKind::Cordon
         | FaultKind::Delay { .. }
-        | FaultKind::Loss { .. }
+        | FaultKind::PacketLoss { .. }
         | FaultKind::Bandwidth { .. }
         | FaultKind::Stress(_) => None,
     }
@@ -48,9 +48,9 @@ pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect
 
 /// Returns the plan's network with its genesis powers and every node up.
 #[must_use]
-pub fn net_of(plan: &Plan, engine: ConsensusModel) -> NetworkModel {
+pub fn net_of(plan: &Plan, consensus: ConsensusModel) -> NetworkModel {
     NetworkModel {
-        consensus: engine,
+        consensus,
         powers: plan.network.nodes.iter().map(|node| node.power).collect(),
         links: links(plan).collect(),
     }
@@ -58,8 +58,8 @@ pub fn net_of(plan: &Plan, engine: ConsensusModel) -> NetworkModel {
 
 /// Returns the network at genesis and after each voting power change ([`Plan::power_changes`]).
 #[must_use]
-pub fn nets_of(plan: &Plan, engine: ConsensusModel) -> Vec<NetworkModel> {
-    let mut nets = vec![net_of(plan, engine)];
+pub fn nets_of(plan: &Plan, consensus: ConsensusModel) -> Vec<NetworkModel> {
+    let mut nets = vec![net_of(plan, consensus)];
     for (step, validator, power) in plan.power_changes() {
         let mut net = nets[nets.len() - 1].clone();
         let mut change = |validator: &str, power| {
@@ -88,7 +88,7 @@ pub fn finality_depth(plan: &Plan) -> u64 {
         .iter()
         .filter(|node| plan.ever_validates(node))
         .count();
-    plan.network.engine.finality_depth(voting)
+    plan.network.consensus.finality_depth(voting)
 }
 
 /// Returns the pairs of peers, lower index first.

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use crate::{BackendKind, Ms};
 
-/// Comma-separated test prerequisites (`chains`, `cluster`, `machines`, `browser`). Tests that lack one fail instead of
-/// being skipped.
+/// Comma-separated test prerequisites (`chains`, `cluster`, `multi-node`, `browser`). Tests that lack one fail instead
+/// of being skipped.
 pub const REQUIRE: &str = "TRIALNET_REQUIRE";
 /// The backend for scenario tests: `local` (the default) or `kubernetes`.
 pub const BACKEND: &str = "TRIALNET_BACKEND";
@@ -46,7 +46,7 @@ pub const TABLE: [(&str, &str); 9] = [
     (NODE_IMAGE, "the node image of the kind clusters that trialnet creates"),
     (
         REQUIRE,
-        "prerequisites without which tests fail instead of being skipped",
+        "scenario tests fail instead of skipping if one of these is missing",
     ),
     (BACKEND, "the backend for scenario tests: local or kubernetes"),
     (BLESS, "1: tests update the generated files that they compare against"),
@@ -80,8 +80,8 @@ pub fn target_dir() -> PathBuf {
 
 /// Returns whether [`REQUIRE`] lists this prerequisite.
 #[must_use]
-pub fn requires(program: &str) -> bool {
-    var(REQUIRE).is_some_and(|list| list_contains(&list, program))
+pub fn requires(prerequisite: &str) -> bool {
+    var(REQUIRE).is_some_and(|list| list_contains(&list, prerequisite))
 }
 
 /// Reads [`BACKEND`].
@@ -165,8 +165,8 @@ pub fn help() -> String {
     format!("Environment variables:\n{}", lines.join("\n"))
 }
 
-fn list_contains(list: &str, program: &str) -> bool {
-    list.split(',').any(|name| name.trim() == program)
+fn list_contains(list: &str, prerequisite: &str) -> bool {
+    list.split(',').any(|name| name.trim() == prerequisite)
 }
 
 fn parse_backend(value: String) -> Result<BackendKind, EnvError> {
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn required_programs_are_a_list() {
+    fn prerequisites_are_a_list() {
         assert!(list_contains("geth, cometbft", "cometbft"));
         assert!(!list_contains("cometbft-0.38", "cometbft"));
     }

@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 use crate::NodeName;
 use crate::record::Record;
 
-/// An infrastructure error: a failure outside the chain. The engine records it as [`Record::Trouble`].
+/// An infrastructure error: a failure outside the chain. The engine records it as [`Record::InfraError`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("{expected}: {seen}")]
+#[error("{expected}: {observed}")]
 pub struct InfraError {
-    /// A stable code, for example `infra/program-missing`.
+    /// A stable code, for example `infra/binary-not-found`.
     pub code: String,
     /// The affected node, if any.
     pub node: Option<NodeName>,
     /// The expected state.
     pub expected: String,
     /// The observed state, and the remedy.
-    pub seen: String,
+    pub observed: String,
 }
 
 impl From<InfraError> for Record {
@@ -25,14 +25,14 @@ impl From<InfraError> for Record {
             code,
             node,
             expected,
-            seen: observed,
+            observed,
         }: InfraError,
     ) -> Self {
-        Self::Trouble {
+        Self::InfraError {
             code,
             node,
             expected,
-            seen: observed,
+            observed,
         }
     }
 }
@@ -43,7 +43,7 @@ pub fn infra_error(code: &str, expected: impl Into<String>, observed: impl Into<
         code: code.to_owned(),
         node: None,
         expected: expected.into(),
-        seen: observed.into(),
+        observed: observed.into(),
     }
 }
 

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use crate::quorum::ConsensusModel;
 
 /// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 /// The longest `api_outage`. The observer counts as lost after a minute without a message, and the kubelet restarts an
 /// API server that has failed eight probes, which it sends every 10 s.
@@ -52,7 +52,7 @@ pub struct Plan {
     /// The scenario's `name`.
     pub scenario: String,
     /// A one-sentence description.
-    pub about: Option<String>,
+    pub description: Option<String>,
     /// The seed of all random choices; the same seed gives the same targets.
     pub seed: u64,
     /// Where the network runs.
@@ -65,7 +65,7 @@ pub struct Plan {
     /// The versions that the plan uses, by name.
     pub versions: IndexMap<String, Version>,
     /// The timeouts.
-    pub limits: Limits,
+    pub timeouts: Timeouts,
     /// The properties that are checked throughout the run.
     pub invariants: Invariants,
     /// The steps, in execution order.
@@ -79,7 +79,7 @@ pub struct Plan {
     /// The outcome that a test runner expects; `run` ignores it.
     pub outcome: Option<Outcome>,
     /// The quorum analysis of each step, for display.
-    pub sums: Vec<StepQuorum>,
+    pub quorum: Vec<StepQuorum>,
     /// This run's `[matrix]` values, by dotted key.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub matrix: IndexMap<String, serde_json::Value>,
@@ -117,7 +117,7 @@ pub struct Kubernetes {
     /// The image pull policy; `None`: `Never` if trialnet loads the images, otherwise `IfNotPresent`.
     pub pull_policy: Option<PullPolicy>,
     /// The name of trialnet's own image, for clusters into which images cannot be loaded.
-    pub own_image: Option<String>,
+    pub agent_image: Option<String>,
     /// Secrets whose registry credentials the pods may use; they are copied into the run's namespace.
     pub pull_secrets: Vec<PullSecret>,
     /// Hard limits that override those computed for the namespace's ResourceQuota, for example `requests.cpu`.
@@ -203,7 +203,7 @@ pub enum PullPolicy {
 pub enum ObserveFrom {
     /// In trialnet's own process.
     #[default]
-    Here,
+    Host,
     /// In a pod of the namespace, which can still reach the nodes during an API server outage.
     Cluster,
 }
@@ -231,7 +231,7 @@ pub struct Network {
     pub chain: ChainKind,
     /// The consensus model.
     #[serde(default)]
-    pub engine: ConsensusModel,
+    pub consensus: ConsensusModel,
     /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
@@ -284,15 +284,15 @@ pub enum RpcData {
 impl Network {
     /// Returns whether nodes expose this data over RPC.
     #[must_use]
-    pub fn exposes(&self, what: RpcData) -> bool {
+    pub fn exposes(&self, data: RpcData) -> bool {
         use custom::{BlockQuery, Dialect, RpcQueries};
         match self.custom.as_ref().map(|custom| &custom.dialect) {
             None | Some(Dialect::Comet | Dialect::Cosmos) => true,
             // Only Clique names its sealers.
-            Some(Dialect::Eth) => what != RpcData::Validators || self.engine == ConsensusModel::Clique,
+            Some(Dialect::Eth) => data != RpcData::Validators || self.consensus == ConsensusModel::Clique,
             Some(Dialect::Own(RpcQueries {
                 block, peers, version, ..
-            })) => match what {
+            })) => match data {
                 RpcData::Blocks => block.is_some(),
                 RpcData::Parents => matches!(block, Some(BlockQuery { parent: Some(_), .. })),
                 RpcData::States => matches!(block, Some(BlockQuery { state: Some(_), .. })),
@@ -314,8 +314,8 @@ impl Network {
             (RpcData::Parents, Invariant::ParentLink),
             (RpcData::States, Invariant::AppState),
         ];
-        let unexposed = unexposed.into_iter().filter(|(what, _)| !self.exposes(*what));
-        let uncounted = (self.engine == ConsensusModel::Unknown).then_some(Invariant::Minority);
+        let unexposed = unexposed.into_iter().filter(|(data, _)| !self.exposes(*data));
+        let uncounted = (self.consensus == ConsensusModel::Unknown).then_some(Invariant::Minority);
         unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
     }
 
@@ -551,12 +551,12 @@ pub struct Version {
     #[serde(default)]
     pub user: Option<u32>,
     /// The version string that its nodes report over RPC.
-    pub reports: Option<String>,
+    pub reported_version: Option<String>,
 }
 
 /// The timeouts of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
+pub struct Timeouts {
     /// From the first process start until every node responds and a block exists.
     pub start: Ms,
     /// From *ready* to the end of the last step.
@@ -573,7 +573,7 @@ pub struct Invariants {
     /// The most blocks that a node may be behind the quorum's height, outside declared faults.
     pub max_lag: u64,
     /// Invariants that the scenario disabled or for which the chain exposes too little data; printed next to *passed*.
-    pub off: BTreeSet<Invariant>,
+    pub disabled: BTreeSet<Invariant>,
 }
 
 /// An invariant, by the name that a scenario uses to disable it.
@@ -587,7 +587,7 @@ pub enum Invariant {
     /// Safety: the hash that a node reported for a height never changes.
     HashChange,
     /// Safety: a node's height never decreases.
-    HeightBack,
+    HeightRegression,
     /// Safety: the parent of block h+1 is block h.
     ParentLink,
     /// Safety: a side without quorum makes no progress.
@@ -614,7 +614,7 @@ pub struct Step {
     /// The condition to wait for before the step starts.
     pub when: Option<StartCondition>,
     /// Whether the run continues if this step's expectation fails (`continue = true`).
-    pub go_on: bool,
+    pub continue_on_failure: bool,
     /// Whether the next step starts immediately; a later `join` can wait for this one.
     pub background: bool,
     /// Line in the scenario file, from 1.
@@ -664,7 +664,7 @@ pub enum Action {
         faults: Vec<String>,
     },
     /// Corrupts files of nodes that are down; never reverted.
-    Corrupt(Corrupt),
+    CorruptFiles(Corrupt),
     /// Saves or restores snapshots of nodes that are down.
     Snapshot(Snapshot),
     /// Makes the API server unavailable for this long.
@@ -709,7 +709,7 @@ pub struct Fault {
     /// The targets; for a partition, all nodes that lose a link.
     pub targets: Targets,
     /// When it ends.
-    pub lasts: FaultDuration,
+    pub duration: FaultDuration,
     /// For a kill, the only component to kill in each target; `None` for all.
     #[serde(default)]
     pub component: Option<String>,
@@ -749,9 +749,9 @@ pub struct Chaos {
     /// The time in which a fault's targets must catch up after its revert.
     pub recovery: Ms,
     /// Whether the schedule may halt the chain. If not, it never takes down or cuts off more than consensus tolerates.
-    pub halts: bool,
+    pub allow_halt: bool,
     /// The maximum number of concurrent targets; `None` for as many as consensus tolerates.
-    pub most: Option<usize>,
+    pub max_targets: Option<usize>,
     /// How long after its end the generator counted a fault as active; 0 for an explicit schedule.
     pub margin: Ms,
 }
@@ -802,7 +802,7 @@ pub enum FaultKind {
     /// The targets' cluster nodes are marked unschedulable; running pods stay.
     Cordon,
     /// The targets' cluster nodes fail.
-    Machine(Outage),
+    NodeFailure(Outage),
     /// SIGSTOP.
     Pause,
     /// SIGTERM, then SIGKILL after a grace period; the process is not restarted.
@@ -838,7 +838,7 @@ pub enum FaultKind {
         each: Vec<Ms>,
     },
     /// Drops packets in both directions.
-    Loss {
+    PacketLoss {
         /// The affected pairs, each listed once, lower plan index first.
         links: Vec<(NodeName, NodeName)>,
         /// The independent loss probability of each packet, in percent, from 1 to 90.
@@ -854,13 +854,13 @@ pub enum FaultKind {
     /// A stressor in each container of the targets consumes CPU and memory.
     Stress(Stress),
     /// Fills the targets' volumes. The targets may exit if no space is left.
-    Fill(Fill),
+    DiskFill(Fill),
     /// Restarts the targets on read-only volumes, which may make them exit.
-    ReadOnly,
+    DiskReadOnly,
     /// Makes a devnode misbehave.
     Misbehave {
         /// The behavior in the devnode's syntax, for example `wrong-hash@12`.
-        how: String,
+        behavior: String,
         /// Whether the quorum analysis counts the target's voting power as faulty.
         byzantine: bool,
     },
@@ -932,9 +932,9 @@ pub enum FaultDuration {
     /// At `heal`, at a `start` of its targets, or at the end of the run.
     UntilHealed,
     /// When Kubernetes restarts the targets: see [`Plan::auto_restarts`].
-    Platform,
+    UntilKubeletRestart,
     /// Immediately (a restart).
-    Itself,
+    Immediate,
 }
 
 /// Transactions at a rate.
@@ -945,7 +945,7 @@ pub struct Load {
     /// Transactions per second.
     pub rate: f64,
     /// The duration; `None` for the whole run, from the first step until all other steps have finished.
-    pub lasts: Option<Ms>,
+    pub duration: Option<Ms>,
     /// The transaction size in bytes; for a call, the size of its input.
     pub size: usize,
     /// The contract call that each transaction makes, if any.
@@ -1036,7 +1036,7 @@ pub struct Snapshot {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Expect {
     /// The condition.
-    pub what: Condition,
+    pub condition: Condition,
     /// The nodes to check; `None` for all started nodes without a declared fault at evaluation time.
     pub nodes: Option<Vec<NodeName>>,
     /// When the condition must hold.
@@ -1058,7 +1058,7 @@ impl Expect {
     /// Returns the scope that the judge evaluates. The quorum analysis checks that it is not empty.
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {
-        match (&self.what, &self.nodes) {
+        match (&self.condition, &self.nodes) {
             (Condition::Progress { .. } | Condition::Halt { .. } | Condition::Recovery { .. }, _)
             | (Condition::Height(_), None) => ExpectScope::Network,
             (_, Some(nodes)) => ExpectScope::Nodes(nodes),
@@ -1155,10 +1155,10 @@ pub struct Outcome {
     pub node: Option<NodeName>,
     /// … whose observed text contains this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub says: Option<String>,
+    pub message_contains: Option<String>,
     /// The other codes allowed on that node; if set, every step without a finding must succeed. `None` allows anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub also: Option<Vec<String>>,
+    pub allowed_codes: Option<Vec<String>>,
 }
 
 /// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.
@@ -1184,9 +1184,9 @@ pub struct StepQuorum {
     /// The step's index.
     pub step: usize,
     /// Whether the chain must make progress, must halt, or is undetermined.
-    pub forecast: crate::quorum::ExpectedLiveness,
+    pub liveness: crate::quorum::ExpectedLiveness,
     /// The calculation behind the result, for display.
-    pub why: String,
+    pub reason: String,
 }
 
 /// A duration or a timestamp in whole milliseconds. Timestamps count from the start of the run unless stated otherwise.
@@ -1258,7 +1258,7 @@ impl Plan {
         let of_steps = self.faults().map(|(_, fault)| fault);
         let repeats = self.repeats.iter().map(|repeat| &repeat.fault);
         let batches = self.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
-        let batches = batches.flat_map(|batch| [&batch.forth, &batch.back]);
+        let batches = batches.flat_map(|batch| [&batch.forward, &batch.rollback]);
         (of_steps.chain(repeats).chain(batches)).chain(scheduled.map(|timed| &timed.fault))
     }
 
@@ -1306,7 +1306,7 @@ impl Plan {
     /// Returns the whole-run load, which is stored as the last step.
     #[must_use]
     pub fn whole_run_load(&self) -> Option<&Step> {
-        let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.lasts.is_none());
+        let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.duration.is_none());
         self.steps.last().filter(whole)
     }
 
@@ -1353,7 +1353,7 @@ impl Plan {
     #[must_use]
     pub fn max_repeat_delay(&self, fault: &Fault) -> Ms {
         if self.auto_restarts(fault) {
-            self.limits.start
+            self.timeouts.start
         } else {
             MAX_REPEAT_DELAY
         }
@@ -1371,18 +1371,18 @@ impl Plan {
             let nodes = side.iter().filter_map(index);
             nodes.map(|node| self.network.nodes[node].power).sum()
         };
-        let most = sides.iter().map(|side| power(side)).max().unwrap_or(0);
-        let strongest = sides.iter().position(|side| power(side) == most);
+        let max_power = sides.iter().map(|side| power(side)).max().unwrap_or(0);
+        let strongest = sides.iter().position(|side| power(side) == max_power);
         let others = sides.iter().enumerate().filter(|(at, _)| Some(*at) != strongest);
         others.flat_map(|(_, side)| side).filter_map(index).collect()
     }
 
-    /// Returns whether Kubernetes restarts this fault's targets automatically, at some time within `limits.start`. It
+    /// Returns whether Kubernetes restarts this fault's targets automatically, at some time within `timeouts.start`. It
     /// recreates removed pods and restarts dead containers; a local process stays dead.
     #[must_use]
     pub fn auto_restarts(&self, fault: &Fault) -> bool {
         let pods = matches!(fault.kind, FaultKind::Remove(_)) || self.backend == BackendKind::Kubernetes;
-        fault.lasts == FaultDuration::Platform && pods
+        fault.duration == FaultDuration::UntilKubeletRestart && pods
     }
 
     /// Returns the interval at which the observer polls each node's height.
@@ -1395,7 +1395,7 @@ impl Plan {
     /// Returns whether a fault causes its targets' pods or containers to be replaced.
     #[must_use]
     pub fn replaces_containers(&self, fault: &Fault) -> bool {
-        let stopped = matches!(fault.kind, FaultKind::Drain | FaultKind::Machine(Outage::Stop));
+        let stopped = matches!(fault.kind, FaultKind::Drain | FaultKind::NodeFailure(Outage::Stop));
         stopped || self.auto_restarts(fault)
     }
 
@@ -1409,7 +1409,7 @@ impl Plan {
             packets: any(FaultKind::loses_packets) || self.has_packet_links() && any(FaultKind::is_link_fault),
             delays: self.has_packet_links() && any(|kind| matches!(kind, FaultKind::Delay { .. })),
             rates: any(|kind| matches!(kind, FaultKind::Bandwidth { .. })),
-            locks: any(|kind| *kind == FaultKind::ReadOnly),
+            locks: any(|kind| *kind == FaultKind::DiskReadOnly),
             pauses: attached && any(|kind| *kind == FaultKind::Pause),
             kills: attached && any(|kind| *kind == FaultKind::Kill),
             stresses: attached && any(|kind| matches!(kind, FaultKind::Stress(_))),
@@ -1449,7 +1449,7 @@ impl Plan {
     #[must_use]
     pub fn has_cluster_outage(&self) -> bool {
         let fails = |step: &Step| match &step.action {
-            Action::Fault(fault) => matches!(fault.kind, FaultKind::Machine(_)),
+            Action::Fault(fault) => matches!(fault.kind, FaultKind::NodeFailure(_)),
             action => matches!(action, Action::ApiOutage(_)),
         };
         self.steps.iter().any(fails)
@@ -1489,8 +1489,10 @@ impl FaultKind {
     #[must_use]
     pub const fn only_slows(&self) -> bool {
         match self {
-            Self::Delay { .. } | Self::Loss { .. } | Self::Bandwidth { .. } | Self::Stress(_) | Self::Cordon => true,
-            Self::Fill(fill) => !fill.is_full(),
+            Self::Delay { .. } | Self::PacketLoss { .. } | Self::Bandwidth { .. } | Self::Stress(_) | Self::Cordon => {
+                true
+            }
+            Self::DiskFill(fill) => !fill.is_full(),
             _ => false,
         }
     }
@@ -1500,7 +1502,7 @@ impl FaultKind {
     pub const fn loses_packets(&self) -> bool {
         matches!(
             self,
-            Self::Loss { .. } | Self::Bandwidth { .. } | Self::Partition { one_way: true, .. }
+            Self::PacketLoss { .. } | Self::Bandwidth { .. } | Self::Partition { one_way: true, .. }
         )
     }
 
@@ -1511,21 +1513,21 @@ impl FaultKind {
             Self::Kill
             | Self::Remove(_)
             | Self::Drain
-            | Self::Machine(_)
+            | Self::NodeFailure(_)
             | Self::Stop
             | Self::Restart
             | Self::Upgrade
-            | Self::ReadOnly => true,
+            | Self::DiskReadOnly => true,
             Self::Pause
             | Self::Cordon
             | Self::Halt(_)
             | Self::Partition { .. }
             | Self::Isolate
             | Self::Delay { .. }
-            | Self::Loss { .. }
+            | Self::PacketLoss { .. }
             | Self::Bandwidth { .. }
             | Self::Stress(_)
-            | Self::Fill(_)
+            | Self::DiskFill(_)
             | Self::Misbehave { .. } => false,
         }
     }
@@ -1535,8 +1537,8 @@ impl FaultKind {
     #[must_use]
     pub const fn blocks_writes(&self) -> bool {
         match self {
-            Self::Fill(fill) => fill.is_full(),
-            Self::ReadOnly => true,
+            Self::DiskFill(fill) => fill.is_full(),
+            Self::DiskReadOnly => true,
             _ => false,
         }
     }
@@ -1546,7 +1548,7 @@ impl FaultKind {
     pub const fn stressor(&self) -> Option<Stress> {
         match *self {
             Self::Stress(stress) => Some(stress),
-            Self::Fill(fill) => Some(Stress {
+            Self::DiskFill(fill) => Some(Stress {
                 cpu: 0,
                 memory: 0,
                 fill: Some(fill),
@@ -1561,14 +1563,18 @@ impl FaultKind {
     pub const fn is_link_fault(&self) -> bool {
         matches!(
             self,
-            Self::Partition { .. } | Self::Isolate | Self::Delay { .. } | Self::Loss { .. } | Self::Bandwidth { .. }
+            Self::Partition { .. }
+                | Self::Isolate
+                | Self::Delay { .. }
+                | Self::PacketLoss { .. }
+                | Self::Bandwidth { .. }
         )
     }
 
     /// Returns whether the fault acts on its targets' cluster nodes.
     #[must_use]
     pub const fn is_kube_node_fault(&self) -> bool {
-        matches!(self, Self::Drain | Self::Cordon | Self::Machine(_))
+        matches!(self, Self::Drain | Self::Cordon | Self::NodeFailure(_))
     }
 
     /// Returns the one-way latency that a delay adds between two nodes; zero for other kinds.
@@ -1603,7 +1609,7 @@ impl FaultKind {
             Self::Kill | Self::Remove(_) => "kill",
             Self::Drain => "drain",
             Self::Cordon => "cordon",
-            Self::Machine(_) => "machine",
+            Self::NodeFailure(_) => "node_failure",
             Self::Pause => "pause",
             Self::Stop => "stop",
             Self::Restart => "restart",
@@ -1612,11 +1618,11 @@ impl FaultKind {
             Self::Partition { .. } => "partition",
             Self::Isolate => "isolate",
             Self::Delay { .. } => "delay",
-            Self::Loss { .. } => "loss",
+            Self::PacketLoss { .. } => "packet_loss",
             Self::Bandwidth { .. } => "bandwidth",
             Self::Stress(_) => "stress",
-            Self::Fill(_) => "fill",
-            Self::ReadOnly => "read_only",
+            Self::DiskFill(_) => "disk_fill",
+            Self::DiskReadOnly => "disk_read_only",
             Self::Misbehave { .. } => "misbehave",
         }
     }

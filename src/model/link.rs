@@ -38,17 +38,17 @@ pub struct LinkShape {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkProbeOptions {
     /// The timeout for the first byte of a new connection.
-    pub limit: Ms,
+    pub timeout: Ms,
     /// Whether to open a concurrent baseline connection to the same node that bypasses the injector.
-    pub past: bool,
+    pub baseline: bool,
     /// Handshake bytes to send to the nodes that do not speak first.
-    pub knocks: BTreeMap<NodeName, Vec<u8>>,
+    pub handshakes: BTreeMap<NodeName, Vec<u8>>,
 }
 
 impl From<Ms> for LinkProbeOptions {
-    fn from(limit: Ms) -> Self {
+    fn from(timeout: Ms) -> Self {
         Self {
-            limit,
+            timeout,
             ..Self::default()
         }
     }
@@ -62,7 +62,7 @@ pub struct LinkEvidence {
     /// The time to the first byte of a new connection; `None` on timeout.
     pub first_byte: Option<Ms>,
     /// The time to the first byte of the baseline connection, if requested. It shows the host's own delay.
-    pub past: Option<Ms>,
+    pub baseline: Option<Ms>,
     /// Bytes received so far by the dialing node on each open connection of this link, by local port. Empty if there
     /// are no connections; `None` if the operating system does not report them.
     pub open: Option<BTreeMap<u16, u64>>,

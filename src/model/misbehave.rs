@@ -1,7 +1,7 @@
 //! The misbehaviors that can be enabled on a devnode, so that every verdict can be tested both passing and failing.
 //!
-//! A spec has the form `NAME[=VALUE][:PEER+PEER][@HEIGHT]`, for example `go-back=3@20` or `withhold-votes:validator-1`.
-//! It can be set in the configuration, on the command line or by RPC.
+//! A spec has the form `NAME[=VALUE][:PEER+PEER][@HEIGHT]`, for example `height-regression=3@20` or
+//! `withhold-votes:validator-1`. It can be set in the configuration, on the command line or by RPC.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -101,7 +101,7 @@ misbehaviours! {
          one another. The named peers receive the other block in the first turn of a colluding node after the height. \
          They can then no longer follow the chain and report a different block than the rest, which is reported as \
          `safety/fork`.";
-    Alone = "alone", Value::None, Forbidden, true,
+    CommitAlone = "commit-alone", Value::None, Forbidden, true,
         "commits blocks on its own, as if it were the only validator",
         "It commits blocks that no other validator voted for. This is reported as `safety/fork`, or as \
          `safety/minority-growth` on a side of a partition that has no quorum.";
@@ -125,49 +125,49 @@ misbehaviours! {
     AppHash = "app-hash", Value::None, Forbidden, false,
         "the RPC returns a wrong application hash from the given height on",
         "Reported as `safety/app-state`.";
-    GoBack = "go-back", Value::Count(3), Forbidden, false,
+    HeightRegression = "height-regression", Value::Count(3), Forbidden, false,
         "the RPC reports a height that is too low by the given number of blocks",
-        "`go-back=3@20` subtracts 3 from height 20 on. Reported as `safety/height-back`.";
+        "`height-regression=3@20` subtracts 3 from height 20 on. Reported as `safety/height-regression`.";
     ForgetTxs = "forget-txs", Value::None, Forbidden, false,
         "the RPC no longer finds any transaction",
         "Reported as `safety/tx-lost` if this node had reported the transaction of a `tx` step as committed.";
-    SaysVersion = "says-version", Value::Word(Cow::Borrowed("0.0.0")), Forbidden, false,
+    WrongVersion = "wrong-version", Value::Token(Cow::Borrowed("0.0.0")), Forbidden, false,
         "the RPC reports a different version",
-        "`says-version=1.2.3`. `expect.version` detects it.";
-    SaysChain = "says-chain", Value::Word(Cow::Borrowed("another-chain")), Forbidden, false,
+        "`wrong-version=1.2.3`. `expect.version` detects it.";
+    WrongChain = "wrong-chain", Value::Token(Cow::Borrowed("another-chain")), Forbidden, false,
         "the RPC reports a different chain ID",
-        "`says-chain=mainnet`. Reported as `infra/other-chain`, because the usual cause is that the address belongs \
+        "`wrong-chain=mainnet`. Reported as `infra/other-chain`, because the usual cause is that the address belongs \
          to another network's node.";
-    SaysPeers = "says-peers", Value::Count(99), Forbidden, false,
+    WrongPeers = "wrong-peers", Value::Count(99), Forbidden, false,
         "the RPC reports the given number of peers",
-        "`says-peers=99`. `expect.peers` detects an unexpected number.";
+        "`wrong-peers=99`. `expect.peers` detects an unexpected number.";
     NoValidators = "no-validators", Value::None, Forbidden, false,
         "the RPC reports an empty validator set",
-        "Reported as `liveness/garbage`: an empty set could not commit any block, so the response is treated as \
-         invalid.";
+        "Reported as `liveness/invalid-response`: an empty set could not commit any block, so the response is treated \
+         as invalid.";
     // The delivery of RPC responses.
     Hang = "hang", Value::None, Forbidden, false,
         "the RPC accepts requests but never responds; consensus continues",
         "Reported as `liveness/hang`.";
     SlowStart = "slow-start", Value::Time(Duration::from_secs(3)), Forbidden, false,
         "the RPC starts listening only after the given delay",
-        "`slow-start=3s`. A network is ready only when all nodes respond, so a delay above `limits.start` is reported \
-         as `infra/start-timeout`.";
+        "`slow-start=3s`. A network is ready only when all nodes respond, so a delay above `timeouts.start` is \
+         reported as `infra/start-timeout`.";
     Garbage = "garbage", Value::None, Forbidden, false,
         "the RPC responds with an HTML page instead of JSON",
-        "Reported as `liveness/silent`, because an invalid response counts as no response.";
+        "Reported as `liveness/unreachable`, because an invalid response counts as no response.";
     EndlessBody = "endless-body", Value::None, Forbidden, false,
         "the RPC sends response bodies that never end",
-        "Reported as `liveness/silent`. Trialnet limits the size of the responses that it reads.";
+        "Reported as `liveness/unreachable`. Trialnet limits the size of the responses that it reads.";
     HalfBody = "half-body", Value::None, Forbidden, false,
         "the RPC closes the connection halfway through each response",
-        "Reported as `liveness/silent`.";
+        "Reported as `liveness/unreachable`.";
     WrongTypes = "wrong-types", Value::None, Forbidden, false,
         "RPC responses have the right keys but values of the wrong types",
-        "Reported as `liveness/silent`.";
+        "Reported as `liveness/unreachable`.";
     Redirect = "redirect", Value::None, Forbidden, false,
         "the RPC responds with an HTTP redirect",
-        "Reported as `liveness/silent`. Trialnet does not follow redirects, because the response would come from \
+        "Reported as `liveness/unreachable`. Trialnet does not follow redirects, because the response would come from \
          another node.";
     // The process.
     Crash = "crash", Value::None, Forbidden, true,
@@ -214,7 +214,7 @@ pub enum Value {
     /// Two validators, by their zero-based index in the genesis.
     Pair(usize, usize),
     /// Letters, digits, dots, dashes and underscores.
-    Word(Cow<'static, str>),
+    Token(Cow<'static, str>),
 }
 
 /// Whether a misbehavior's spec may or must name peers.
@@ -277,7 +277,7 @@ impl fmt::Display for Value {
             Self::Time(time) | Self::Shift(false, time) => write!(f, "={}", short(time)),
             Self::Shift(true, time) => write!(f, "=-{}", short(time)),
             Self::Pair(one, other) => write!(f, "={one}+{other}"),
-            Self::Word(word) => write!(f, "={word}"),
+            Self::Token(token) => write!(f, "={token}"),
         }
     }
 }
@@ -324,12 +324,12 @@ impl Value {
                 let (one, other) = (one.parse().ok()?, other.parse().ok()?);
                 (one != other).then_some(Self::Pair(one, other))
             }
-            Self::Word(_) => is_word(text).then(|| Self::Word(text.to_owned().into())),
+            Self::Token(_) => is_token(text).then(|| Self::Token(text.to_owned().into())),
         }
     }
 }
 
-fn is_word(text: &str) -> bool {
+fn is_token(text: &str) -> bool {
     let fits = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
     !text.is_empty() && text.len() <= 64 && text.chars().all(fits)
 }
@@ -385,7 +385,7 @@ impl FromStr for Spec {
             }
             _ => {}
         }
-        if let Some(wrong) = peers.iter().find(|peer| !is_word(peer)) {
+        if let Some(wrong) = peers.iter().find(|peer| !is_token(peer)) {
             return Err(fail(format!("\"{wrong}\" is not a valid node name"), example()));
         }
         let at = match height.map(str::parse::<u64>) {
@@ -449,7 +449,7 @@ mod tests {
             "slow-start=1s500ms",
             "clock=-10m",
             "delay-votes=1s:validator-1+full-0@7",
-            "says-version=1.2.3-rc.1",
+            "wrong-version=1.2.3-rc.1",
         ] {
             assert_eq!(text.parse::<Spec>().unwrap().to_string(), text);
         }
@@ -461,7 +461,7 @@ mod tests {
             ("wrong-hsh", "valid misbehaviors: stall-as-proposer"),
             ("crash@0", "\"0\" is not a valid height"),
             ("crash@x", "\"x\" is not a valid height"),
-            ("go-back=0", "for example \"go-back=3\""),
+            ("height-regression=0", "for example \"height-regression=3\""),
             ("slow-start=soon", "for example \"slow-start=3s\""),
             ("slow-disk=0s", "invalid value"),
             ("hang=3", "takes no value"),
@@ -469,7 +469,7 @@ mod tests {
             ("deadlock=1", "invalid value"),
             ("deadlock=1+1", "for example \"deadlock=0+1\""),
             ("deadlock=a+b", "invalid value"),
-            ("says-chain=a b", "invalid value"),
+            ("wrong-chain=a b", "invalid value"),
             ("hang:validator-1", "takes no peers"),
             ("fork", "needs target peers"),
             ("fork:", "is not a valid node name"),

@@ -70,7 +70,7 @@ impl ConsensusModel {
 #[serde(rename_all = "kebab-case")]
 pub enum ExpectedLiveness {
     /// The chain must make progress.
-    MustGoOn,
+    MustProgress,
     /// The chain cannot make progress.
     MustHalt,
     /// The chain may either make progress or halt.
@@ -146,10 +146,10 @@ pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let rule = QuorumRule::new(net);
     let state = NetworkState::new(net, effects);
     let range = state.power_range(&rule);
-    let forecast = range.liveness(&rule);
+    let liveness = range.liveness(&rule);
     QuorumAnalysis {
-        liveness: forecast,
-        explanation: explain(&rule, &state, range, forecast),
+        liveness,
+        explanation: explain(&rule, &state, range, liveness),
     }
 }
 
@@ -163,7 +163,7 @@ fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     };
     if effects.iter().all(harmless) {
         return QuorumAnalysis {
-            liveness: ExpectedLiveness::MustGoOn,
+            liveness: ExpectedLiveness::MustProgress,
             explanation: "all voting nodes online".to_owned(),
         };
     }
@@ -232,7 +232,7 @@ pub fn fault_tolerance(net: &NetworkModel, present: &[usize]) -> Option<usize> {
 impl fmt::Display for ExpectedLiveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::MustGoOn => "must make progress",
+            Self::MustProgress => "must make progress",
             Self::MustHalt => "must halt",
             Self::Undetermined => "undetermined",
         })
@@ -243,13 +243,13 @@ impl fmt::Display for ExpectedLiveness {
 /// pass is enough.
 fn pick_f(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> Result<Vec<usize>, String> {
     let now = evaluate(net, effects);
-    if now.liveness != ExpectedLiveness::MustGoOn {
+    if now.liveness != ExpectedLiveness::MustProgress {
         return Err(format!("the chain cannot tolerate a node failure: {}", now.explanation));
     }
     let mut chosen = Vec::new();
     for &node in voters {
         chosen.push(node);
-        if evaluate_without(net, effects, &chosen).liveness != ExpectedLiveness::MustGoOn {
+        if evaluate_without(net, effects, &chosen).liveness != ExpectedLiveness::MustProgress {
             chosen.pop();
         }
     }
@@ -453,7 +453,7 @@ impl PowerRange {
         if self.best < rule.threshold {
             ExpectedLiveness::MustHalt
         } else if self.worst >= rule.threshold && self.tolerated {
-            ExpectedLiveness::MustGoOn
+            ExpectedLiveness::MustProgress
         } else {
             ExpectedLiveness::Undetermined
         }
@@ -666,15 +666,15 @@ impl NetworkState {
     }
 }
 
-fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, forecast: ExpectedLiveness) -> String {
+fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, liveness: ExpectedLiveness) -> String {
     let components = state.components(&|node| state.up[node]);
     let voting = components
         .iter()
         .filter(|component| rule.weight_of(component) > 0)
         .count();
     let misbehaving = state.byzantine_power(&state.mask(&[]));
-    let mut why = vec![match forecast {
-        ExpectedLiveness::MustGoOn => rule.describe(range.worst),
+    let mut parts = vec![match liveness {
+        ExpectedLiveness::MustProgress => rule.describe(range.worst),
         ExpectedLiveness::MustHalt => rule.describe(range.best),
         ExpectedLiveness::Undetermined if range.worst >= rule.threshold => rule.describe(range.worst),
         ExpectedLiveness::Undetermined => format!(
@@ -684,17 +684,17 @@ fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, forecast:
         ),
     }];
     if voting > 1 && !matches!(rule.consensus, ConsensusModel::LongestChain { .. }) {
-        why.push(format!(", in the largest of {voting} partitions"));
+        parts.push(format!(", in the largest of {voting} partitions"));
     }
     if state.uncertain.iter().any(|(_, count)| *count > 0) {
-        why.push(match forecast {
+        parts.push(match liveness {
             ExpectedLiveness::Undetermined => ", depending on which nodes fail".into(),
-            ExpectedLiveness::MustGoOn | ExpectedLiveness::MustHalt => ", whichever nodes fail".into(),
+            ExpectedLiveness::MustProgress | ExpectedLiveness::MustHalt => ", whichever nodes fail".into(),
         });
     }
     if misbehaving > 0 {
-        why.push(match forecast {
-            ExpectedLiveness::MustGoOn => format!(", excluding {misbehaving} that may misbehave"),
+        parts.push(match liveness {
+            ExpectedLiveness::MustProgress => format!(", excluding {misbehaving} that may misbehave"),
             ExpectedLiveness::MustHalt => format!(", including {misbehaving} that may misbehave"),
             ExpectedLiveness::Undetermined if rule.consensus == ConsensusModel::Raft => {
                 format!(", but {misbehaving} may misbehave, which Raft does not tolerate")
@@ -704,11 +704,11 @@ fn explain(rule: &QuorumRule, state: &NetworkState, range: PowerRange, forecast:
     }
     if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && 3 * misbehaving >= rule.total {
         let third = format_third(rule.total);
-        why.push(format!(
+        parts.push(format!(
             "; {misbehaving} is at least one third ({third}), so safety is not guaranteed either"
         ));
     }
-    why.concat()
+    parts.concat()
 }
 
 /// Iterates over all subsets of `size` items, in lexicographic order of position.
@@ -716,7 +716,7 @@ fn subsets(items: &[usize], size: usize) -> impl Iterator<Item = Vec<usize>> {
     let mut positions: Option<Vec<usize>> = (size <= items.len()).then(|| (0..size).collect());
     std::iter::from_fn(move || {
         let now = positions.take()?;
-        let set = now.iter().map(|place| items[*place]).collect();
+        let set = now.iter().map(|position| items[*position]).collect();
         if let Some(moving) = (0..size).rev().find(|at| now[*at] < items.len() - size + at) {
             let mut next = now;
             let from = next[moving] + 1;

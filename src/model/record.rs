@@ -76,7 +76,7 @@ pub enum Record {
     /// A node responded to the status request.
     Sample(Sample),
     /// A node did not respond to the status request.
-    Silent {
+    RpcFailure {
         /// The node.
         node: NodeName,
         /// When the request was sent.
@@ -140,7 +140,7 @@ pub enum Record {
     },
     /// A poll was delayed because trialnet, on the host or as a container's supervisor, did not get CPU time. Recorded
     /// if the delay exceeds a tenth of the interval.
-    Late {
+    PollDelay {
         /// The delay.
         by: Ms,
         /// The intended interval.
@@ -206,7 +206,7 @@ pub enum Record {
         /// The version to which it moves.
         to: String,
         /// Whether this is a rollback after a failed upgrade.
-        back: bool,
+        rollback: bool,
         /// The upgrade's progress.
         state: UpgradeState,
     },
@@ -248,7 +248,7 @@ pub enum Record {
         /// The height of the block after which the balances were read; the same for all nodes.
         height: u64,
         /// The node's response.
-        told: BalancesResult,
+        result: BalancesResult,
     },
     /// A summary of a `load` step, once a second and at its end.
     Load {
@@ -277,15 +277,15 @@ pub enum Record {
     /// One of the judge's deadlines was reached; nothing else happened.
     Tick,
     /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
-    Trouble {
-        /// The stable code, for example `infra/program-missing`.
+    InfraError {
+        /// The stable code, for example `infra/binary-not-found`.
         code: String,
         /// The affected node, if any.
         node: Option<NodeName>,
         /// The expected state.
         expected: String,
         /// The observed state, and the remedy.
-        seen: String,
+        observed: String,
     },
     /// Trialnet was asked to stop.
     Interrupted {
@@ -301,7 +301,7 @@ impl Record {
     pub fn map_sent_time(&mut self, other: impl FnOnce(Ms) -> Ms) {
         match self {
             Self::Sample(Sample { sent, .. })
-            | Self::Silent { sent, .. }
+            | Self::RpcFailure { sent, .. }
             | Self::Headers { sent, .. }
             | Self::AppState { sent, .. }
             | Self::Peers { sent, .. }
@@ -311,7 +311,7 @@ impl Record {
             | Self::Ready
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
-            | Self::Late { .. }
+            | Self::PollDelay { .. }
             | Self::Observer { .. }
             | Self::Log { .. }
             | Self::LogsFollowed
@@ -327,7 +327,7 @@ impl Record {
             | Self::Followed { .. }
             | Self::Committed { .. }
             | Self::Tick
-            | Self::Trouble { .. }
+            | Self::InfraError { .. }
             | Self::Interrupted { .. }
             | Self::End => {}
         }
@@ -348,7 +348,7 @@ pub enum BalancesResult {
     /// The node has not returned the balances; the query is retried until it does.
     Unknown {
         /// The node's error message.
-        why: String,
+        reason: String,
     },
 }
 
@@ -396,10 +396,10 @@ pub enum NodeEvent {
         /// The signal that terminated it.
         signal: Option<i32>,
         /// Whether trialnet terminated it, for a step or for teardown.
-        asked: bool,
+        requested: bool,
         /// The last lines of its log, at most 20; empty if the exit was requested.
         tail: Vec<String>,
-        /// The line of its log that states why it exited, if there is one; see [`crate::crash_at`].
+        /// The line of its log that states why it exited, if there is one; see [`crate::crash`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },
@@ -478,7 +478,7 @@ pub enum RpcFailure {
     /// The connection broke.
     Broken,
     /// The response is invalid for the chain's RPC dialect.
-    Garbage,
+    InvalidResponse,
     /// Trialnet's port-forward to the node is down; the node may be healthy.
     Tunnel,
     /// Trialnet's port-forward to the node is still opening because the cluster is busy; the node may be healthy.
@@ -504,7 +504,7 @@ pub enum StepState {
         /// The expected state.
         expected: String,
         /// The observed state.
-        seen: String,
+        observed: String,
     },
 }
 
@@ -518,8 +518,8 @@ pub enum ProposalState {
     Passed,
 }
 
-/// The states of a fault, in order. `NoEffect`, `Stronger` and `RevertFailed` may occur at any point; `ByHand` occurs
-/// only on a manual heal.
+/// The states of a fault, in order. `NoEffect`, `ExceededScope` and `RevertFailed` may occur at any point; `ManualHeal`
+/// occurs only on a manual heal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultState {
@@ -530,7 +530,7 @@ pub enum FaultState {
     /// A probe that is independent of the injector confirmed the effect.
     Verified,
     /// The fault is being healed manually, not by a step.
-    ByHand,
+    ManualHeal,
     /// The injector reported the revert.
     Reverted,
     /// A probe confirmed that the effect is gone.
@@ -538,7 +538,7 @@ pub enum FaultState {
     /// No probe confirmed the effect in time, or the effect disappeared early.
     NoEffect,
     /// The fault affected more nodes than requested; the record's targets are the unintended ones.
-    Stronger,
+    ExceededScope,
     /// The fault could not be reverted.
     RevertFailed,
     /// Healing a fault that has already ended: nothing to do.
@@ -560,12 +560,12 @@ pub enum UpgradeState {
     /// The node responds and reports the expected version.
     Verified {
         /// The version that it reports.
-        reports: String,
+        reported_version: String,
     },
     /// The node was given a new genesis and reports that it uses it.
     Genesis {
         /// The node's report about its genesis.
-        reports: String,
+        reported_genesis: String,
     },
     /// The node has caught up, and the network has made progress.
     Gated {
@@ -579,7 +579,7 @@ pub enum UpgradeState {
         /// The expected state.
         expected: String,
         /// The observed state.
-        seen: String,
+        observed: String,
     },
 }
 
@@ -588,7 +588,7 @@ pub enum UpgradeState {
 #[serde(rename_all = "kebab-case")]
 pub enum MembershipState {
     /// The transaction or vote was submitted.
-    Asked {
+    Requested {
         /// The nodes that accepted it.
         through: Vec<NodeName>,
     },
@@ -615,7 +615,7 @@ pub enum TxEvent {
         /// The node.
         node: NodeName,
         /// The node's error message.
-        why: String,
+        reason: String,
     },
     /// A node reports it as committed.
     Committed {

@@ -212,7 +212,7 @@ pub struct ObserverFile {
     pub spool: PathBuf,
     /// Each node's address, as `host:port`.
     pub targets: BTreeMap<NodeName, String>,
-    /// [`Observer::settings`].
+    /// The polling settings, which backends pass to the observer unchanged.
     pub settings: serde_json::Value,
 }
 

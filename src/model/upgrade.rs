@@ -123,16 +123,16 @@ impl Strategy {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
     /// The upgrade to the new version: `ID.1`, `ID.2`, …
-    pub forth: Fault,
+    pub forward: Fault,
     /// The rollback, if needed: `ID.back.1`, …
-    pub back: Fault,
+    pub rollback: Fault,
 }
 
 impl Batch {
     /// Returns the batch's nodes.
     #[must_use]
     pub fn nodes(&self) -> &[NodeName] {
-        self.forth.targets.nodes()
+        self.forward.targets.nodes()
     }
 }
 
@@ -141,7 +141,7 @@ impl Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     /// The number of blocks that the quorum must commit after the nodes respond.
-    pub grow: u64,
+    pub blocks: u64,
     /// The timeout, from when the nodes respond.
     pub within: Ms,
 }

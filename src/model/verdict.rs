@@ -44,7 +44,7 @@ pub struct Finding {
     /// The expected state.
     pub expected: String,
     /// The observed state.
-    pub seen: String,
+    pub observed: String,
     /// The start time, in milliseconds from *ready* (negative before it).
     pub since_ms: i64,
     /// The IDs of the active faults.
@@ -80,15 +80,15 @@ pub struct Report {
     pub upgrades: Vec<UpgradeReport>,
     /// The periods in which upgrades left nodes on different versions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub mixed: Vec<MixedReport>,
+    pub mixed_versions: Vec<MixedReport>,
     /// Each node's final version; empty if no node was upgraded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<NodeName, String>,
     /// Durations in milliseconds by name: `start`, `run`, `teardown`, …
     pub timings: BTreeMap<String, u64>,
-    /// Invariants that were not judged: see [`super::Invariants::off`].
+    /// Invariants that were not judged: see [`super::Invariants::disabled`].
     #[serde(default)]
-    pub off: Vec<super::Invariant>,
+    pub disabled_invariants: Vec<super::Invariant>,
 }
 
 /// How many heights were compared between nodes.
@@ -98,7 +98,7 @@ pub struct Coverage {
     pub compared: u64,
     /// The quorum's height at the end of the last step or, if no recovery was judged afterwards, shortly before the end
     /// of the run.
-    pub of: u64,
+    pub total: u64,
     /// Heights whose application state at least two nodes reported.
     #[serde(default)]
     pub app_states: u64,
@@ -118,7 +118,7 @@ pub struct StepReport {
     /// `None` if it never ended.
     pub ended_ms: Option<i64>,
     /// The last observation, or the reason for the failure.
-    pub seen: String,
+    pub observed: String,
 }
 
 /// The final state of a step.
@@ -156,7 +156,7 @@ pub struct FaultReport {
     pub blocks: Option<u64>,
     /// When a user healed it manually, ahead of schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by_hand_ms: Option<i64>,
+    pub manual_heal_ms: Option<i64>,
     /// When the injector reverted it.
     pub reverted_ms: Option<i64>,
     /// When a probe confirmed the revert.
@@ -194,7 +194,7 @@ pub struct MoveReport {
     /// The target version.
     pub to: String,
     /// Whether this is a rollback after a failed upgrade.
-    pub back: bool,
+    pub rollback: bool,
     /// When the node was about to be stopped.
     pub begun_ms: i64,
     /// When it was started with the target version.
@@ -202,7 +202,7 @@ pub struct MoveReport {
     /// When it responded and reported its version.
     pub verified_ms: Option<i64>,
     /// The version string that it reported.
-    pub reports: Option<String>,
+    pub reported_version: Option<String>,
     /// The genesis that it reported, if it was given a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis: Option<String>,

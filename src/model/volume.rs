@@ -8,7 +8,7 @@ pub struct VolumeEvidence {
     /// The component's name.
     pub component: String,
     /// The observed state.
-    pub seen: Writable,
+    pub observed: Writable,
 }
 
 /// Whether a volume is writable.
@@ -17,7 +17,7 @@ pub struct Writable {
     /// Whether the mount is flagged read-only.
     pub read_only: bool,
     /// The error from creating a test file; `None` if that succeeded (the file is then removed).
-    pub refused: Option<String>,
+    pub write_error: Option<String>,
 }
 
 /// The size and hash of a node's file.
@@ -47,12 +47,12 @@ pub struct Damage {
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotOp {
     /// Saves a snapshot, replacing any older one of the same name.
-    Keep {
+    Save {
         /// The snapshot's name; any text.
         name: String,
     },
     /// Replaces the data with a snapshot.
-    PutBack {
+    Restore {
         /// The snapshot's name.
         name: String,
         /// Files that hold the node's signing state, relative to the volume. They are preserved if they exist.

@@ -149,7 +149,7 @@ fn rows(runs: &[RunMetrics]) -> Vec<Row> {
     }));
     rows.push(text_row("heights compared", &|run| {
         let coverage = run.report.coverage;
-        format!("{} of {}", coverage.compared, coverage.of)
+        format!("{} of {}", coverage.compared, coverage.total)
     }));
     rows
 }

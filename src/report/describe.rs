@@ -220,11 +220,11 @@ pub fn describe_action(action: &Action) -> String {
                 Some(call) => format!("calls per second to the contract from {}", call.contract),
                 None => format!("transactions per second ({} bytes each)", load.size),
             };
-            let lasts = load
-                .lasts
-                .map_or("until the steps end".to_owned(), |lasts| format!("for {lasts}"));
+            let duration = load
+                .duration
+                .map_or("until the steps end".to_owned(), |duration| format!("for {duration}"));
             format!(
-                "load of {} {what} {lasts} on {}",
+                "load of {} {what} {duration} on {}",
                 load.rate,
                 format_node_names(&load.nodes)
             )
@@ -246,7 +246,7 @@ pub fn describe_action(action: &Action) -> String {
             "expect draining the cluster node of {} to be blocked",
             format_node_names(nodes)
         ),
-        Action::Corrupt(corrupt) => {
+        Action::CorruptFiles(corrupt) => {
             let bytes = usize::try_from(corrupt.bytes).unwrap_or(usize::MAX);
             let (bytes, nodes) = (count(bytes, "byte"), format_node_names(&corrupt.nodes));
             format!("corrupt {bytes} of {} on {nodes}", corrupt.file)
@@ -326,7 +326,7 @@ fn describe_upgrade(upgrade: &Upgrade) -> String {
 /// as `key move`.
 #[must_use]
 pub fn fault_kind_name(plan: &Plan, fault: &Fault) -> &'static str {
-    let has = |upgrade: &Upgrade| upgrade.batches.iter().any(|batch| batch.forth.id == fault.id);
+    let has = |upgrade: &Upgrade| upgrade.batches.iter().any(|batch| batch.forward.id == fault.id);
     let moves_key = |(_, upgrade): (&Step, &Upgrade)| upgrade.keys.is_some() && has(upgrade);
     if fault.kind == FaultKind::Upgrade && plan.upgrades().any(moves_key) {
         "key move"
@@ -360,8 +360,8 @@ pub fn describe_fault(fault: &Fault) -> String {
         }
         FaultKind::Drain => format!("drain the cluster node of {targets}"),
         FaultKind::Cordon => format!("cordon the cluster node of {targets}"),
-        FaultKind::Machine(Outage::Stop) => format!("stop the cluster node of {targets}"),
-        FaultKind::Machine(Outage::Pause) => format!("pause the cluster node of {targets}"),
+        FaultKind::NodeFailure(Outage::Stop) => format!("stop the cluster node of {targets}"),
+        FaultKind::NodeFailure(Outage::Pause) => format!("pause the cluster node of {targets}"),
         FaultKind::Partition { sides: parts, one_way } => {
             let direction = if *one_way {
                 ", one-way from the first side to the second"
@@ -378,25 +378,25 @@ pub fn describe_fault(fault: &Fault) -> String {
             each: _,
         } => {
             let which = describe_links(links);
-            let least = kind.min_latency().filter(|least| least != latency);
-            let least = least.map(|least| format!("{least} to ")).unwrap_or_default();
+            let min = kind.min_latency().filter(|min| min != latency);
+            let min = min.map(|min| format!("{min} to ")).unwrap_or_default();
             let jitter = if jitter.0 == 0 {
                 String::new()
             } else {
                 format!(" ± {jitter}")
             };
-            format!("delay {which} by {least}{latency}{jitter} each way")
+            format!("delay {which} by {min}{latency}{jitter} each way")
         }
         FaultKind::Bandwidth { links, rate } => format!(
             "limit bandwidth to {} on {} each way",
             format_rate(*rate),
             describe_links(links)
         ),
-        FaultKind::Loss { links, percent } => {
+        FaultKind::PacketLoss { links, percent } => {
             format!("drop {percent} % of packets on {} each way", describe_links(links))
         }
-        FaultKind::ReadOnly => format!("start {targets} on a read-only volume"),
-        FaultKind::Fill(fill) => format!("fill the volume of {targets} to {} %", fill.percent),
+        FaultKind::DiskReadOnly => format!("start {targets} on a read-only volume"),
+        FaultKind::DiskFill(fill) => format!("fill the volume of {targets} to {} %", fill.percent),
         FaultKind::Stress(Stress { cpu, memory, .. }) => {
             let threads = usize::try_from(*cpu).unwrap_or(usize::MAX);
             let threads = (*cpu > 0).then(|| count(threads, "thread"));
@@ -404,17 +404,17 @@ pub fn describe_fault(fault: &Fault) -> String {
             let what: Vec<_> = threads.into_iter().chain(memory_text).collect();
             format!("stress {targets} with {}", what.join(" and "))
         }
-        FaultKind::Misbehave { how, .. } => format!("misbehave {how} on {targets}"),
+        FaultKind::Misbehave { behavior: how, .. } => format!("misbehave {how} on {targets}"),
     };
     let wiped = if fault.wipe { ", wiping data" } else { "" };
-    let until = match fault.lasts {
-        FaultDuration::Platform if matches!(fault.kind, FaultKind::Remove(_)) => String::new(),
+    let until = match fault.duration {
+        FaultDuration::UntilKubeletRestart if matches!(fault.kind, FaultKind::Remove(_)) => String::new(),
         FaultDuration::For(duration) => format!(" for {duration}"),
         // No binary for the upgrade is available, so the halt never ends.
         FaultDuration::UntilHealed if matches!(fault.kind, FaultKind::Halt(_)) => String::new(),
         FaultDuration::UntilHealed => " until healed".to_owned(),
-        FaultDuration::Platform => ", restarted by the kubelet".to_owned(),
-        FaultDuration::Itself => String::new(),
+        FaultDuration::UntilKubeletRestart => ", restarted by the kubelet".to_owned(),
+        FaultDuration::Immediate => String::new(),
     };
     let dropped = match fault.on_restart {
         OnRestart::Reapply => "",
@@ -447,16 +447,16 @@ fn describe_sides(sides: &[Vec<NodeName>]) -> String {
 }
 
 fn describe_expectation(expect: &Expect) -> String {
-    let what = match &expect.what {
-        Condition::Height(wanted) => format!("height {}", describe_bounds(*wanted)),
+    let what = match &expect.condition {
+        Condition::Height(bounds) => format!("height {}", describe_bounds(*bounds)),
         Condition::Progress { blocks } => format!(
             "progress of {}",
             count(usize::try_from(*blocks).unwrap_or(usize::MAX), "block")
         ),
         Condition::Halt { of } => format!("halt of {of}"),
         Condition::Recovery { of } => format!("recovery of {of}"),
-        Condition::Lag(wanted) => format!("lag {}", describe_bounds(*wanted)),
-        Condition::Peers(wanted) => format!("peers {}", describe_bounds(*wanted)),
+        Condition::Lag(bounds) => format!("lag {}", describe_bounds(*bounds)),
+        Condition::Peers(bounds) => format!("peers {}", describe_bounds(*bounds)),
         Condition::Version { is } => format!("version {is}"),
         Condition::Validators { count: number, powers } => {
             let number = number.map(|number| format!("{number} in total"));
@@ -465,7 +465,7 @@ fn describe_expectation(expect: &Expect) -> String {
             format!("validators {}", ellipsize(&parts.join(", "), NAMES_WIDTH))
         }
         Condition::Log { contains } => format!("log line with `{}`", ellipsize(contains, 40)),
-        Condition::Restarts(wanted) => format!("restarts {}", describe_bounds(*wanted)),
+        Condition::Restarts(bounds) => format!("restarts {}", describe_bounds(*bounds)),
         Condition::Tx { of } => format!("transaction {of} committed on every node"),
         Condition::Balances => "consistent balances on every node".to_owned(),
     };
@@ -499,7 +499,7 @@ pub const fn invariant_keyword(invariant: Invariant) -> &'static str {
         Invariant::Fork => "fork",
         Invariant::AppState => "app-state",
         Invariant::HashChange => "hash-change",
-        Invariant::HeightBack => "height-back",
+        Invariant::HeightRegression => "height-regression",
         Invariant::ParentLink => "parent-link",
         Invariant::Minority => "minority",
         Invariant::MaxStall => "max-stall",
@@ -584,7 +584,7 @@ mod tests {
                     sides: parts,
                     one_way: false,
                 },
-                lasts: FaultDuration::UntilHealed,
+                duration: FaultDuration::UntilHealed,
                 component: None,
                 wipe: false,
                 on_restart: trialnet_model::OnRestart::Reapply,
@@ -605,7 +605,7 @@ mod tests {
             targets: Targets::Leader {
                 among: nodes("v", 0..4),
             },
-            lasts: FaultDuration::For(Ms::secs(5)),
+            duration: FaultDuration::For(Ms::secs(5)),
             component: None,
             wipe: false,
             on_restart: trialnet_model::OnRestart::Reapply,

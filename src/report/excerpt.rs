@@ -33,8 +33,8 @@ pub struct Excerpt {
     pub lines: Vec<String>,
 }
 
-/// Returns up to `most` lines per component that a node logged around `wall` (Unix time in milliseconds). Prefers error
-/// lines, then the lines closest in time. Skips unreadable logs.
+/// Returns up to `max_lines` lines per component that a node logged around `wall` (Unix time in milliseconds). Prefers
+/// error lines, then the lines closest in time. Skips unreadable logs.
 #[must_use]
 pub fn around(run_dir: &Path, node: &str, wall: i64, max_lines: usize) -> Vec<Excerpt> {
     let tails = log_tails(run_dir, node, max_lines);
@@ -83,7 +83,7 @@ fn lines_in_window(path: &Path, wall: i64, max_lines: usize) -> std::io::Result<
             lines.push((time, strip_controls(&text)));
         }
     }
-    let is_error = |text: &str| ERROR_MARKERS.iter().any(|word| text.contains(word));
+    let is_error = |text: &str| ERROR_MARKERS.iter().any(|marker| text.contains(marker));
     let mut order: Vec<usize> = (0..lines.len()).collect();
     order.sort_by_key(|at| (!is_error(&lines[*at].1), (lines[*at].0 - wall).abs()));
     order.truncate(max_lines);

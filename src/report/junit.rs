@@ -76,7 +76,7 @@ fn suite(report: &Report) -> TestSuite {
     suite.add_property(("verdict", report.verdict.to_string().as_str()));
     suite.add_property(("seed", report.seed.to_string().as_str()));
     suite.add_property(("backend", backend));
-    let coverage = format!("{} of {} heights", report.coverage.compared, report.coverage.of);
+    let coverage = format!("{} of {} heights", report.coverage.compared, report.coverage.total);
     suite.add_property(("coverage", coverage.as_str()));
     if let Some(run) = report.timings.get("run") {
         suite.set_time(Duration::from_millis(*run));
@@ -105,7 +105,7 @@ fn suite(report: &Report) -> TestSuite {
         let status = status(report, &findings).unwrap_or_else(TestCaseStatus::success);
         suite.add_test_case(case(report, topic.name(), status));
     }
-    for off in &report.off {
+    for off in &report.disabled_invariants {
         let mut skipped = TestCaseStatus::skipped();
         skipped.set_message("not checked: disabled in the scenario, or the chain does not report the data");
         suite.add_test_case(case(
@@ -127,8 +127,8 @@ fn suite(report: &Report) -> TestSuite {
 fn step_case(report: &Report, step: &StepReport, findings: &[&Finding]) -> TestCase {
     let status = status(report, findings).unwrap_or_else(|| match step.state {
         StepEnd::Ok => TestCaseStatus::success(),
-        StepEnd::Failed => status_without_finding(NonSuccessKind::Failure, "step failed", &step.seen),
-        StepEnd::Inconclusive => status_without_finding(NonSuccessKind::Error, step_result(step), &step.seen),
+        StepEnd::Failed => status_without_finding(NonSuccessKind::Failure, "step failed", &step.observed),
+        StepEnd::Inconclusive => status_without_finding(NonSuccessKind::Error, step_result(step), &step.observed),
         StepEnd::NotReached => {
             let mut skipped = TestCaseStatus::skipped();
             skipped.set_message(step_result(step));
@@ -158,8 +158,8 @@ fn case(report: &Report, name: &str, status: TestCaseStatus) -> TestCase {
     case
 }
 
-/// Returns the status for these findings; `None` if there are none. The most severe one sets the kind, type and
-/// message.
+/// Returns the status for these findings; `None` if there are none. The most severe one decides between
+/// `<failure>` and `<error>`, and sets its `type` and `message`.
 fn status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
     let first = findings.iter().min_by_key(|finding| finding.class)?;
     let mut status = TestCaseStatus::non_success(kind(first.class));
@@ -167,7 +167,7 @@ fn status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
         "{}: expected: {}; observed: {}",
         finding_label(first),
         strip_controls(&first.expected),
-        strip_controls(&first.seen)
+        strip_controls(&first.observed)
     );
     let mut parts: Vec<String> = findings
         .iter()
@@ -190,7 +190,7 @@ fn evidence(report: &Report, finding: &Finding) -> String {
         finding_label(finding),
         finding.class,
         finding.expected,
-        finding.seen,
+        finding.observed,
         from_ready(finding.since_ms),
         fault_names(report, &finding.faults),
     )

@@ -42,7 +42,7 @@ impl Reporters {
     /// If the run directory cannot be written. The terminal still receives the event.
     pub fn event(&mut self, event: &Event) -> Result<(), RunDirError> {
         let stored = match &mut self.run_dir {
-            Some(folder) => folder.event(event),
+            Some(run_dir) => run_dir.event(event),
             None => Ok(()),
         };
         if let Some(terminal) = &mut self.terminal {

@@ -69,12 +69,12 @@ pub struct LiveServer {
     shutdown: CancellationToken,
 }
 
-/// Serves the report of the run in `folder`, which may be in progress, on a localhost port (0: any free port).
+/// Serves the report of the run in `run_dir`, which may be in progress, on a localhost port (0: any free port).
 ///
 /// # Errors
 /// If the run directory cannot be read, or the port is in use.
-pub async fn serve(folder: &Path, port: u16) -> Result<LiveServer, LiveError> {
-    let mut follower = Follower::new(folder)?;
+pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
+    let mut follower = Follower::new(run_dir)?;
     let (sender, snapshot) = watch::channel(Arc::new(follower.poll()?));
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let bound = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
@@ -132,10 +132,10 @@ struct Follower {
 }
 
 impl Follower {
-    fn new(folder: &Path) -> Result<Self, RunDirError> {
-        let (plan, records) = run_dir::read(folder)?;
+    fn new(run_dir: &Path) -> Result<Self, RunDirError> {
+        let (plan, records) = run_dir::read(run_dir)?;
         Ok(Self {
-            run_dir: folder.to_owned(),
+            run_dir: run_dir.to_owned(),
             records,
             collector: Collector::new(plan),
         })
@@ -145,9 +145,9 @@ impl Follower {
     fn poll(&mut self) -> Result<Snapshot, RunDirError> {
         // Check the lock first: once it is released, the directory no longer changes.
         let progress = match (self.records.is_being_written(), run_dir::verdict(&self.run_dir)?) {
-            (_, Some(_)) => RunProgress::Whole,
+            (_, Some(_)) => RunProgress::Finished,
             (true, None) => RunProgress::Live,
-            (false, None) => RunProgress::CutOff,
+            (false, None) => RunProgress::Incomplete,
         };
         while let Some(stamped) = self.records.read_next()? {
             self.collector.feed(&stamped);
@@ -171,8 +171,8 @@ async fn follow(mut follower: Follower, sender: watch::Sender<Arc<Snapshot>>) ->
             let snapshot = follower.poll();
             (follower, snapshot)
         });
-        let (back, snapshot) = polled.await.map_err(std::io::Error::other)?;
-        follower = back;
+        let (returned, snapshot) = polled.await.map_err(std::io::Error::other)?;
+        follower = returned;
         sender.send_replace(Arc::new(snapshot?));
     }
     Ok(())
@@ -206,7 +206,7 @@ async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Res
         page.changed().await.ok()?;
         let snapshot = Arc::clone(&page.borrow_and_update());
         let event = match last {
-            None => Event::default().event("whole").json_data(&snapshot.data),
+            None => Event::default().event("snapshot").json_data(&snapshot.data),
             Some(last) => {
                 let change = json_diff(&last.data, &snapshot.data).unwrap_or_else(|| json!({ "parts": {} }));
                 Event::default().event("change").json_data(change)
@@ -294,12 +294,12 @@ mod tests {
         let mut last = serde_json::to_value(collector.data(nowhere, RunProgress::Live)).unwrap();
         for (at, record) in sample::records().iter().enumerate() {
             collector.feed(record);
-            let life = if at == 20 {
-                RunProgress::Whole
+            let progress = if at == 20 {
+                RunProgress::Finished
             } else {
                 RunProgress::Live
             };
-            let next = serde_json::to_value(collector.data(nowhere, life)).unwrap();
+            let next = serde_json::to_value(collector.data(nowhere, progress)).unwrap();
             let change = json_diff(&last, &next);
             let patched = change.map_or(last.clone(), |change| apply(last, &change));
             assert_eq!(patched, next, "record {at}");

@@ -1,6 +1,6 @@
 //! `report.html`: a self-contained HTML report of a run.
 //!
-//! It is built from the run directory of a finished or incomplete run; [`super::live_links`] serves the same page for a
+//! It is built from the run directory of a finished or incomplete run; [`super::live`] serves the same page for a
 //! run in progress. The records are downsampled into series (100 nodes for an hour give a page of a few megabytes),
 //! which `page/page.js` draws as SVG. There is no charting library: they do not draw lanes, gaps and curves on one
 //! shared axis, and each is several times larger than the script.
@@ -22,13 +22,13 @@ pub const FILE: &str = "report.html";
 ///
 /// # Errors
 /// If the run directory cannot be read.
-pub fn page(folder: &Path) -> Result<String, RunDirError> {
-    let collector = collect_records(folder)?;
-    let progress = match run_dir::verdict(folder)? {
-        Some(_) => RunProgress::Whole,
-        None => RunProgress::CutOff,
+pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
+    let collector = collect_records(run_dir)?;
+    let progress = match run_dir::verdict(run_dir)? {
+        Some(_) => RunProgress::Finished,
+        None => RunProgress::Incomplete,
     };
-    let data = collector.data(folder, progress);
+    let data = collector.data(run_dir, progress);
     Ok(html(&data, &data.scenario))
 }
 
@@ -36,16 +36,16 @@ pub fn page(folder: &Path) -> Result<String, RunDirError> {
 ///
 /// # Errors
 /// If the run directory cannot be read.
-pub(super) fn read_metrics(folder: &Path) -> Result<RunMetrics, RunDirError> {
-    let collector = collect_records(folder)?;
+pub(super) fn read_metrics(run_dir: &Path) -> Result<RunMetrics, RunDirError> {
+    let collector = collect_records(run_dir)?;
     let judged = collector.ready.unwrap_or(i64::MAX)..collector.teardown.unwrap_or(i64::MAX);
     let inside = collector.blocks.iter().filter(|growth| judged.contains(&growth.at));
     let mut blocks: Vec<(i64, u64)> = inside.map(|growth| (growth.interval, growth.blocks)).collect();
     blocks.sort_unstable();
     Ok(RunMetrics {
-        name: folder
+        name: run_dir
             .file_name()
-            .unwrap_or(folder.as_os_str())
+            .unwrap_or(run_dir.as_os_str())
             .to_string_lossy()
             .into_owned(),
         versions: (collector.plan.network.nodes.iter())
@@ -58,8 +58,8 @@ pub(super) fn read_metrics(folder: &Path) -> Result<RunMetrics, RunDirError> {
 }
 
 /// Feeds all records of a run directory into a collector.
-fn collect_records(folder: &Path) -> Result<Collector, RunDirError> {
-    let (plan, records) = run_dir::read(folder)?;
+fn collect_records(run_dir: &Path) -> Result<Collector, RunDirError> {
+    let (plan, records) = run_dir::read(run_dir)?;
     let mut collector = Collector::new(plan);
     for stamped in records {
         collector.feed(&stamped?);
@@ -82,7 +82,7 @@ pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
 /// Returns the string that a value serializes to; empty if it is not a string.
 pub(super) fn serialized_name(value: &impl Serialize) -> String {
     match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(word)) => word,
+        Ok(serde_json::Value::String(text)) => text,
         _ => String::new(),
     }
 }
@@ -99,9 +99,9 @@ mod tests {
 
     fn write_run_dir(plan: &Plan, records: &[TimedRecord]) -> tempfile::TempDir {
         let temp = tempfile::tempdir().unwrap();
-        let mut folder = RunDir::create(temp.path(), plan, "").unwrap();
+        let mut run_dir = RunDir::create(temp.path(), plan, "").unwrap();
         for record in records {
-            folder.event(&Event::Record(record.clone())).unwrap();
+            run_dir.event(&Event::Record(record.clone())).unwrap();
         }
         temp
     }
@@ -119,7 +119,7 @@ mod tests {
         let temp = write_run_dir(&sample::plan(), &sample::records());
         let page = page(temp.path()).unwrap();
         // No placeholders and no external resources remain.
-        for word in [
+        for text in [
             "/*STYLE*/",
             "/*SCRIPT*/",
             "/*DATA*/",
@@ -128,14 +128,14 @@ mod tests {
             "@import",
             "url(",
         ] {
-            assert!(!page.contains(word), "{word}");
+            assert!(!page.contains(text), "{text}");
         }
         let links = page.matches("http").count() - page.matches("http-equiv").count();
         assert_eq!(links, page.matches("http://www.w3.org/2000/svg").count());
         let data = data(&page);
-        assert_eq!(data["life"], "cut-off", "there is no verdict.json");
+        assert_eq!(data["progress"], "incomplete", "there is no verdict.json");
         assert_eq!((&data["start"], &data["end"]), (&json!(-800), &json!(11_600)));
-        assert_eq!(data["removal"], 11_201);
+        assert_eq!(data["teardown"], 11_201);
         assert_eq!(data["wall"], 1_795_000_000_800_u64);
         let node = &data["nodes"][0];
         assert_eq!(node["name"], "validator-0");
@@ -154,14 +154,14 @@ mod tests {
     #[test]
     fn embedded_text_is_escaped() {
         let plan = Plan {
-            about: Some("</script><script>alert(1)</script>".into()),
+            description: Some("</script><script>alert(1)</script>".into()),
             scenario: "a<b>".into(),
             ..sample::plan()
         };
         let temp = write_run_dir(&plan, &sample::records());
         let page = page(temp.path()).unwrap();
         assert!(!page.contains("alert(1)</script>"));
-        assert_eq!(data(&page)["about"], "</script><script>alert(1)</script>");
+        assert_eq!(data(&page)["description"], "</script><script>alert(1)</script>");
         assert!(page.contains("<title>ab · trialnet</title>"));
     }
 }

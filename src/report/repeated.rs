@@ -63,12 +63,12 @@ fn scenario_summary(name: &str, runs: &[&Repetition]) -> String {
     }
     for run in others.iter().take(MAX_LISTED) {
         let report = &run.metrics.report;
-        let why = report.findings.first().map(finding_label).unwrap_or_default();
+        let reason = report.findings.first().map(finding_label).unwrap_or_default();
         lines.push(format!(
             "  {}  seed {}  {}  {}",
             headline(report.verdict),
             report.seed,
-            ellipsize(&why, 60),
+            ellipsize(&reason, 60),
             run.run_dir.display()
         ));
     }
@@ -88,12 +88,12 @@ fn timing_rows(runs: &[&Repetition]) -> Vec<[String; 4]> {
     let mut row = |name: String, mut times: Vec<i64>| {
         times.sort_unstable();
         let once: Vec<(i64, u64)> = times.iter().map(|time| (*time, 1)).collect();
-        if let (Some(median), [least, ..], [.., most]) = (percentile(&once, 50), &times[..], &times[..]) {
+        if let (Some(median), [min, ..], [.., max]) = (percentile(&once, 50), &times[..], &times[..]) {
             rows.push([
                 name,
                 format_duration(median),
-                format_duration(*least),
-                format_duration(*most),
+                format_duration(*min),
+                format_duration(*max),
             ]);
         }
     };
@@ -145,7 +145,7 @@ mod tests {
         Repetition {
             run_dir: format!("out/kill-one-{number}").into(),
             metrics: RunMetrics {
-                name: "a folder".into(),
+                name: "a directory".into(),
                 versions: std::collections::BTreeSet::new(),
                 report,
                 block_intervals: [200, 200 + number, 1_000 * number].map(|time| (time, 1)).into(),

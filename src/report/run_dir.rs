@@ -106,14 +106,14 @@ impl RunDirError {
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Missing(_) => "folder/missing",
-            Self::Exists(_) => "folder/exists",
-            Self::NoPlan(_) => "folder/no-plan",
-            Self::BadPlan { .. } => "folder/bad-plan",
-            Self::NoRecords(_) => "folder/no-records",
-            Self::BadRecord { .. } => "folder/bad-record",
-            Self::Format { .. } => "folder/format",
-            Self::Io(_) | Self::Serialize { .. } => "folder/io",
+            Self::Missing(_) => "run-dir/missing",
+            Self::Exists(_) => "run-dir/exists",
+            Self::NoPlan(_) => "run-dir/no-plan",
+            Self::BadPlan { .. } => "run-dir/bad-plan",
+            Self::NoRecords(_) => "run-dir/no-records",
+            Self::BadRecord { .. } => "run-dir/bad-record",
+            Self::Format { .. } => "run-dir/format",
+            Self::Io(_) | Self::Serialize { .. } => "run-dir/io",
         }
     }
 
@@ -518,7 +518,7 @@ mod tests {
     fn written() -> (tempfile::TempDir, PathBuf) {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("run");
-        let mut dir = RunDir::create(&path, &sample::plan(), "format = 1\n").unwrap();
+        let mut dir = RunDir::create(&path, &sample::plan(), "format = 2\n").unwrap();
         for event in sample::events() {
             dir.event(&event).unwrap();
         }
@@ -545,7 +545,7 @@ mod tests {
         assert!(fs::read_to_string(path.join(JUNIT)).unwrap().contains("safety/fork"));
         assert_eq!(
             fs::read_to_string(path.join(SCENARIO_HASH)).unwrap(),
-            "a1af1bccf46862c1ce45d1064094b00a0808329540e06a44bcedd8c921849f1e  scenario.toml\n"
+            "f981e7bbdbb306601658a4f3848f5456f379425b577216bc32e9542feda5d33b  scenario.toml\n"
         );
         assert!(path.join(LOGS).is_dir());
         assert!(!path.join("verdict.json.new").exists());
@@ -557,7 +557,7 @@ mod tests {
         let mut plan = sample::plan();
         plan.steps[0].index = plan.steps.len();
         RunDir::create(temp.path(), &plan, "").unwrap();
-        assert_eq!(judge_again(temp.path()).unwrap_err().code(), "folder/bad-plan");
+        assert_eq!(judge_again(temp.path()).unwrap_err().code(), "run-dir/bad-plan");
     }
 
     #[test]
@@ -618,7 +618,7 @@ mod tests {
         let (_temp, path) = written();
         append(&path, "{\"at\":1}\n");
         let error = records(&path).unwrap_err();
-        assert_eq!(error.code(), "folder/bad-record");
+        assert_eq!(error.code(), "run-dir/bad-record");
         let line = sample::records().len() + 1;
         assert!(error.to_string().starts_with(&format!("line {line} of ")), "{error}");
     }
@@ -654,13 +654,13 @@ mod tests {
     fn other_formats_are_rejected() {
         let (_temp, path) = written();
         let text = fs::read_to_string(path.join(RECORDS)).unwrap();
-        fs::write(path.join(RECORDS), text.replacen("\"format\":1", "\"format\":2", 1)).unwrap();
-        assert_eq!(records(&path).unwrap_err().code(), "folder/format");
+        fs::write(path.join(RECORDS), text.replacen("\"format\":2", "\"format\":3", 1)).unwrap();
+        assert_eq!(records(&path).unwrap_err().code(), "run-dir/format");
         fs::write(path.join(PLAN), "{\"format\": 9, \"new\": true}").unwrap();
         let error = records(&path).unwrap_err();
-        assert_eq!(error.code(), "folder/format");
+        assert_eq!(error.code(), "run-dir/format");
         assert!(
-            error.to_string().ends_with("has format 9, this version reads format 1"),
+            error.to_string().ends_with("has format 9, this version reads format 2"),
             "{error}"
         );
     }
@@ -669,20 +669,20 @@ mod tests {
     fn invalid_run_directory_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
         let code = |path: &Path| records(path).unwrap_err().code();
-        assert_eq!(code(&temp.path().join("none")), "folder/missing");
-        assert_eq!(code(temp.path()), "folder/no-plan");
+        assert_eq!(code(&temp.path().join("none")), "run-dir/missing");
+        assert_eq!(code(temp.path()), "run-dir/no-plan");
         let (_temp, path) = written();
         fs::remove_file(path.join(RECORDS)).unwrap();
-        assert_eq!(code(&path), "folder/no-records");
-        fs::write(path.join(PLAN), "{\"format\": 1}").unwrap();
-        assert_eq!(code(&path), "folder/bad-plan");
+        assert_eq!(code(&path), "run-dir/no-records");
+        fs::write(path.join(PLAN), "{\"format\": 2}").unwrap();
+        assert_eq!(code(&path), "run-dir/bad-plan");
     }
 
     #[test]
     fn evidence_is_never_overwritten() {
         let (_temp, path) = written();
         let error = RunDir::create(&path, &sample::plan(), "").unwrap_err();
-        assert_eq!(error.code(), "folder/exists");
+        assert_eq!(error.code(), "run-dir/exists");
         assert!(error.help().contains("--run-dir"));
     }
 

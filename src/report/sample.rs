@@ -23,24 +23,30 @@ pub fn plan() -> Plan {
     });
     let steps = steps(&validators);
     let sum = |step| {
-        let (forecast, why) = match step {
-            1 | 2 => (ExpectedLiveness::MustGoOn, "30 of 40 is more than two thirds (26.7)"),
+        let (liveness, reason) = match step {
+            1 | 2 => (
+                ExpectedLiveness::MustProgress,
+                "30 of 40 is more than two thirds (26.7)",
+            ),
             3 => (
                 ExpectedLiveness::MustHalt,
                 "20 of 40 is not more than two thirds (26.7)",
             ),
-            _ => (ExpectedLiveness::MustGoOn, "40 of 40 is more than two thirds (26.7)"),
+            _ => (
+                ExpectedLiveness::MustProgress,
+                "40 of 40 is more than two thirds (26.7)",
+            ),
         };
         StepQuorum {
             step,
-            forecast,
-            why: why.into(),
+            liveness,
+            reason: reason.into(),
         }
     };
     Plan {
         format: FORMAT,
         scenario: "kill-one".into(),
-        about: Some(
+        description: Some(
             "One of four validators is killed for five seconds; the others continue, and it catches up.".into(),
         ),
         seed: 42,
@@ -48,7 +54,7 @@ pub fn plan() -> Plan {
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: ConsensusModel::Bft,
+            consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "1".into(),
@@ -69,7 +75,7 @@ pub fn plan() -> Plan {
                 ..Version::default()
             },
         )]),
-        limits: Limits {
+        timeouts: Timeouts {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
@@ -77,10 +83,10 @@ pub fn plan() -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(8),
             max_lag: 5,
-            off: [Invariant::AppState].into(),
+            disabled: [Invariant::AppState].into(),
         },
         repeats: Vec::new(),
-        sums: (0..steps.len()).map(sum).collect(),
+        quorum: (0..steps.len()).map(sum).collect(),
         matrix: indexmap::IndexMap::new(),
         chaos: None,
         steps,
@@ -88,8 +94,8 @@ pub fn plan() -> Plan {
             verdict: Verdict::SafetyViolated,
             code: Some("safety/fork".into()),
             node: Some("validator-1".into()),
-            says: None,
-            also: None,
+            message_contains: None,
+            allowed_codes: None,
         }),
     }
 }
@@ -104,7 +110,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                 id: "victim".into(),
                 kind: FaultKind::Kill,
                 targets: Targets::Nodes(vec!["validator-2".into()]),
-                lasts: FaultDuration::For(Ms::secs(5)),
+                duration: FaultDuration::For(Ms::secs(5)),
                 component: None,
                 wipe: false,
                 on_restart: trialnet_model::OnRestart::Reapply,
@@ -125,7 +131,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
                     one_way: false,
                 },
                 targets: Targets::Nodes(validators.to_vec()),
-                lasts: FaultDuration::UntilHealed,
+                duration: FaultDuration::UntilHealed,
                 component: None,
                 wipe: false,
                 on_restart: trialnet_model::OnRestart::Reapply,
@@ -148,7 +154,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
             id: id.map(str::to_owned),
             name: name.map(str::to_owned),
             when: (index == 5).then_some(StartCondition::After(Ms::secs(2))),
-            go_on: false,
+            continue_on_failure: false,
             background: false,
             line: 10 + index,
             action,
@@ -198,7 +204,7 @@ fn at_least(number: u64) -> Bounds {
 
 fn expect(what: Condition, within: u64) -> Action {
     Action::Expect(Expect {
-        what,
+        condition: what,
         nodes: None,
         window: Window::Within(Ms::secs(within)),
     })
@@ -233,7 +239,7 @@ pub fn started(node: &str, generation: u32) -> Record {
     }
 }
 
-pub fn exited(node: &str, asked: bool) -> Record {
+pub fn exited(node: &str, requested: bool) -> Record {
     let tail = ["starting", "block 6", "block 7", "panicked at 'no state'"]
         .map(str::to_owned)
         .to_vec();
@@ -243,10 +249,10 @@ pub fn exited(node: &str, asked: bool) -> Record {
             component: "devnode".into(),
             pid: 101,
             generation: 1,
-            code: if asked { None } else { Some(101) },
-            signal: asked.then_some(9),
-            asked,
-            tail: if asked { Vec::new() } else { tail },
+            code: if requested { None } else { Some(101) },
+            signal: requested.then_some(9),
+            requested,
+            tail: if requested { Vec::new() } else { tail },
             cause: None,
         },
     }
@@ -340,21 +346,28 @@ pub fn fork() -> Finding {
         node: Some("validator-2".into()),
         height: Some(13),
         expected: "one block at height 13: validator-0 first reported 9F2C41D0 (parent 77AA01BC)".into(),
-        seen: "validator-2 reported 00D1E5F3 (parent 77AA01BC)".into(),
+        observed: "validator-2 reported 00D1E5F3 (parent 77AA01BC)".into(),
         since_ms: 9_250,
         faults: vec!["victim".into()],
         step: None,
     }
 }
 
-fn finding(class: Verdict, code: &str, node: Option<&str>, step: Option<usize>, expected: &str, seen: &str) -> Finding {
+fn finding(
+    class: Verdict,
+    code: &str,
+    node: Option<&str>,
+    step: Option<usize>,
+    expected: &str,
+    observed: &str,
+) -> Finding {
     Finding {
         code: code.into(),
         class,
         node: node.map(str::to_owned),
         height: None,
         expected: expected.into(),
-        seen: seen.into(),
+        observed: observed.into(),
         since_ms: 3_400,
         faults: Vec::new(),
         step,
@@ -370,9 +383,9 @@ pub fn passed() -> Report {
         state: StepEnd::Ok,
         began_ms: Some(end - 300),
         ended_ms: Some(end),
-        seen: String::new(),
+        observed: String::new(),
     });
-    let life = |id: &str, kind: &str, targets: Vec<NodeName>, from: i64| FaultReport {
+    let fault_report = |id: &str, kind: &str, targets: Vec<NodeName>, from: i64| FaultReport {
         id: id.into(),
         kind: kind.into(),
         targets,
@@ -380,7 +393,7 @@ pub fn passed() -> Report {
         injected_ms: Some(from + 5),
         verified_ms: Some(from + 210),
         blocks: Some(9),
-        by_hand_ms: None,
+        manual_heal_ms: None,
         reverted_ms: Some(from + 5_210),
         revert_verified_ms: Some(from + 5_400),
         recovery_ms: Some(1_930),
@@ -395,22 +408,22 @@ pub fn passed() -> Report {
         backend: BackendKind::Local,
         coverage: Coverage {
             compared: 57,
-            of: 57,
+            total: 57,
             app_states: 57,
         },
         findings: Vec::new(),
         steps: steps.collect(),
         faults: vec![
-            life("victim", "kill", vec!["validator-2".into()], 1_100),
-            life("split", "partition", names("validator", 4), 10_300),
+            fault_report("victim", "kill", vec!["validator-2".into()], 1_100),
+            fault_report("split", "partition", names("validator", 4), 10_300),
         ],
         upgrades: Vec::new(),
-        mixed: Vec::new(),
+        mixed_versions: Vec::new(),
         versions: std::collections::BTreeMap::new(),
         timings: [("start", 800), ("run", 12_000), ("settle", 900), ("teardown", 140)]
             .map(|(name, ms)| (name.to_owned(), ms))
             .into(),
-        off: Vec::new(),
+        disabled_invariants: Vec::new(),
     }
 }
 
@@ -426,7 +439,7 @@ fn ended_at_step(at: usize, state: StepEnd, findings: Vec<Finding>) -> Report {
     for step in &mut report.steps {
         if step.index == at {
             step.state = state;
-            step.seen = "the quorum stays at height 3".into();
+            step.observed = "the quorum stays at height 3".into();
         }
         if step.index > at {
             step.state = StepEnd::NotReached;
@@ -458,8 +471,8 @@ pub fn violated() -> Report {
 
 /// Returns one report per verdict, most severe first.
 pub fn every_verdict() -> Vec<Report> {
-    let one = |at, state, class, code, node, step, expected, seen| {
-        ended_at_step(at, state, vec![finding(class, code, node, step, expected, seen)])
+    let one = |at, state, class, code, node, step, expected, observed| {
+        ended_at_step(at, state, vec![finding(class, code, node, step, expected, observed)])
     };
     let mut interrupted = one(
         2,
@@ -498,7 +511,7 @@ pub fn every_verdict() -> Vec<Report> {
             0,
             StepEnd::NotReached,
             Verdict::Infrastructure,
-            "infra/program-missing",
+            "infra/binary-not-found",
             Some("validator-0"),
             None,
             "the binary cometbft-0.38.17 on PATH",
@@ -538,7 +551,7 @@ pub fn oversized() -> Report {
     let long = "a rather long text about what a node did, with its hash 0123456789ABCDEF; ".repeat(12);
     for finding in &mut report.findings {
         finding.expected = long.clone();
-        finding.seen = format!("\u{1b}[31m{long}\u{1b}[0m\nsecond line");
+        finding.observed = format!("\u{1b}[31m{long}\u{1b}[0m\nsecond line");
         finding.faults = (0..30).map(|index| format!("fault-{index}")).collect();
         finding.step = Some(60);
     }
@@ -559,7 +572,7 @@ pub fn oversized() -> Report {
             },
             began_ms: (index <= 60).then_some(1_000),
             ended_ms: (index <= 60).then_some(2_000),
-            seen: long.clone(),
+            observed: long.clone(),
         })
         .collect();
     report.scenario = "a-name-of-forty-characters-which-is-most".into();

@@ -107,14 +107,14 @@ pub fn reproduce_command(file: &Path, report: &Report, plan: Option<&Plan>) -> S
 pub fn summarize_runs(runs: &[(PathBuf, Report)]) -> String {
     let others = runs.iter().filter(|(_, report)| report.verdict != Verdict::Passed);
     let rows: Vec<[String; 4]> = others
-        .map(|(folder, report)| {
-            let why = report.findings.first().map(finding_label).unwrap_or_default();
-            let folder = folder.display().to_string();
+        .map(|(run_dir, report)| {
+            let reason = report.findings.first().map(finding_label).unwrap_or_default();
+            let run_dir = run_dir.display().to_string();
             [
                 headline(report.verdict),
                 report.scenario.clone(),
-                ellipsize(&why, 60),
-                folder,
+                ellipsize(&reason, 60),
+                run_dir,
             ]
         })
         .collect();
@@ -128,9 +128,10 @@ pub fn summarize_runs(runs: &[(PathBuf, Report)]) -> String {
 
 /// Returns the log tails of the node that the first finding names.
 #[must_use]
-pub fn logs(report: &Report, folder: &Path) -> Vec<LogTail> {
+pub fn logs(report: &Report, run_dir: &Path) -> Vec<LogTail> {
     let node = report.findings.first().and_then(|finding| finding.node.as_deref());
-    node.map(|node| log_tails(folder, node, TAIL_LINES)).unwrap_or_default()
+    node.map(|node| log_tails(run_dir, node, TAIL_LINES))
+        .unwrap_or_default()
 }
 
 /// Formats a verdict as a heading.
@@ -193,7 +194,7 @@ fn revert_failure_lines(report: &Report, plan: Option<&Plan>) -> Vec<String> {
     let text = format!(
         "{remedy}: fault {}{on}{more}: {}",
         ellipsize(&fault_names(report, &first.faults), 40),
-        first.seen
+        first.observed
     );
     let mut lines: Vec<String> = wrap(&text, WIDTH - 14, 2);
     for (index, line) in lines.iter_mut().enumerate() {
@@ -209,20 +210,25 @@ fn revert_failure_lines(report: &Report, plan: Option<&Plan>) -> Vec<String> {
 }
 
 fn push_passed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
-    let off: Vec<&str> = report.off.iter().copied().map(invariant_keyword).collect();
-    let off = if off.is_empty() {
+    let disabled: Vec<&str> = report
+        .disabled_invariants
+        .iter()
+        .copied()
+        .map(invariant_keyword)
+        .collect();
+    let disabled = if disabled.is_empty() {
         String::new()
     } else {
-        paint::warn(&format!("  (not checked: {})", off.join(", ")))
+        paint::warn(&format!("  (not checked: {})", disabled.join(", ")))
     };
     lines.push(format!(
-        "{}  {}{off}",
+        "{}  {}{disabled}",
         paint::good(&headline(report.verdict)),
         paint::bold(&report.scenario)
     ));
-    if let Some(about) = context.plan.and_then(|plan| plan.about.as_deref()) {
+    if let Some(description) = context.plan.and_then(|plan| plan.description.as_deref()) {
         lines.extend(
-            wrap(about, WIDTH - 2, 2)
+            wrap(description, WIDTH - 2, 2)
                 .into_iter()
                 .map(|line| paint::dim(&format!("  {line}"))),
         );
@@ -244,16 +250,16 @@ fn push_passed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) 
     push_unwrapped(
         lines,
         "evidence",
-        context.run_dir.map(|folder| folder.display().to_string()),
+        context.run_dir.map(|run_dir| run_dir.display().to_string()),
     );
     push_unwrapped(lines, "reproduce", context.reproduce.clone());
 }
 
 fn push_failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) {
-    let word = headline(report.verdict);
-    let word = match report.verdict {
-        Verdict::Infrastructure | Verdict::Interrupted | Verdict::Inconclusive => paint::warn(&word),
-        _ => paint::bad(&word),
+    let label = headline(report.verdict);
+    let label = match report.verdict {
+        Verdict::Infrastructure | Verdict::Interrupted | Verdict::Inconclusive => paint::warn(&label),
+        _ => paint::bad(&label),
     };
     let first = report.findings.first();
     let mut what = first
@@ -261,14 +267,20 @@ fn push_failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) 
         .unwrap_or_default();
     if let Some(at) = report.findings.iter().position(|finding| is_exhaustion(&finding.code)) {
         // Not truncated, because it contains a path.
-        let cause = strip_controls(report.findings[at].seen.split([';', '\n']).next().unwrap_or_default());
+        let cause = strip_controls(
+            report.findings[at]
+                .observed
+                .split([';', '\n'])
+                .next()
+                .unwrap_or_default(),
+        );
         if at == 0 {
             what = format!("{what}: {cause}");
         } else {
             lines.push(format!("{}  {cause}", paint::warn("HOST EXHAUSTED")));
         }
     }
-    lines.push(format!("{word}  {}{what}", paint::bold(&report.scenario)));
+    lines.push(format!("{label}  {}{what}", paint::bold(&report.scenario)));
     lines.push(String::new());
     if let Some(first) = first {
         push_evidence(lines, report, first);
@@ -280,7 +292,7 @@ fn push_failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) 
     push_steps(lines, &report.steps);
     lines.push(String::new());
     // After a crash the log ends in a stack trace, which would only distract from the cause.
-    let explained = first.is_some_and(|finding| finding.seen.contains(CAUSE_LABEL));
+    let explained = first.is_some_and(|finding| finding.observed.contains(CAUSE_LABEL));
     for log in context.logs.iter().take(LOG_FILES) {
         push_unwrapped(lines, "log", Some(log.path.display().to_string()));
         if explained {
@@ -294,7 +306,9 @@ fn push_failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) 
     push_unwrapped(
         lines,
         "records",
-        context.run_dir.map(|folder| folder.join(RECORDS).display().to_string()),
+        context
+            .run_dir
+            .map(|run_dir| run_dir.join(RECORDS).display().to_string()),
     );
     push_unwrapped(lines, "reproduce", context.reproduce.clone());
     push_unwrapped(
@@ -307,12 +321,12 @@ fn push_failed(lines: &mut Vec<String>, report: &Report, context: &Context<'_>) 
 fn push_evidence(lines: &mut Vec<String>, report: &Report, finding: &Finding) {
     push_row(lines, "expected", &finding.expected, 3);
     // A crash cause uses the lines that would otherwise show the log tail.
-    let extra = if finding.seen.contains(CAUSE_LABEL) {
+    let extra = if finding.observed.contains(CAUSE_LABEL) {
         TAIL_LINES - 1
     } else {
         0
     };
-    push_row(lines, "observed", &finding.seen, 4 + extra);
+    push_row(lines, "observed", &finding.observed, 4 + extra);
     push_row(lines, "since", &from_ready(finding.since_ms), 1);
     push_row(lines, "faults", &fault_names(report, &finding.faults), 2);
     if let Some(step) = finding
@@ -340,13 +354,13 @@ fn push_other_findings(lines: &mut Vec<String>, report: &Report) {
 
 fn format_coverage(report: &Report) -> String {
     let coverage = report.coverage;
-    if coverage.of == 0 {
+    if coverage.total == 0 {
         return "no blocks observed".to_owned();
     }
-    let percent = coverage.compared.saturating_mul(100) / coverage.of;
+    let percent = coverage.compared.saturating_mul(100) / coverage.total;
     format!(
         "{} of {} heights ({percent} %) compared on at least two nodes",
-        coverage.compared, coverage.of
+        coverage.compared, coverage.total
     )
 }
 
@@ -395,7 +409,7 @@ fn push_upgrades(lines: &mut Vec<String>, report: &Report, plan: Option<&Plan>) 
         let label = if index == 0 { "upgrades" } else { "" };
         push_row(lines, label, &format_upgrade(upgrade), 2);
     }
-    let mixed = report.mixed.iter().map(|mixed| {
+    let mixed = report.mixed_versions.iter().map(|mixed| {
         let versions = mixed.versions.join(" and ");
         match mixed.to_ms {
             Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
@@ -410,17 +424,17 @@ fn push_upgrades(lines: &mut Vec<String>, report: &Report, plan: Option<&Plan>) 
 
 /// Formats an upgrade: `roll: validator-0..2 to 0.38.26 in 9.8s; failed on validator-3; rolled back: validator-2,3`.
 fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
-    let of = |wanted: &dyn Fn(&&MoveReport) -> bool| -> Vec<&str> {
-        let wanted = nodes.iter().filter(wanted);
-        wanted.map(|one| one.node.as_str()).collect()
+    let of = |selected: &dyn Fn(&&MoveReport) -> bool| -> Vec<&str> {
+        let selected = nodes.iter().filter(selected);
+        selected.map(|one| one.node.as_str()).collect()
     };
     let mut parts = Vec::new();
-    let done = of(&|one| !one.back && one.gated_ms.is_some());
+    let done = of(&|one| !one.rollback && one.gated_ms.is_some());
     if !done.is_empty() {
         let first = nodes.iter().map(|one| one.begun_ms).min();
         let last = nodes
             .iter()
-            .filter(|one| !one.back)
+            .filter(|one| !one.rollback)
             .filter_map(|one| one.gated_ms)
             .max();
         let time = format_elapsed(first, last)
@@ -433,15 +447,15 @@ fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String
         };
         parts.push(format!("{} to {what}{time}", format_node_names(&done)));
     }
-    let failed = of(&|one| !one.back && one.failed_ms.is_some());
+    let failed = of(&|one| !one.rollback && one.failed_ms.is_some());
     if !failed.is_empty() {
         parts.push(format!("failed on {}", format_node_names(&failed)));
     }
-    let back = of(&|one| one.back && one.gated_ms.is_some());
-    if !back.is_empty() {
-        parts.push(format!("rolled back: {}", format_node_names(&back)));
+    let rolled_back = of(&|one| one.rollback && one.gated_ms.is_some());
+    if !rolled_back.is_empty() {
+        parts.push(format!("rolled back: {}", format_node_names(&rolled_back)));
     }
-    let stuck = of(&|one| one.back && one.failed_ms.is_some());
+    let stuck = of(&|one| one.rollback && one.failed_ms.is_some());
     if !stuck.is_empty() {
         parts.push(format!("rollback failed: {}", format_node_names(&stuck)));
     }
@@ -464,15 +478,15 @@ fn format_fault_timeline(fault: &FaultReport) -> String {
         injected_ms: _,
         verified_ms,
         blocks,
-        by_hand_ms,
+        manual_heal_ms: by_hand_ms,
         reverted_ms,
         revert_verified_ms,
         recovery_ms,
         dropped,
         skipped,
     } = fault;
-    if let Some(why) = skipped {
-        return format!("{id} ({kind} on {}): skipped: {why}", format_node_names(targets));
+    if let Some(reason) = skipped {
+        return format!("{id} ({kind} on {}): skipped: {reason}", format_node_names(targets));
     }
     let parts = [
         format_elapsed(*planned_ms, *verified_ms).map(|time| format!("verified in {time}")),
@@ -512,13 +526,13 @@ fn push_steps(lines: &mut Vec<String>, steps: &[StepReport]) {
             StepEnd::NotReached if step.began_ms.is_none() => paint::dim,
             StepEnd::Inconclusive | StepEnd::NotReached => paint::warn,
         };
-        let word = step_result(step);
+        let label = step_result(step);
         let time = format_elapsed(step.began_ms, step.ended_ms)
             .map(|time| format!("  ({time})"))
             .unwrap_or_default();
         let title = ellipsize(&format!("{:>2}. {}", step.index + 1, step.title), TEXT - 12);
         // Pad before coloring, because escape sequences would count toward the width.
-        lines.push(format!("  {}  {title}{time}", painted(&format!("{word:<LABEL$}"))));
+        lines.push(format!("  {}  {title}{time}", painted(&format!("{label:<LABEL$}"))));
     }
     if to < steps.len() {
         let rest = &steps[to..];
@@ -529,7 +543,7 @@ fn push_steps(lines: &mut Vec<String>, steps: &[StepReport]) {
     }
 }
 
-/// Adds a label and its text, wrapped to at most `most` lines.
+/// Adds a label and its text, wrapped to at most `max_lines` lines.
 fn push_row(lines: &mut Vec<String>, label: &str, text: &str, max_lines: usize) {
     for (index, line) in wrap(text, TEXT, max_lines).into_iter().enumerate() {
         let label = if index == 0 { label } else { "" };
@@ -566,7 +580,7 @@ mod tests {
                 plan: Some(&plan),
                 run_dir: Some(Path::new(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3")),
                 reproduce: Some(reproduce_command(
-                    Path::new("scenarios/kill-one.toml"),
+                    Path::new("scenarios/devnode/kill-one.toml"),
                     report,
                     Some(&plan),
                 )),
@@ -598,7 +612,7 @@ mod tests {
     #[test]
     fn headline_lists_disabled_invariants() {
         let mut report = sample::passed();
-        report.off = vec![trialnet_model::Invariant::Fork, trialnet_model::Invariant::MaxLag];
+        report.disabled_invariants = vec![trialnet_model::Invariant::Fork, trialnet_model::Invariant::MaxLag];
         let text = shown(&report, &[]);
         assert_eq!(
             text.lines().next(),
@@ -620,7 +634,7 @@ mod tests {
             class: Verdict::Infrastructure,
             node: None,
             height: None,
-            seen: "the file system /data is full; free some space".to_owned(),
+            observed: "the file system /data is full; free some space".to_owned(),
             ..sample::fork()
         };
         let mut report = sample::violated();

@@ -76,13 +76,15 @@ impl Terminal {
             Event::Done(report) => {
                 // Clear the live status before printing the summary.
                 self.live = None;
-                let folder = self.options.run_dir.as_deref();
-                let logs = folder.map(|folder| summary::logs(report, folder)).unwrap_or_default();
+                let run_dir = self.options.run_dir.as_deref();
+                let logs = run_dir
+                    .map(|run_dir| summary::logs(report, run_dir))
+                    .unwrap_or_default();
                 let text = summary::summary(
                     report,
                     &Context {
                         plan: Some(&self.plan),
-                        run_dir: folder,
+                        run_dir,
                         reproduce: Some(summary::reproduce_command(&self.options.file, report, Some(&self.plan))),
                         logs: &logs,
                     },
@@ -151,11 +153,11 @@ fn record_lines(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String
         Record::Node { node, event } => return node_lines(node, event),
         Record::Step { step, state } => return step_lines(plan, view, *step, state, at),
         Record::Fault { id, state, targets, detail } => return vec![fault_line(plan, id, *state, targets, detail)],
-        Record::Upgrade { id, node, from, to, back, state } => {
+        Record::Upgrade { id, node, from, to, rollback, state } => {
             let upgrade = plan.upgrades().find(|(_, upgrade)| upgrade.id == *id);
             return match upgrade.and_then(|(_, upgrade)| upgrade.keys.as_ref()) {
                 Some(keys) => key_move_lines(node, keys, state),
-                None => upgrade_lines(node, (from, to), *back, state),
+                None => upgrade_lines(node, (from, to), *rollback, state),
             };
         }
         Record::Membership { node, power, state, .. } => return vec![membership_line(node, *power, state)],
@@ -174,13 +176,13 @@ fn record_lines(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String
         }
         Record::Observer { connected: true, detail } => format!("observing from inside the cluster; {detail}"),
         Record::Sample(_)
-        | Record::Silent { .. }
+        | Record::RpcFailure { .. }
         | Record::InvalidResponse { .. }
         | Record::Headers { .. }
         | Record::AppState { .. }
         | Record::Peers { .. }
         | Record::Validators { .. }
-        | Record::Late { .. }
+        | Record::PollDelay { .. }
         | Record::Log { .. }
 | Record::LogsFollowed
 | Record::LogsRead { .. }
@@ -190,7 +192,7 @@ fn record_lines(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String
         | Record::Committed { .. }
         | Record::Tick
         // Shown as the finding that the judge derives from it.
-        | Record::Trouble { .. }
+        | Record::InfraError { .. }
         | Record::End => return Vec::new(),
     };
     vec![line]
@@ -209,7 +211,7 @@ fn node_lines(node: &str, event: &NodeEvent) -> Vec<String> {
         NodeEvent::Exited {
             code,
             signal,
-            asked: false,
+            requested: false,
             tail,
             cause,
             ..
@@ -260,12 +262,12 @@ fn step_lines(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) 
         }
         StepState::Began => view.step_name(step),
         StepState::Ended => {
-            let word = match view.failed.get(&step) {
+            let label = match view.failed.get(&step) {
                 None => paint::good("done"),
                 Some(Class::Inconclusive) => paint::warn("INCONCLUSIVE"),
                 Some(_) => paint::bad("FAILED"),
             };
-            format!("{} {word}{}", view.step_number(step), took())
+            format!("{} {label}{}", view.step_number(step), took())
         }
         // The details follow as a finding.
         StepState::Failed { .. } => format!("{} {}{}", view.step_number(step), paint::bad("FAILED"), took()),
@@ -275,15 +277,15 @@ fn step_lines(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) 
 
 fn fault_line(plan: &Plan, id: &str, state: FaultState, targets: &[String], detail: &str) -> String {
     let kind = plan.fault(id).map_or("fault", |fault| fault_kind_name(plan, fault));
-    let word = match state {
+    let label = match state {
         FaultState::Planned => format!("planned on {}", format_node_names(targets)),
         FaultState::Injected => "injected".to_owned(),
         FaultState::Verified => paint::warn("active, verified"),
-        FaultState::ByHand => paint::warn("healed manually"),
+        FaultState::ManualHeal => paint::warn("healed manually"),
         FaultState::Reverted => "reverted".to_owned(),
         FaultState::RevertVerified => paint::good("revert verified"),
         FaultState::NoEffect => paint::bad("NO EFFECT"),
-        FaultState::Stronger => paint::bad("EXCEEDED SCOPE"),
+        FaultState::ExceededScope => paint::bad("EXCEEDED SCOPE"),
         FaultState::RevertFailed => paint::bad("NOT REVERTED"),
         FaultState::AlreadyEnded => "already ended".to_owned(),
         FaultState::Dropped => format!("{} on {}", paint::warn("dropped"), format_node_names(targets)),
@@ -294,7 +296,7 @@ fn fault_line(plan: &Plan, id: &str, state: FaultState, targets: &[String], deta
     } else {
         format!(": {}", ellipsize(detail, DETAIL_WIDTH))
     };
-    format!("{kind} {id} {word}{detail}")
+    format!("{kind} {id} {label}{detail}")
 }
 
 fn membership_line(node: &str, power: u64, state: &MembershipState) -> String {
@@ -303,7 +305,7 @@ fn membership_line(node: &str, power: u64, state: &MembershipState) -> String {
         power,
     });
     match state {
-        MembershipState::Asked { through } => {
+        MembershipState::Requested { through } => {
             format!("validators: {change}, requested through {}", format_node_names(through))
         }
         MembershipState::InForce { height } => {
@@ -312,21 +314,25 @@ fn membership_line(node: &str, power: u64, state: &MembershipState) -> String {
     }
 }
 
-fn upgrade_lines(node: &str, (from, to): (&str, &str), back: bool, state: &UpgradeState) -> Vec<String> {
-    let word = if back { "rollback" } else { "upgrade" };
+fn upgrade_lines(node: &str, (from, to): (&str, &str), rollback: bool, state: &UpgradeState) -> Vec<String> {
+    let label = if rollback { "rollback" } else { "upgrade" };
     let line = match state {
-        UpgradeState::Begun if from == to => format!("{word}: {node} with new settings"),
-        UpgradeState::Begun => format!("{word}: {node} from {from} to {to}"),
+        UpgradeState::Begun if from == to => format!("{label}: {node} with new settings"),
+        UpgradeState::Begun => format!("{label}: {node} from {from} to {to}"),
         // The fault records already show this.
         UpgradeState::Replaced => return Vec::new(),
-        UpgradeState::Verified { reports } => format!("{word}: {node} restarted and reports version {reports}"),
-        UpgradeState::Genesis { reports } => format!("{word}: {node} reports genesis: {reports}"),
+        UpgradeState::Verified {
+            reported_version: reported,
+        } => format!("{label}: {node} restarted and reports version {reported}"),
+        UpgradeState::Genesis {
+            reported_genesis: reported,
+        } => format!("{label}: {node} reports genesis: {reported}"),
         UpgradeState::Gated { height } => {
-            let word = paint::good(if back { "rolled back" } else { "upgraded" });
-            format!("{node} {word} to {to}, the network is at height {height}")
+            let label = paint::good(if rollback { "rolled back" } else { "upgraded" });
+            format!("{node} {label} to {to}, the network is at height {height}")
         }
         // The details follow as a finding.
-        UpgradeState::Failed { .. } => format!("{word}: {node} {}", paint::bad("FAILED")),
+        UpgradeState::Failed { .. } => format!("{label}: {node} {}", paint::bad("FAILED")),
     };
     vec![line]
 }
@@ -360,11 +366,11 @@ fn key_move_lines(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &Upgrad
 fn tx_lines(view: &View, id: &str, event: &TxEvent) -> Vec<String> {
     let line = match event {
         TxEvent::Accepted { node, hash } => format!("transaction {id} accepted by {node} as {}", ellipsize(hash, 16)),
-        TxEvent::Refused { node, why } => {
+        TxEvent::Refused { node, reason } => {
             format!(
                 "transaction {id} {} by {node}: {}",
                 paint::warn("REJECTED"),
-                ellipsize(why, DETAIL_WIDTH)
+                ellipsize(reason, DETAIL_WIDTH)
             )
         }
         // Show only the first node's commit; the judge waits for all nodes.
@@ -388,7 +394,7 @@ fn finding_line(finding: &Finding) -> String {
         Verdict::Passed => paint::good(&summary::headline(finding.class)),
     };
     let expected = strip_controls(&finding.expected);
-    let observed = ellipsize(&finding.seen, 2 * DETAIL_WIDTH);
+    let observed = ellipsize(&finding.observed, 2 * DETAIL_WIDTH);
     format!(
         "{class}: {}: expected: {expected}; observed: {observed}",
         summary::finding_label(finding)
@@ -405,7 +411,7 @@ mod tests {
         let plan = sample::plan();
         let options = Options {
             prefix_lines: several,
-            file: "scenarios/kill-one.toml".into(),
+            file: "scenarios/devnode/kill-one.toml".into(),
             run_dir: None,
         };
         let mut terminal = Terminal::new(&ui, &plan, options);
@@ -441,7 +447,7 @@ mod tests {
         for state in [
             UpgradeState::Begun,
             UpgradeState::Verified {
-                reports: "0.38.17".into(),
+                reported_version: "0.38.17".into(),
             },
             UpgradeState::Gated { height: 9 },
         ] {

@@ -140,7 +140,7 @@ impl View {
                     view.height = sample.height;
                 }
             }
-            Record::Silent { node, sent, .. } => {
+            Record::RpcFailure { node, sent, .. } => {
                 if let Some(view) = self.nodes.get_mut(node)
                     && view.state == NodeState::Up
                     && *sent >= view.changed
@@ -181,7 +181,7 @@ impl View {
             | Record::AppState { .. }
             | Record::Peers { .. }
             | Record::Validators { .. }
-            | Record::Late { .. }
+            | Record::PollDelay { .. }
             | Record::Observer { .. }
             | Record::Log { .. }
             | Record::LogsFollowed
@@ -194,7 +194,7 @@ impl View {
             | Record::Followed { .. }
             | Record::Committed { .. }
             | Record::Tick
-            | Record::Trouble { .. }
+            | Record::InfraError { .. }
             | Record::Interrupted { .. }
             | Record::End => {}
         }
@@ -217,11 +217,11 @@ impl View {
             FaultState::AlreadyEnded | FaultState::Skipped | FaultState::Dropped => return,
             FaultState::Planned | FaultState::Injected => view.since = at,
             FaultState::Verified
-            | FaultState::ByHand
+            | FaultState::ManualHeal
             | FaultState::Reverted
             | FaultState::RevertVerified
             | FaultState::NoEffect
-            | FaultState::Stronger
+            | FaultState::ExceededScope
             | FaultState::RevertFailed => {}
         }
         view.state = state;
@@ -340,9 +340,9 @@ impl View {
                     | FaultState::Dropped => return None,
                     FaultState::Injected => ", not verified yet",
                     FaultState::Verified => "",
-                    FaultState::ByHand | FaultState::Reverted => ", reverting",
+                    FaultState::ManualHeal | FaultState::Reverted => ", reverting",
                     FaultState::NoEffect => ", no effect",
-                    FaultState::Stronger => ", EXCEEDED SCOPE",
+                    FaultState::ExceededScope => ", EXCEEDED SCOPE",
                     FaultState::RevertFailed => ", NOT REVERTED",
                 };
                 let age = format_seconds(self.now.since(fault.since).0);
@@ -436,7 +436,7 @@ mod tests {
         records.push(sample::at(20, sample::exited("validator-0", false)));
         records.push(sample::at(
             30,
-            Record::Silent {
+            Record::RpcFailure {
                 node: "full-1".into(),
                 sent: Ms(30),
                 cause: RpcFailure::Timeout,

@@ -92,8 +92,8 @@ struct Reservation {
 }
 
 /// Generates a schedule. A fault that does not fit the budget at its start time is skipped.
-pub(super) fn generate_schedule(plan: &Plan, engine: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
-    let net = net_of(plan, engine);
+pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
+    let net = net_of(plan, consensus);
     let mut rng = ScheduleRng::new(plan.seed);
     let mut active: Vec<Reservation> = Vec::new();
     let mut schedule: Vec<ScheduledFault> = Vec::new();
@@ -170,10 +170,10 @@ pub(super) fn peak_effects(plan: &Plan, schedule: &[ScheduledFault], margin: Ms)
 /// Returns the index of the first fault that may halt the chain, and the reason.
 pub(super) fn first_quorum_risk(
     plan: &Plan,
-    engine: ConsensusModel,
+    consensus: ConsensusModel,
     schedule: &[ScheduledFault],
 ) -> Option<(usize, String)> {
-    let net = net_of(plan, engine);
+    let net = net_of(plan, consensus);
     (0..schedule.len()).find_map(|last| {
         let now = schedule[last].at;
         let is_active = |timed: &&ScheduledFault| timed.at + active_time(&timed.fault) > now;
@@ -181,15 +181,16 @@ pub(super) fn first_quorum_risk(
             .filter_map(|timed| quorum_effect(plan, &timed.fault))
             .collect();
         let analysis = evaluate(&net, &effects);
-        (!effects.is_empty() && analysis.liveness != ExpectedLiveness::MustGoOn).then_some((last, analysis.explanation))
+        (!effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress)
+            .then_some((last, analysis.explanation))
     })
 }
 
 /// Returns how long a fault is active.
 pub(super) fn active_time(fault: &Fault) -> Ms {
-    match fault.lasts {
+    match fault.duration {
         FaultDuration::For(time) => time,
-        FaultDuration::Platform => KUBELET_RESTART_TIME,
+        FaultDuration::UntilKubeletRestart => KUBELET_RESTART_TIME,
         _ => RESTART_TIME,
     }
 }
@@ -202,7 +203,7 @@ fn quorum_effect(plan: &Plan, fault: &Fault) -> Option<Effect> {
 fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) -> bool {
     let name = &plan.network.nodes[node].name;
     let killed = |timed: &&ScheduledFault| {
-        timed.fault.lasts == FaultDuration::Platform && timed.fault.targets.nodes().contains(name)
+        timed.fault.duration == FaultDuration::UntilKubeletRestart && timed.fault.targets.nodes().contains(name)
     };
     schedule.iter().filter(killed).count() >= MAX_KUBELET_RESTARTS
 }
@@ -228,7 +229,7 @@ fn fits_budget(
         // The chosen nodes must also be the side that is cut off, not the side that makes progress.
         FaultKind::Partition { .. } => fault.targets.nodes().is_empty() || plan.affected_nodes(fault) != *nodes,
         FaultKind::Isolate => !all_have_links(plan, nodes),
-        FaultKind::Delay { links, .. } | FaultKind::Loss { links, .. } => links.is_empty(),
+        FaultKind::Delay { links, .. } | FaultKind::PacketLoss { links, .. } => links.is_empty(),
         _ => false,
     };
     if ineffective {
@@ -236,7 +237,7 @@ fn fits_budget(
     }
     let effects: Vec<Effect> = active.iter().filter_map(|active| active.effect.clone()).collect();
     let effects: Vec<Effect> = effects.into_iter().chain(quorum_effect(plan, fault)).collect();
-    budget.allow_halt || effects.is_empty() || evaluate(net, &effects).liveness == ExpectedLiveness::MustGoOn
+    budget.allow_halt || effects.is_empty() || evaluate(net, &effects).liveness == ExpectedLiveness::MustProgress
 }
 
 fn all_have_links(plan: &Plan, nodes: &BTreeSet<usize>) -> bool {
@@ -287,7 +288,7 @@ pub(super) fn build_fault(
                 links.filter(|(a, b)| nodes.contains(a) || nodes.contains(b)).collect();
             let links = affected.iter().map(|(a, b)| (name(a), name(b))).collect();
             if kind == Kind::Loss {
-                FaultKind::Loss {
+                FaultKind::PacketLoss {
                     links,
                     percent: f64::from(u32::try_from(link_params.percent).unwrap_or(u32::MAX)),
                 }
@@ -303,10 +304,10 @@ pub(super) fn build_fault(
     };
     Fault {
         id: id.to_owned(),
-        lasts: match kind {
-            FaultKind::Restart => FaultDuration::Itself,
+        duration: match kind {
+            FaultKind::Restart => FaultDuration::Immediate,
             // Trialnet cannot keep a process down in an attached pod.
-            FaultKind::Kill if plan.network.attach.is_some() => FaultDuration::Platform,
+            FaultKind::Kill if plan.network.attach.is_some() => FaultDuration::UntilKubeletRestart,
             _ => FaultDuration::For(duration),
         },
         kind,
@@ -437,7 +438,7 @@ mod tests {
         assert!(
             schedule
                 .iter()
-                .all(|timed| timed.fault.lasts == FaultDuration::Platform)
+                .all(|timed| timed.fault.duration == FaultDuration::UntilKubeletRestart)
         );
         assert_eq!(
             schedule.len(),
@@ -488,18 +489,18 @@ mod tests {
             for at in turns {
                 let on = active_at(&schedule, at, settings.margin);
                 let effects: Vec<Effect> = on.iter().filter_map(|fault| quorum_effect(&plan, fault)).collect();
-                let reckoned = evaluate(&net, &effects);
+                let analysis = evaluate(&net, &effects);
                 prop_assert!(
-                    effects.is_empty() || reckoned.liveness == ExpectedLiveness::MustGoOn,
-                    "at {at}: {}", reckoned.explanation
+                    effects.is_empty() || analysis.liveness == ExpectedLiveness::MustProgress,
+                    "at {at}: {}", analysis.explanation
                 );
-                let mut struck = BTreeSet::new();
+                let mut targeted = BTreeSet::new();
                 for fault in &on {
                     for node in plan.affected_nodes(fault) {
-                        prop_assert!(struck.insert(node), "node {node} is targeted twice at {at}");
+                        prop_assert!(targeted.insert(node), "node {node} is targeted twice at {at}");
                     }
                 }
-                prop_assert!(most.is_none_or(|most| struck.len() <= most), "at {at}: {struck:?}");
+                prop_assert!(most.is_none_or(|most| targeted.len() <= most), "at {at}: {targeted:?}");
             }
             prop_assert_eq!(first_quorum_risk(&plan, ConsensusModel::Bft, &schedule), None);
         }
@@ -528,7 +529,7 @@ mod tests {
                 ..default_params(7)
             },
         );
-        let words: Vec<String> = schedule
+        let lines: Vec<String> = schedule
             .iter()
             .map(|ScheduledFault { at, fault }| {
                 let nodes: Vec<String> = plan.affected_nodes(fault).iter().map(usize::to_string).collect();
@@ -540,7 +541,7 @@ mod tests {
                 )
             })
             .collect();
-        insta::assert_debug_snapshot!(words);
+        insta::assert_debug_snapshot!(lines);
     }
 
     #[test]
@@ -563,7 +564,7 @@ mod tests {
         let (mut deaf, mut mute, mut shares) = (0, 0, BTreeSet::new());
         for timed in &schedule {
             match &timed.fault.kind {
-                FaultKind::Loss { links, percent } => {
+                FaultKind::PacketLoss { links, percent } => {
                     assert!(!links.is_empty() && (5.0..=20.0).contains(percent), "{timed:?}");
                     shares.insert(percent.to_string());
                 }

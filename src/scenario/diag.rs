@@ -7,7 +7,7 @@ use std::ops::Range;
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 
 /// All problems in a scenario file, sorted by position.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Diagnostics {
     file: String,
     source: String,
@@ -19,6 +19,8 @@ pub struct Diagnostics {
 pub struct Problem {
     /// The stable code, such as `scenario/unknown-key`, which `trialnet explain` describes.
     pub code: &'static str,
+    /// Whether the problem keeps the scenario from running.
+    pub severity: Severity,
     /// A one-sentence description.
     pub message: String,
     /// The byte range in the file.
@@ -29,6 +31,15 @@ pub struct Problem {
     pub help: Option<String>,
     /// Related spans, each with its label.
     pub related: Vec<(Range<usize>, String)>,
+}
+
+/// The level of a [`Problem`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// The scenario is invalid, or certainly contradicts itself.
+    Error,
+    /// The scenario is risky, or its outcome cannot be determined in advance. It can run.
+    Warning,
 }
 
 /// Options for rendering a report.
@@ -72,6 +83,12 @@ impl Diagnostics {
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems
+    }
+
+    /// Returns whether there are no problems.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.problems.is_empty()
     }
 
     /// Returns the 1-based line and column of a problem. Columns count characters.
@@ -141,18 +158,25 @@ impl Diagnostics {
         )
     }
 
-    /// Returns a one-line summary with the number of problems.
+    /// Returns a one-line summary with the numbers of errors and warnings.
     #[must_use]
     pub fn summary(&self) -> String {
-        let mut codes: Vec<&str> = self.problems.iter().map(|problem| problem.code).collect();
-        codes.dedup();
-        let more = codes.first().map_or_else(String::new, |code| {
-            format!(" Run `trialnet explain {code}` for details.")
+        let (errors, warnings): (Vec<_>, Vec<_>) =
+            (self.problems.iter()).partition(|problem| problem.severity == Severity::Error);
+        let count = |problems: &[&Problem], noun: &str| match problems.len() {
+            0 => None,
+            1 => Some(format!("1 {noun}")),
+            count => Some(format!("{count} {noun}s")),
+        };
+        let counts: Vec<_> = [count(&errors, "error"), count(&warnings, "warning")]
+            .into_iter()
+            .flatten()
+            .collect();
+        let consequence = if errors.is_empty() { "" } else { "; nothing was started" };
+        let more = errors.first().or(warnings.first()).map_or_else(String::new, |problem| {
+            format!(" Run `trialnet explain {}` for details.", problem.code)
         });
-        match self.problems.len() {
-            1 => format!("{}: 1 problem; nothing was started.{more}", self.file),
-            count => format!("{}: {count} problems; nothing was started.{more}", self.file),
-        }
+        format!("{}: {}{consequence}.{more}", self.file, counts.join(", "))
     }
 }
 
@@ -168,6 +192,7 @@ impl Problem {
     pub(super) fn new(code: &'static str, span: &Range<usize>, message: impl Into<String>) -> Self {
         Self {
             code,
+            severity: Severity::Error,
             message: message.into(),
             span: span.clone(),
             label: "here".into(),
@@ -212,7 +237,7 @@ pub(super) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a s
     let list = if known.is_empty() {
         "there are no valid values here".to_owned()
     } else {
-        format!("known: {}", list(&known, 24))
+        format!("known: {}", list(&known, 40))
     };
     match nearest(word, &known) {
         Some(near) => format!("did you mean `{near}`? ({list})"),
@@ -243,9 +268,9 @@ pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
 }
 
 /// Joins words as `a, b, c`, truncated after `limit` items.
-pub(super) fn list<T: AsRef<str>>(words: &[T], limit: usize) -> String {
-    let shown: Vec<&str> = words.iter().take(limit).map(AsRef::as_ref).collect();
-    match words.len().saturating_sub(limit) {
+pub(super) fn list<T: AsRef<str>>(items: &[T], limit: usize) -> String {
+    let shown: Vec<&str> = items.iter().take(limit).map(AsRef::as_ref).collect();
+    match items.len().saturating_sub(limit) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
@@ -299,6 +324,13 @@ impl Diagnostic for MietteProblem<'_> {
         Some(Box::new(self.problem.code))
     }
 
+    fn severity(&self) -> Option<miette::Severity> {
+        Some(match self.problem.severity {
+            Severity::Error => miette::Severity::Error,
+            Severity::Warning => miette::Severity::Warning,
+        })
+    }
+
     fn help<'a>(&'a self) -> Option<Box<dyn fmt::Display + 'a>> {
         self.problem
             .help
@@ -349,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_report_shows_code_location_source_and_help() {
-        let source = "format = 1\nnam = \"x\"\n";
+        let source = "format = 2\nnam = \"x\"\n";
         let problem = Problem::new("scenario/unknown-key", &(11..14), "unknown key `nam`").help("did you mean `name`?");
         let text = Diagnostics::new("a.toml", source, vec![problem]).render(RenderStyle::PLAIN);
         for part in [
@@ -357,7 +389,7 @@ mod tests {
             "a.toml:2:1",
             "nam = \"x\"",
             "did you mean `name`?",
-            "1 problem",
+            "1 error",
         ] {
             assert!(text.contains(part), "no {part} in\n{text}");
         }

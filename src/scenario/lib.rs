@@ -1,8 +1,8 @@
 //! The scenario language: compiles a scenario file to a [`Plan`] and reports every problem with its source location.
 //!
 //! There are three stages: `raw` parses tables and values with their spans, `validate` checks their semantics, and
-//! `forecast` runs the quorum analysis on the steps. The first two continue after a problem, so that all problems are
-//! reported at once; the quorum analysis requires valid limits, network and steps.
+//! `quorum_analysis` checks the steps against the quorum. The first two continue after a problem, so that all problems
+//! are reported at once; the quorum analysis requires valid timeouts, network and steps.
 
 pub mod quorum_analysis;
 
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
-pub use diag::{Diagnostics, Problem, RenderStyle};
+pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 pub use schema::schema;
 pub use template::template;
 use toml::de::DeValue;
@@ -48,6 +48,8 @@ pub struct LoadedScenario {
     pub plan: Plan,
     /// The source text of the plan, with relative paths made absolute. The file may have changed since it was read.
     pub text: String,
+    /// The warnings of the file. All runs of a `[matrix]` have the same ones.
+    pub warnings: Diagnostics,
 }
 
 /// Reads and validates a scenario file that has a single run.
@@ -73,7 +75,12 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario
             // A pipe has no directory of its own.
             let directory = path.parent().filter(|_| path.is_file()).unwrap_or(Path::new("."));
             match paths::resolve(&text, directory) {
-                Some(resolved) => load_all_text(&name, &resolved, options),
+                Some(resolved) => {
+                    let resolved = load_all_text(&name, &resolved, options)?.into_iter().zip(runs);
+                    Ok(resolved
+                        .map(|(run, LoadedScenario { warnings, .. })| LoadedScenario { warnings, ..run })
+                        .collect())
+                }
                 None => Ok(runs),
             }
         }
@@ -93,10 +100,11 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario
 /// Validates the text of a scenario that has a single run. `name` is the file name shown in diagnostics.
 ///
 /// # Errors
-/// See [`load`].
+/// As [`load`], and also if there are warnings. Use [`load_all_text`] to accept those.
 pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, Diagnostics> {
     let runs = load_all_text(name, text, options)?;
-    single_run(name, runs).map(|run| run.plan)
+    let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
+    if warnings.is_empty() { Ok(plan) } else { Err(warnings) }
 }
 
 /// Validates the text of a scenario. Returns its single run, or one run per `[matrix]` combination. `name` is the file
@@ -124,23 +132,30 @@ pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Ve
     // 32 bits distinguish runs and are short enough to retype. All runs of a matrix share the seed, so they differ only
     // in the matrix values.
     let random_seed = u64::from(rand::random::<u32>());
-    let mut runs = Vec::new();
+    let mut plans = Vec::new();
     let mut merged: Vec<MatrixProblem> = Vec::new();
     for (index, case) in cases.into_iter().enumerate() {
-        match build_plan(case, text, random_seed, options) {
-            Ok(plan) => runs.push(LoadedScenario {
-                plan,
-                text: text.to_owned(),
-            }),
-            Err(problems) => merge_problems(&mut merged, index, problems),
-        }
+        let found = match build_plan(case, text, random_seed, options) {
+            Ok((plan, warnings)) => {
+                plans.push(plan);
+                warnings
+            }
+            Err(problems) => problems,
+        };
+        merge_problems(&mut merged, index, found);
     }
     problems.extend(merged.into_iter().map(|merged| merged.into_problem(&names)));
-    if problems.is_empty() {
-        Ok(runs)
-    } else {
-        Err(Diagnostics::new(name, text, problems))
+    let has_errors = problems.iter().any(|problem| problem.severity == Severity::Error);
+    let diagnostics = Diagnostics::new(name, text, problems);
+    if has_errors {
+        return Err(diagnostics);
     }
+    let run = |plan| LoadedScenario {
+        plan,
+        text: text.to_owned(),
+        warnings: diagnostics.clone(),
+    };
+    Ok(plans.into_iter().map(run).collect())
 }
 
 /// Returns the names of a file's runs if it has a readable `[matrix]`. Does no other validation.
@@ -170,8 +185,14 @@ pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     toml::to_string(&table).ok()
 }
 
-/// Parses and validates one run of a file. `random_seed` is used if neither the file nor the options set a seed.
-fn build_plan(case: raw::Case<'_>, text: &str, random_seed: u64, options: &Options<'_>) -> Result<Plan, Vec<Problem>> {
+/// Parses and validates one run of a file. Returns its plan and warnings. `random_seed` is used if neither the file nor
+/// the options set a seed.
+fn build_plan(
+    case: raw::Case<'_>,
+    text: &str,
+    random_seed: u64,
+    options: &Options<'_>,
+) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let raw::Case { suffix, values, root } = case;
     let mut problems = Vec::new();
     let Some(raw) = raw::read::<raw::Scenario>(root, &mut problems) else {
@@ -182,12 +203,12 @@ fn build_plan(case: raw::Case<'_>, text: &str, random_seed: u64, options: &Optio
         seed: seed.or(Some(random_seed)),
         ..*options
     };
-    let mut plan = validate::validate(&raw, text, problems, &options)?;
+    let (mut plan, warnings) = validate::validate(&raw, text, problems, &options)?;
     if !suffix.is_empty() {
         plan.scenario = format!("{}-{suffix}", plan.scenario);
     }
     plan.matrix = values;
-    Ok(plan)
+    Ok((plan, warnings))
 }
 
 /// A problem and the indices of the matrix runs that have it.
@@ -212,7 +233,9 @@ fn merge_problems(merged: &mut Vec<MatrixProblem>, run: usize, problems: Vec<Pro
     for problem in problems {
         let same = |old: &&mut MatrixProblem| {
             let earlier = old.runs.last() != Some(&run);
-            earlier && (old.problem.code, &old.problem.span) == (problem.code, &problem.span)
+            earlier
+                && (old.problem.code, old.problem.severity, &old.problem.span)
+                    == (problem.code, problem.severity, &problem.span)
         };
         match merged.iter_mut().find(same) {
             Some(old) => old.runs.push(run),

@@ -80,10 +80,10 @@ mod tests {
     #[test]
     fn a_copy_of_the_loaded_text_names_the_same_binary() {
         let (original, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let mut text = "format = 1\nname = \"x\"\n[network]\nchain = \"cometbft\"\nversion = \"mine\"\n\
-                        groups.validator = { role = \"validator\" }\n[versions.mine]\nbinary = './noded'\n\
-                        [[steps]]\nwait = \"1s\"\n"
-            .to_owned();
+        let mut text =
+            "format = 2\nname = \"x\"\n[network]\nchain = \"cometbft\"\nversion = \"mine\"\ngroups.validator = { role \
+             = \"validator\" }\n[versions.mine]\nbinary = './noded'\n[[steps]]\nwait = \"1s\"\n"
+                .to_owned();
         let options = crate::Options {
             seed: Some(1),
             backend: BackendKind::Local,

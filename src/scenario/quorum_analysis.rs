@@ -1,5 +1,5 @@
-//! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, with the
-//! quorum calculation as the explanation.
+//! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a
+//! risky one gets a warning. The quorum calculation is the explanation.
 //!
 //! Steps run in order, but their durations are unknown: an expectation with `within = "30s"` takes 0 to 30 seconds. At
 //! any later time, a timed fault is therefore certainly active, possibly active or inactive. Each point in time is
@@ -15,6 +15,7 @@ mod tests;
 
 use std::collections::{BTreeSet, HashMap};
 
+use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::effect_of;
 use trialnet_model::membership::Membership;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
@@ -26,6 +27,7 @@ use trialnet_model::{
 
 pub(super) use self::timeline::max_injection_time;
 use self::timeline::{Activity, Outlook, Timeline, Viewpoint};
+use crate::Severity;
 
 /// The scenario expects something that the quorum analysis rules out.
 pub const CONTRADICTION: &str = "quorum/contradiction";
@@ -36,7 +38,7 @@ pub const HALT_OUTLASTS_FAULT: &str = "quorum/halt-outlasts-fault";
 /// The analysis cannot determine whether the chain makes progress.
 pub const UNDETERMINED: &str = "quorum/undetermined";
 /// An expectation checks only nodes without an active fault, and there may be none.
-pub const NO_ELIGIBLE_NODES: &str = "quorum/asks-nobody";
+pub const NO_ELIGIBLE_NODES: &str = "quorum/no-eligible-nodes";
 /// An upgrade may take down more nodes at once than the quorum tolerates.
 pub const MAX_UNAVAILABLE: &str = "quorum/max-unavailable";
 /// The scenario expects recovery from a fault that cannot have ended by then.
@@ -51,11 +53,11 @@ pub const SHORT_STEP: Ms = Ms::secs(5);
 pub struct PlanAnalysis {
     /// One quorum calculation per step: for the start of the step or, for a fault, while the fault is active.
     pub steps: Vec<StepQuorum>,
-    /// The reasons to reject the plan, in step order; empty if the plan is accepted.
+    /// The contradictions and risks, in step order.
     pub problems: Vec<Problem>,
 }
 
-/// A reason to reject a plan.
+/// A contradiction or a risk in a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The step index; also 0 for problems before the first step.
@@ -68,23 +70,34 @@ pub struct Problem {
     pub help: String,
 }
 
+impl Problem {
+    /// Returns whether the problem is a certain contradiction or only a risk.
+    #[must_use]
+    pub fn severity(&self) -> Severity {
+        match self.code {
+            CONTRADICTION | RECOVERY_IMPOSSIBLE | code::ALREADY_DOWN | code::BOUNDS => Severity::Error,
+            _ => Severity::Warning,
+        }
+    }
+}
+
 /// Analyzes every interval of a plan's timeline. Ignores references to unknown steps, which validation reports.
 #[must_use]
-pub fn analyze_plan(plan: &Plan, engine: ConsensusModel) -> PlanAnalysis {
+pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
     let mut check = Analyzer {
         plan,
-        timeline: Timeline::new(plan, engine),
-        model_known: engine != ConsensusModel::Unknown,
+        timeline: Timeline::new(plan, consensus),
+        model_known: consensus != ConsensusModel::Unknown,
         problems: Vec::new(),
         undetermined_reported: false,
         known_height: plan.network.initial_height.unwrap_or(1),
     };
     let start = check.timeline.outlook(Viewpoint::start(), 0);
-    let sums = (0..plan.steps.len()).map(|step| check.step_quorum(step)).collect();
-    if start.liveness == ExpectedLiveness::MustGoOn || !check.model_known {
+    let quorum = (0..plan.steps.len()).map(|step| check.step_quorum(step)).collect();
+    if start.liveness == ExpectedLiveness::MustProgress || !check.model_known {
         (0..plan.steps.len()).for_each(|step| check.check_step(step));
     } else {
-        check.reject(
+        check.report(
             0,
             CONTRADICTION,
             format!(
@@ -96,7 +109,7 @@ pub fn analyze_plan(plan: &Plan, engine: ConsensusModel) -> PlanAnalysis {
         );
     }
     PlanAnalysis {
-        steps: sums,
+        steps: quorum,
         problems: check.problems,
     }
 }
@@ -120,7 +133,10 @@ fn planned_effect(plan: &Plan, net: &NetworkModel, fault: &Fault) -> Option<(Eff
         // The effect is uncertain: a drained node may be rescheduled to another cluster node, and a node that cannot
         // write fails only on its next write.
         Targets::Nodes(nodes) => {
-            let is_certain = !matches!(fault.kind, FaultKind::Drain | FaultKind::Fill(_) | FaultKind::ReadOnly);
+            let is_certain = !matches!(
+                fault.kind,
+                FaultKind::Drain | FaultKind::DiskFill(_) | FaultKind::DiskReadOnly
+            );
             return effects_of(plan, fault, nodes).map(|effect| (effect, is_certain));
         }
         Targets::Leader { among } if among.len() == 1 => {
@@ -192,7 +208,7 @@ impl Analyzer<'_> {
     fn step_quorum(&mut self, index: usize) -> StepQuorum {
         let step = &self.plan.steps[index];
         let outlook = match &step.action {
-            Action::Fault(fault) if fault.lasts == FaultDuration::Itself => {
+            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => {
                 self.timeline.outlook_with(Viewpoint::before(index), index)
             }
             Action::Upgrade(_) => self.timeline.outlook_with(Viewpoint::before(index), index),
@@ -201,8 +217,8 @@ impl Analyzer<'_> {
         };
         StepQuorum {
             step: index,
-            forecast: outlook.liveness,
-            why: self.explain(&outlook),
+            liveness: outlook.liveness,
+            reason: self.explain(&outlook),
         }
     }
 
@@ -247,7 +263,7 @@ impl Analyzer<'_> {
             | Action::Join { .. }
             | Action::Evict { .. }
             // Its nodes are down already.
-            | Action::Corrupt(_)
+            | Action::CorruptFiles(_)
             | Action::Snapshot(_)
             | Action::ApiOutage(_) => {}
         }
@@ -291,48 +307,50 @@ impl Analyzer<'_> {
         // Pausing a paused node is allowed and extends the pause.
         let longer = matches!(&step.action, Action::Fault(fault) if fault.kind == FaultKind::Pause);
         let keeps_down = |(at, other): (&Step, &'_ Fault)| {
-            let FaultDuration::For(lasts) = other.lasts else {
+            let FaultDuration::For(duration) = other.duration else {
                 return None;
             };
             let node = other.targets.nodes().iter().find(|node| nodes.contains(node))?;
-            let down = matches!(other.kind, FaultKind::Kill | FaultKind::Stop | FaultKind::Machine(_))
-                || other.kind == FaultKind::Pause && !longer;
+            let down = matches!(
+                other.kind,
+                FaultKind::Kill | FaultKind::Stop | FaultKind::NodeFailure(_)
+            ) || other.kind == FaultKind::Pause && !longer;
             let on = || self.timeline.fault_activity(at.index, Viewpoint::before(step.index), 0) == Activity::Certainly;
             let active = at.index < step.index && down && !plan.auto_restarts(other) && on();
-            active.then(|| (other.id.clone(), other.kind.keyword(), lasts, node.clone()))
+            active.then(|| (other.id.clone(), other.kind.keyword(), duration, node.clone()))
         };
-        let Some((id, kind, lasts, node)) = plan.faults().find_map(keeps_down) else {
+        let Some((id, kind, duration, node)) = plan.faults().find_map(keeps_down) else {
             return;
         };
         let message = format!("`{node}` is still down at this step because of {kind} fault `{id}`");
         let help = format!(
             "wait for the fault to end first: `expect.recovery = {{ of = \"{id}\", within = \"{}\" }}`",
-            lasts + Ms::secs(30)
+            duration + Ms::secs(30)
         );
-        self.reject(step.index, trialnet_model::codes::scenario::ALREADY_DOWN, message, help);
+        self.report(step.index, code::ALREADY_DOWN, message, help);
     }
 
-    /// Rejects a step that may cost the quorum when combined with the chaos schedule.
+    /// Warns of a step that may cost the quorum when combined with the chaos schedule.
     fn check_chaos_overlap(&mut self, index: usize) {
         let outlook = match &self.plan.steps[index].action {
-            Action::Fault(fault) if fault.lasts == FaultDuration::Itself => {
+            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => {
                 self.timeline.outlook_with(Viewpoint::before(index), index)
             }
             Action::Fault(_) | Action::Membership(_) => self.timeline.outlook(Viewpoint::after(index), 0),
             Action::Upgrade(_) => self.timeline.outlook_with(Viewpoint::before(index), index),
             _ => return,
         };
-        if let Some(why) = self.timeline.chaos_conflict(&outlook) {
+        if let Some(reason) = self.timeline.chaos_conflict(&outlook) {
             self.undetermined_reported = true;
-            self.reject(
+            self.report(
                 index,
-                trialnet_model::codes::scenario::QUORUM_CHAOS,
+                code::QUORUM_CHAOS,
                 format!(
-                    "the chain may halt if this step overlaps with a fault of the chaos schedule: {why}{}",
+                    "the chain may halt if this step overlaps with a fault of the chaos schedule: {reason}{}",
                     self.causes_suffix(&outlook)
                 ),
-                "target fewer nodes here, lower `chaos.budget`, restrict `chaos.nodes` to other nodes, or set `halts \
-                 = true`"
+                "target fewer nodes here, lower `chaos.budget`, restrict `chaos.nodes` to other nodes, or set \
+                 `allow_halt = true`"
                     .into(),
             );
         }
@@ -353,7 +371,7 @@ impl Analyzer<'_> {
                 "use a height of {} or more, to leave a margin for busy nodes",
                 decided + 10
             );
-            self.reject(step.index, CONTRADICTION, message, help);
+            self.report(step.index, CONTRADICTION, message, help);
         }
     }
 
@@ -368,7 +386,7 @@ impl Analyzer<'_> {
                 "use a height of {} or more, or expect fewer blocks in earlier steps",
                 self.known_height.saturating_add(1)
             );
-            self.reject(step.index, CONTRADICTION, message, help);
+            self.report(step.index, CONTRADICTION, message, help);
         }
         self.known_height = self.known_height.max(height);
     }
@@ -383,14 +401,14 @@ impl Analyzer<'_> {
             None => self.timeline.outlook(Viewpoint::before(step.index), 0),
         };
         let (code, may) = match outlook.liveness {
-            ExpectedLiveness::MustGoOn => return,
+            ExpectedLiveness::MustProgress => return,
             ExpectedLiveness::MustHalt => (CONTRADICTION, "cannot"),
             ExpectedLiveness::Undetermined => (UNDETERMINED, "may or may not"),
         };
         let message = format!(
             "`{}` {may} pass its gates, which require the height to increase by {}: {}{}",
             upgrade.id,
-            upgrade.gate.grow,
+            upgrade.gate.blocks,
             self.explain(&outlook),
             self.causes_suffix(&outlook)
         );
@@ -400,7 +418,7 @@ impl Analyzer<'_> {
             }
             None => self.heal_help(&outlook, "before this step"),
         };
-        self.reject(step.index, code, message, help);
+        self.report(step.index, code, message, help);
     }
 
     /// Checks that each voting power change can be committed by the validator set that the previous change leaves.
@@ -409,7 +427,7 @@ impl Analyzer<'_> {
         for (done, change) in membership.changes.iter().enumerate() {
             let outlook = self.timeline.outlook_after_changes(step.index, done);
             let (code, may) = match outlook.liveness {
-                ExpectedLiveness::MustGoOn => continue,
+                ExpectedLiveness::MustProgress => continue,
                 ExpectedLiveness::MustHalt => (CONTRADICTION, "cannot"),
                 ExpectedLiveness::Undetermined => (UNDETERMINED, "may or may not"),
             };
@@ -429,7 +447,7 @@ impl Analyzer<'_> {
             } else {
                 "start the joining nodes first, or move the change that halts the chain to a separate step".into()
             };
-            self.reject(step.index, code, message, help);
+            self.report(step.index, code, message, help);
             return false;
         }
         true
@@ -442,7 +460,7 @@ impl Analyzer<'_> {
         let count = most.min(among.len());
         let view = Viewpoint::before(step.index);
         let analysis = self.timeline.evaluate_with(view, Effect::SomeDown { among, count });
-        if analysis.liveness == ExpectedLiveness::MustGoOn {
+        if analysis.liveness == ExpectedLiveness::MustProgress {
             return;
         }
         let outlook = self.timeline.outlook(view, 0);
@@ -453,7 +471,7 @@ impl Analyzer<'_> {
             self.causes_suffix(&outlook)
         );
         let help = "lower `max_unavailable`, heal a fault first, or omit the key if a brief halt is acceptable";
-        self.reject(step.index, MAX_UNAVAILABLE, message, help.into());
+        self.report(step.index, MAX_UNAVAILABLE, message, help.into());
     }
 
     /// Checks a step that changes the active faults, the running nodes or the voting powers.
@@ -467,7 +485,7 @@ impl Analyzer<'_> {
             self.undetermined_reported = false;
         } else if !self.undetermined_reported {
             self.undetermined_reported = true;
-            self.reject(
+            self.report(
                 index,
                 UNDETERMINED,
                 format!(
@@ -485,7 +503,7 @@ impl Analyzer<'_> {
             self.report_undeclared_halt(index, &after);
         }
         let maybe = after.liveness == ExpectedLiveness::Undetermined && !after.is_inherently_undetermined();
-        if maybe && before.liveness == ExpectedLiveness::MustGoOn && !self.is_halt_declared(index) {
+        if maybe && before.liveness == ExpectedLiveness::MustProgress && !self.is_halt_declared(index) {
             self.report_possible_halt(index, &after);
         }
     }
@@ -493,11 +511,11 @@ impl Analyzer<'_> {
     /// Returns whether a later `expect.halt` declares the halt before it can end.
     fn is_halt_declared(&mut self, index: usize) -> bool {
         for later in index + 1..self.plan.steps.len() {
-            if self.timeline.outlook(Viewpoint::before(later), 0).liveness == ExpectedLiveness::MustGoOn {
+            if self.timeline.outlook(Viewpoint::before(later), 0).liveness == ExpectedLiveness::MustProgress {
                 return false;
             }
             if let Action::Expect(Expect {
-                what: Condition::Halt { of },
+                condition: Condition::Halt { of },
                 ..
             }) = &self.plan.steps[later].action
             {
@@ -508,7 +526,7 @@ impl Analyzer<'_> {
                     return true;
                 }
             }
-            if self.timeline.outlook(Viewpoint::after(later), 0).liveness == ExpectedLiveness::MustGoOn {
+            if self.timeline.outlook(Viewpoint::after(later), 0).liveness == ExpectedLiveness::MustProgress {
                 return false;
             }
         }
@@ -528,11 +546,11 @@ impl Analyzer<'_> {
                         fault.id
                     )
                 };
-                let declare = match fault.lasts {
-                    FaultDuration::For(lasts) if lasts.0 >= 3 * block.0 => {
-                        let most = lasts.since(block);
+                let declare = match fault.duration {
+                    FaultDuration::For(duration) if duration.0 >= 3 * block.0 => {
+                        let most = duration.since(block);
                         format!(
-                            "{} (the fault lasts {lasts}, so `for` can be at most {most})",
+                            "{} (the fault lasts {duration}, so `for` can be at most {most})",
                             declare(&most.min(watch).to_string())
                         )
                     }
@@ -566,7 +584,7 @@ impl Analyzer<'_> {
             self.causes_suffix(after)
         };
         let message = format!("{what} leaves {}, so the chain will halt{causes}", after.explanation());
-        self.reject(index, UNDECLARED_HALT, message, help);
+        self.report(index, UNDECLARED_HALT, message, help);
     }
 
     /// Reports a fault that halts the chain only if an earlier timed fault is still active, which depends on timing.
@@ -575,7 +593,7 @@ impl Analyzer<'_> {
             return;
         };
         let timed =
-            |id: &&str| matches!(self.plan.fault(id), Some(fault) if matches!(fault.lasts, FaultDuration::For(_)));
+            |id: &&str| matches!(self.plan.fault(id), Some(fault) if matches!(fault.duration, FaultDuration::For(_)));
         let others: Vec<&str> = (self.timeline.fault_ids(&after.possible).into_iter())
             .filter(timed)
             .collect();
@@ -593,7 +611,7 @@ impl Analyzer<'_> {
             "wait for `{first}` to end by adding `expect.recovery = {{ of = \"{first}\", within = \"1m\" }}` before \
              this step, or target fewer validators"
         );
-        self.reject(index, UNDETERMINED, message, help);
+        self.report(index, UNDETERMINED, message, help);
     }
 
     fn check_expectation(&mut self, step: &Step, expect: &Expect) {
@@ -604,12 +622,12 @@ impl Analyzer<'_> {
             Window::Now | Window::Never => None,
         };
         let eventually = matches!(expect.window, Window::Within(_));
-        if let (Condition::Height(bounds), ExpectScope::Network) = (&expect.what, expect.scope())
+        if let (Condition::Height(bounds), ExpectScope::Network) = (&expect.condition, expect.scope())
             && self.reject_past_height(step, *bounds, expect.window)
         {
             return;
         }
-        if self.reject_vacuous_bound(step, expect) || self.reject_too_many_blocks(step, expect) {
+        if self.report_vacuous_bound(step, expect) || self.reject_too_many_blocks(step, expect) {
             return;
         }
         let required = |what: &'static str, needs: Ms| {
@@ -619,7 +637,7 @@ impl Analyzer<'_> {
                 min_time: needs,
             })
         };
-        match &expect.what {
+        match &expect.condition {
             Condition::Halt { of } => self.check_halt(step, of, expect.window),
             Condition::Progress { blocks: count } => self.check_progress(step, required("expect.progress", blocks(*count)), None),
 
@@ -642,10 +660,10 @@ impl Analyzer<'_> {
             | Condition::Balances => {}
         }
         self.check_eligible_nodes(step, expect);
-        if step.go_on || step.background || expect.window == Window::Never {
+        if step.continue_on_failure || step.background || expect.window == Window::Never {
             return;
         }
-        match &expect.what {
+        match &expect.condition {
             Condition::Height(bounds) => self.known_height = self.known_height.max(bounds.at_least.unwrap_or(0)),
             Condition::Progress { blocks } => self.known_height = self.known_height.saturating_add(*blocks),
             _ => {}
@@ -660,7 +678,7 @@ impl Analyzer<'_> {
     /// Rejects an expectation of more blocks than the chain can produce in time. Returns whether it was rejected.
     fn reject_too_many_blocks(&mut self, step: &Step, expect: &Expect) -> bool {
         let block = self.plan.network.block_time;
-        let (Condition::Progress { blocks }, Window::Within(within)) = (&expect.what, expect.window) else {
+        let (Condition::Progress { blocks }, Window::Within(within)) = (&expect.condition, expect.window) else {
             return false;
         };
         if !self.has_known_block_time()
@@ -675,17 +693,17 @@ impl Analyzer<'_> {
             "allow {} or more, or expect fewer blocks",
             Ms(block.0.saturating_mul(blocks.saturating_add(1)))
         );
-        self.reject(step.index, CONTRADICTION, message, help);
+        self.report(step.index, CONTRADICTION, message, help);
         true
     }
 
-    /// Rejects a height bound that no run can exceed. Returns whether it was rejected.
-    fn reject_vacuous_bound(&mut self, step: &Step, expect: &Expect) -> bool {
-        let (block, run) = (self.plan.network.block_time, self.plan.limits.run);
+    /// Warns of a height bound that no run can exceed. Returns whether it did.
+    fn report_vacuous_bound(&mut self, step: &Step, expect: &Expect) -> bool {
+        let (block, run) = (self.plan.network.block_time, self.plan.timeouts.run);
         let Condition::Height(Bounds {
             at_least: None | Some(0),
             at_most: Some(highest),
-        }) = expect.what
+        }) = expect.condition
         else {
             return false;
         };
@@ -698,12 +716,7 @@ impl Analyzer<'_> {
              the run timeout of {run}"
         );
         let help = "use a height that the chain can exceed, or require a minimum height with `at_least`";
-        self.reject(
-            step.index,
-            trialnet_model::codes::scenario::BOUNDS,
-            message,
-            help.into(),
-        );
+        self.report(step.index, code::VACUOUS_EXPECTATION, message, help.into());
         true
     }
 
@@ -736,12 +749,7 @@ impl Analyzer<'_> {
             ),
             _ => return false,
         };
-        self.reject(
-            step.index,
-            trialnet_model::codes::scenario::BOUNDS,
-            message,
-            help.into(),
-        );
+        self.report(step.index, code::BOUNDS, message, help.into());
         true
     }
 
@@ -768,12 +776,12 @@ impl Analyzer<'_> {
             return;
         };
         let heal = format!("add {} before this step", format_heal(&ids));
-        let help = match expect.what {
+        let help = match expect.condition {
             // These expectations have no `nodes` key.
             Condition::Tx { .. } | Condition::Balances => heal,
             _ => format!("list the nodes explicitly, for example `nodes = [\"all\"]`, or {heal}"),
         };
-        self.reject(
+        self.report(
             step.index,
             NO_ELIGIBLE_NODES,
             format!(
@@ -806,7 +814,7 @@ impl Analyzer<'_> {
         let Some(ids) = covering_faults(nodes.into_iter(), &active) else {
             return;
         };
-        self.reject(
+        self.report(
             step.index,
             NO_ELIGIBLE_NODES,
             format!(
@@ -845,15 +853,15 @@ impl Analyzer<'_> {
             sure_from = sure_from.max(latest);
         }
         let intervals = self.timeline.intervals(view, from, to);
-        let time = |from: i64, wanted: &dyn Fn(ExpectedLiveness) -> bool| -> i64 {
+        let time = |from: i64, predicate: &dyn Fn(ExpectedLiveness) -> bool| -> i64 {
             let some = intervals
                 .iter()
-                .filter(|(_, end, outlook)| wanted(outlook.liveness) && *end > from);
+                .filter(|(_, end, outlook)| predicate(outlook.liveness) && *end > from);
             some.map(|(start, end, _)| end - start.max(&from)).sum()
         };
         let enough = |time: i64| time > 0 && (time >= to - begin || time >= timeline::millis(needs));
-        let at_best = time(from, &|forecast| forecast != ExpectedLiveness::MustHalt);
-        let at_worst = time(sure_from, &|forecast| forecast == ExpectedLiveness::MustGoOn);
+        let at_best = time(from, &|liveness| liveness != ExpectedLiveness::MustHalt);
+        let at_worst = time(sure_from, &|liveness| liveness == ExpectedLiveness::MustProgress);
         let available = ProgressTime {
             enough: (enough(at_best), enough(at_worst)),
             at_best,
@@ -872,13 +880,13 @@ impl Analyzer<'_> {
         let intervals = self
             .timeline
             .intervals_without(view, (earliest.max(begin), to + latest.max(0)), fault);
-        let time = |wanted: &dyn Fn(ExpectedLiveness) -> bool| -> i64 {
-            let some = intervals.iter().filter(|(_, _, outlook)| wanted(outlook.liveness));
+        let time = |predicate: &dyn Fn(ExpectedLiveness) -> bool| -> i64 {
+            let some = intervals.iter().filter(|(_, _, outlook)| predicate(outlook.liveness));
             some.map(|(start, end, _)| end - start).sum()
         };
-        let at_best = time(&|forecast| forecast != ExpectedLiveness::MustHalt).min(whole);
+        let at_best = time(&|liveness| liveness != ExpectedLiveness::MustHalt).min(whole);
         // In the worst case, every interval without guaranteed progress falls within the timeout.
-        let at_worst = whole - time(&|forecast| forecast != ExpectedLiveness::MustGoOn);
+        let at_worst = whole - time(&|liveness| liveness != ExpectedLiveness::MustProgress);
         let enough = |time: i64| time > 0 && (time >= whole || time >= timeline::millis(required.min_time));
         let available = ProgressTime {
             enough: (enough(at_best), enough(at_worst)),
@@ -906,7 +914,7 @@ impl Analyzer<'_> {
             at_worst,
         } = available;
         let outlooks = || intervals.iter().rev().map(|(_, _, outlook)| outlook);
-        let last = |forecast: ExpectedLiveness| outlooks().find(|outlook| outlook.liveness == forecast);
+        let last = |liveness: ExpectedLiveness| outlooks().find(|outlook| outlook.liveness == liveness);
         if !best_enough {
             let Some(outlook) = last(ExpectedLiveness::MustHalt).or_else(|| outlooks().next()) else {
                 return;
@@ -925,7 +933,7 @@ impl Analyzer<'_> {
                 self.causes_suffix(outlook)
             );
             let help = self.heal_help(outlook, "before this step, or expect the halt instead");
-            self.reject(step.index, CONTRADICTION, message, help);
+            self.report(step.index, CONTRADICTION, message, help);
         } else if !worst_enough && !self.undetermined_reported && self.model_known {
             let worst = last(ExpectedLiveness::Undetermined).or_else(|| last(ExpectedLiveness::MustHalt));
             let Some(outlook) = worst.or_else(|| outlooks().next()) else {
@@ -948,7 +956,7 @@ impl Analyzer<'_> {
                 outlook,
                 "before this step, wait for the fault to end with `expect.recovery`, or allow more time",
             );
-            self.reject(step.index, UNDETERMINED, message, help);
+            self.report(step.index, UNDETERMINED, message, help);
         }
     }
 
@@ -974,35 +982,35 @@ impl Analyzer<'_> {
         let help = format!("heal `{of}` before this step, shorten the fault, or allow more time");
         if latest >= timeline::FOREVER {
             let message = format!("cannot recover from `{of}`: the fault is never healed before this step");
-            return self.reject(
+            return self.report(
                 step.index,
                 RECOVERY_IMPOSSIBLE,
                 message,
                 format!("add `heal = [\"{of}\"]` before this step"),
             );
         }
-        let lasts = self.plan.fault(of).map(|fault| fault.lasts);
-        let lasts = match (lasts, self.plan.repetitions(fault)) {
+        let duration = self.plan.fault(of).map(|fault| fault.duration);
+        let duration = match (duration, self.plan.repetitions(fault)) {
             (_, Some((more, last))) => format!("is injected {} times (the last {last} after the first)", more + 1),
-            (Some(FaultDuration::For(lasts)), None) => format!("lasts {lasts}"),
+            (Some(FaultDuration::For(duration)), None) => format!("lasts {duration}"),
             _ => "ends late".into(),
         };
         let (code, message) = if earliest >= limit {
             let message = format!(
-                "cannot recover from `{of}` within {within}: the fault {lasts}, with at least {} remaining at this \
+                "cannot recover from `{of}` within {within}: the fault {duration}, with at least {} remaining at this \
                  step",
                 ms(earliest)
             );
             (RECOVERY_IMPOSSIBLE, message)
         } else {
             let message = format!(
-                "may not recover from `{of}` within {within}: the fault {lasts}, with up to {} remaining if earlier \
+                "may not recover from `{of}` within {within}: the fault {duration}, with up to {} remaining if earlier \
                  steps finish quickly",
                 ms(latest)
             );
             (UNDETERMINED, message)
         };
-        self.reject(step.index, code, message, help);
+        self.report(step.index, code, message, help);
     }
 
     /// Checks an `expect.halt`: the chain must stay halted from the verification of the fault to the end of the
@@ -1021,7 +1029,7 @@ impl Analyzer<'_> {
         };
         let at_injection = self.timeline.outlook(Viewpoint::after(fault), 0);
         match at_injection.liveness {
-            ExpectedLiveness::MustGoOn => return self.report_no_halt(step, of, &at_injection),
+            ExpectedLiveness::MustProgress => return self.report_no_halt(step, of, &at_injection),
             ExpectedLiveness::MustHalt => {}
             // Already reported at the fault's step.
             ExpectedLiveness::Undetermined if at_injection.is_inherently_undetermined() => return,
@@ -1087,7 +1095,7 @@ impl Analyzer<'_> {
             at_injection.explanation(),
             self.causes_suffix(at_injection)
         );
-        self.reject(step.index, CONTRADICTION, message, help);
+        self.report(step.index, CONTRADICTION, message, help);
     }
 
     /// Reports a halt that may end before its observation does, because a fault expires or a step ends it.
@@ -1115,7 +1123,7 @@ impl Analyzer<'_> {
                 );
                 let help =
                     "keep the nodes down (`kill` with a `down` duration, or until `heal`), or expect recovery instead";
-                return self.reject(step.index, UNDETERMINED, message, help.into());
+                return self.report(step.index, UNDETERMINED, message, help.into());
             }
             return self.report_halt_outlasts_fault(step, of, hold, expiring, outlook);
         }
@@ -1126,7 +1134,7 @@ impl Analyzer<'_> {
             ),
             None if self.plan.fault(of).is_some_and(|fault| fault.kind == FaultKind::Drain) => (
                 "once the drained pods are rescheduled".into(),
-                "use a fault that keeps nodes down: `kill`, `stop` or `machine`".into(),
+                "use a fault that keeps nodes down: `kill`, `stop` or `node_failure`".into(),
             ),
             None => (
                 "before the observation ends".into(),
@@ -1138,14 +1146,14 @@ impl Analyzer<'_> {
             self.explain(outlook),
             self.causes_suffix(outlook)
         );
-        self.reject(step.index, CONTRADICTION, message, help);
+        self.report(step.index, CONTRADICTION, message, help);
     }
 
     /// Reports a timed fault that may expire before the halt observation ends.
     fn report_halt_outlasts_fault(&mut self, step: &Step, of: &str, hold: Ms, expiring: usize, outlook: &Outlook) {
         let Action::Fault(Fault {
             id,
-            lasts: FaultDuration::For(lasts),
+            duration: FaultDuration::For(duration),
             ..
         }) = &self.plan.steps[expiring].action
         else {
@@ -1171,12 +1179,12 @@ impl Analyzer<'_> {
             String::new()
         };
         let message = format!(
-            "`expect.halt` may outlast `{id}`, which lasts {lasts}: the halt is observed until {} after \
+            "`expect.halt` may outlast `{id}`, which lasts {duration}: the halt is observed until {} after \
              injection{sum}; {}",
             ms(until),
             self.explain(outlook)
         );
-        let most = timeline::millis(*lasts) - (until - timeline::millis(hold));
+        let most = timeline::millis(*duration) - (until - timeline::millis(hold));
         let help = if most > 0 {
             format!(
                 "make `{id}` last at least {}, or reduce `for` to at most {}",
@@ -1189,7 +1197,7 @@ impl Analyzer<'_> {
                 ms(until)
             )
         };
-        self.reject(step.index, HALT_OUTLASTS_FAULT, message, help);
+        self.report(step.index, HALT_OUTLASTS_FAULT, message, help);
     }
 
     /// Explains an outlook. If it depends on which faults are active, explains both cases.
@@ -1226,7 +1234,7 @@ impl Analyzer<'_> {
         format!("add {} {then}", format_heal(&faults))
     }
 
-    fn reject(&mut self, step: usize, code: &'static str, message: String, help: String) {
+    fn report(&mut self, step: usize, code: &'static str, message: String, help: String) {
         self.problems.push(Problem {
             step,
             code,

@@ -10,7 +10,7 @@ mod value;
 
 pub(super) use matrix::{Case, Matrix, cases};
 pub(super) use read::{At, parse_document, read};
-use read::{table, words};
+use read::{keywords, table};
 use schemars::JsonSchema;
 use trialnet_model::quorum::ConsensusModel;
 pub(super) use value::{Config, Down, Json, Latency, Named, Power, Rate, RpcQuery, Time, json};
@@ -23,7 +23,7 @@ table! {
     /// A trialnet scenario: a network, the steps to run against it, and the expected results.
     Scenario "the scenario" {
         needs {
-            /// Version of the scenario format. Must be 1.
+            /// Version of the scenario format. Must be 2.
             format: u64,
             /// Name of the scenario: up to 40 lower-case letters, digits and dashes.
             name: String,
@@ -34,13 +34,13 @@ table! {
         }
         may {
             /// One-sentence description of the scenario.
-            about: String,
+            description: String,
             /// Seed for all random choices. Default: a random seed, which is printed. `--seed` overrides it.
             seed: u64,
             /// Version definitions by name. Only needed for versions that the chain adapter does not know.
             versions: Named<Version>,
             /// Timeouts.
-            limits: Timeouts,
+            timeouts: Timeouts,
             /// Invariants that are checked throughout the run. Each has a safe default.
             invariants: Invariants,
             /// The result that a test runner expects from this scenario. `run` still reports the actual verdict.
@@ -121,14 +121,14 @@ table! {
             separator: String,
             /// Handshake bytes that a probe must send to the `p2p` port to get a response, as text or as hex with a
             /// `0x` prefix. Omit it if the node sends first.
-            knock: String,
+            handshake: String,
             /// A built-in RPC dialect. Use `rpc` instead to define the queries yourself.
             dialect: Dialect,
             /// Custom RPC queries, as an alternative to `dialect`.
             rpc: Rpc,
             /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
             /// progress.
-            engine: Consensus,
+            consensus: Consensus,
             /// Number of confirmations after which a block counts as final. Only for "longest-chain".
             depth: u64,
         }
@@ -166,7 +166,7 @@ table! {
     RpcRequest "an RPC query" {
         needs {
             /// An HTTP path or a JSON-RPC method, followed by `#` and a JSON pointer.
-            ask: String,
+            request: String,
         }
         may {
             /// Parameters of the JSON-RPC method.
@@ -181,7 +181,7 @@ table! {
     Block "`block`" {
         needs {
             /// An HTTP path or a JSON-RPC method.
-            ask: String,
+            request: String,
         }
         may {
             /// Parameters of the JSON-RPC method, for example ["{height}", false].
@@ -313,7 +313,7 @@ table! {
             pull_policy: PullPolicy,
             /// Registry reference of trialnet's own image, which `trialnet image` builds. Required with the provider
             /// "existing", which cannot load images directly.
-            own_image: String,
+            agent_image: String,
             /// Image pull secrets, each as "namespace/name" or as a name in the `default` namespace. They are copied
             /// into the run's namespace.
             pull_secrets: Vec<At<String>>,
@@ -330,7 +330,7 @@ table! {
     Observe "`observe`" {
         needs {}
         may {
-            /// Where the observer runs: "here" (default) in the trialnet process, or "cluster" in a pod next to the
+            /// Where the observer runs: "host" (default) in the trialnet process, or "cluster" in a pod next to the
             /// nodes.
             from: ObserveFrom,
         }
@@ -352,14 +352,14 @@ table! {
             /// Numeric ID of the user that runs the binary in the container. Default: 1000.
             user: u64,
             /// The version string that these nodes report over RPC.
-            reports: String,
+            reported_version: String,
         }
     }
 }
 
 table! {
     /// Timeouts.
-    Timeouts "`limits`" {
+    Timeouts "`timeouts`" {
         needs {}
         may {
             /// Timeout from starting the first process until every node responds and the first block exists. Default:
@@ -383,7 +383,7 @@ table! {
             /// Maximum number of blocks that a node without an active fault may lag behind the quorum height.
             max_lag: u64,
             /// Invariants to disable. They are listed with the verdict.
-            off: Vec<At<Invariant>>,
+            disabled: Vec<At<Invariant>>,
         }
     }
 }
@@ -401,11 +401,11 @@ table! {
             /// The node that the finding must refer to.
             node: String,
             /// Text that the finding's observed value must contain.
-            says: String,
+            message_contains: String,
             /// Allows no other findings, and requires every step without a finding to succeed.
             only: bool,
             /// Implies `only`, but also allows findings with these codes on the same node.
-            also: Vec<At<String>>,
+            allowed_codes: Vec<At<String>>,
         }
     }
 }
@@ -435,7 +435,7 @@ table! {
             /// Cordons the cluster nodes that host the targets; running pods stay. Kubernetes only.
             cordon: Cordon,
             /// Stops or pauses the cluster nodes that host the targets. Only on kind clusters.
-            machine: NodeFailure,
+            node_failure: NodeFailure,
             /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
             /// and an in-cluster observer.
             api_outage: Time,
@@ -461,17 +461,17 @@ table! {
             /// Adds latency to links.
             delay: Delay,
             /// Drops a percentage of packets. Requires a backend with packet-level faults.
-            loss: Loss,
+            packet_loss: PacketLoss,
             /// Limits the bandwidth of links. Requires a backend that can shape traffic.
             bandwidth: Bandwidth,
             /// Runs CPU and memory stressors in the nodes' containers. Requires a backend with resource limits.
             stress: Stress,
             /// Fills the nodes' volumes. Requires a backend with size-limited volumes.
-            fill: Fill,
+            disk_fill: DiskFill,
             /// Restarts nodes on a read-only volume. Kubernetes only.
-            read_only: TimedFault,
+            disk_read_only: TimedFault,
             /// Corrupts files of nodes that are down.
-            corrupt: Corrupt,
+            corrupt_files: CorruptFiles,
             /// Takes a snapshot of the data of nodes that are down.
             snapshot: Snapshot,
             /// Restores the data of nodes that are down from a `snapshot`.
@@ -513,18 +513,18 @@ table! {
             /// Candidate targets. Default: all nodes that start with the network.
             nodes: Selectors,
             /// How many nodes may have a fault at the same time: "f" (default) for as many as consensus tolerates, or a
-            /// count such as "1". A count is capped at f unless `halts = true`.
+            /// count such as "1". A count is capped at f unless `allow_halt = true`.
             budget: String,
             /// Allows the chain to halt. `budget` must then be a node count.
-            halts: bool,
+            allow_halt: bool,
             /// Minimum and maximum latency of a `delay`. Default: ["20ms", "200ms"].
             latency: Vec<At<Time>>,
-            /// Minimum and maximum percentage of packets that a `loss` drops, from 1 to 90. Default: [5, 20].
+            /// Minimum and maximum percentage of packets that a `packet_loss` drops, from 1 to 90. Default: [5, 20].
             percent: Vec<At<u64>>,
             /// Catch-up time after a fault ends, during which its targets still count against the budget when the
             /// schedule is generated. Default: 3s.
             margin: Time,
-            /// Timeout for a fault's targets to catch up after it ends. Default: `limits.settle`.
+            /// Timeout for a fault's targets to catch up after it ends. Default: `timeouts.settle`.
             recovery: Time,
             /// An explicit schedule, used instead of generating one.
             schedule: Vec<At<Scheduled>>,
@@ -553,8 +553,8 @@ table! {
             delay: u64,
             /// Drops packets on the targets' links. Only generated if given a weight. Requires a backend with
             /// packet-level faults.
-            loss: u64,
-            /// Partitions the targets from the other nodes in one direction. Same requirements as `loss`.
+            packet_loss: u64,
+            /// Partitions the targets from the other nodes in one direction. Same requirements as `packet_loss`.
             one_way: u64,
         }
     }
@@ -585,7 +585,7 @@ table! {
             /// Adds latency to links.
             delay: Delay,
             /// Drops a percentage of packets. Requires a backend with packet-level faults.
-            loss: Loss,
+            packet_loss: PacketLoss,
         }
     }
 }
@@ -619,21 +619,23 @@ table! {
             /// Picks a subset of `nodes`, using the seed: a count such as "1", or "half", "f", "f+1", "minority" or
             /// "leader".
             pick: String,
-            /// How long the nodes stay down: a duration, "until-start" (default) or "platform". With "platform",
-            /// trialnet does not intervene: a local process stays down, and the kubelet restarts a container
-            /// immediately.
+            /// How long the nodes stay down: a duration, or "until-start" (default).
             down: Down,
+            /// Leaves the restart to the kubelet instead of keeping the nodes down. A local process stays down.
+            /// Excludes `down`.
+            restart: Restarter,
             /// Whether to kill the "process" (default) or to remove the pod.
-            how: KillMode,
-            /// Termination grace period, in whole seconds. Only with `how = "delete"`.
+            method: KillMode,
+            /// Termination grace period, in whole seconds. Only with `method = "delete"`.
             grace: Time,
             /// Kills only this component of each node, for example "app". Default: all components.
             component: String,
             /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with "memory" if the pod is
             /// removed. Validators also need `unsafe_double_sign`.
             wipe: bool,
-            /// Expects the PodDisruptionBudget to block the eviction, so no pod is removed. Only with `how = "evict"`.
-            refused: bool,
+            /// Expects the PodDisruptionBudget to block the eviction, so no pod is removed. Only with `method =
+            /// "evict"`.
+            expect_blocked: bool,
             /// Allows `wipe` on a validator, which loses its signing state and may double-sign.
             unsafe_double_sign: bool,
             /// Repeats the fault at this interval, measured from the first verified injection. Requires `times` and a
@@ -660,7 +662,7 @@ table! {
             r#for: Time,
             /// Expects the PodDisruptionBudget to block every eviction for several seconds. The cluster nodes are then
             /// uncordoned.
-            refused: bool,
+            expect_blocked: bool,
             /// Deletes the targets' data. Required with `persistence = "ephemeral"`. Validators also need
             /// `unsafe_double_sign`.
             wipe: bool,
@@ -689,10 +691,10 @@ table! {
 table! {
     /// Fails the cluster nodes that host the targets, by stopping or pausing their kind containers. Each target gets a
     /// dedicated cluster node.
-    NodeFailure "`machine`" {
+    NodeFailure "`node_failure`" {
         needs {
             /// "stop" powers the cluster node off, which terminates its processes. "pause" freezes it.
-            how: OutageKind,
+            method: OutageKind,
         }
         may {
             /// Nodes whose cluster nodes fail. Default: all started nodes without an active fault.
@@ -748,7 +750,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -837,7 +839,8 @@ table! {
             /// Action to take if a node does not come back, reports the wrong version or fails the gate. Default:
             /// "stop".
             on_failure: OnFailure,
-            /// The version string that the nodes must report afterwards. Default: the target version's `reports`.
+            /// The version string that the nodes must report afterwards. Default: the target version's
+            /// `reported_version`.
             expect_version: String,
         }
     }
@@ -862,8 +865,8 @@ table! {
         needs {}
         may {
             /// Number of blocks by which the quorum height must grow, at least 1. Default: 2.
-            grow: u64,
-            /// Timeout, measured from when the upgraded nodes respond. Default: `limits.start`.
+            blocks: u64,
+            /// Timeout, measured from when the upgraded nodes respond. Default: `timeouts.start`.
             within: Time,
         }
     }
@@ -891,7 +894,7 @@ table! {
             /// Unjails these validators, which must be back online, and restores their voting power. Can only be
             /// combined with `within`.
             unjail: Selectors,
-            /// Timeout for all changes together. Default: `limits.start`.
+            /// Timeout for all changes together. Default: `timeouts.start`.
             within: Time,
         }
     }
@@ -930,7 +933,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -954,7 +957,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -988,7 +991,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -997,7 +1000,7 @@ table! {
 
 table! {
     /// Drops packets on all links of some nodes, or on the links between two sets of nodes.
-    Loss "`loss`" {
+    PacketLoss "`packet_loss`" {
         needs {
             /// Percentage of packets to drop, from 1 to 90. Applied independently to each packet, in each direction.
             percent: f64,
@@ -1016,7 +1019,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -1045,7 +1048,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -1074,7 +1077,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -1084,7 +1087,7 @@ table! {
 table! {
     /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes
     /// that exited are restarted when the fault is reverted.
-    Fill "`fill`" {
+    DiskFill "`disk_fill`" {
         needs {
             /// Minimum volume usage in percent, from 1 to 100.
             percent: u64,
@@ -1101,7 +1104,7 @@ table! {
             every: Time,
             /// Total number of injections, from 2 to 1000. Requires `every`.
             times: u64,
-            /// Whether the fault continues when a target's pod or container is replaced. Default: "reapply". Kubernetes
+            /// What happens to the fault when a target's pod or container is replaced. Default: "reapply". Kubernetes
             /// only.
             on_restart: OnRestart,
         }
@@ -1111,7 +1114,7 @@ table! {
 table! {
     /// Flips bits in files of nodes that are down. This cannot be reverted. It counts as declared data loss, so the
     /// nodes' heights may reset.
-    Corrupt "`corrupt`" {
+    CorruptFiles "`corrupt_files`" {
         needs {
             /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
             nodes: Selectors,
@@ -1230,7 +1233,7 @@ table! {
         needs {
             /// The behavior: a keyword, for some followed by `=VALUE` or `:PEER+PEER`, and optionally `@HEIGHT` to
             /// start at a height. `trialnet explain` lists them.
-            how: String,
+            behavior: String,
         }
         may {
             /// Target nodes. Default: all started nodes without an active fault.
@@ -1282,7 +1285,7 @@ table! {
             log: Log,
             /// Checks the number of process restarts that no step caused.
             restarts: ExpectNumber,
-            /// Expects a transaction to be committed exactly once, on every node.
+            /// Expects a transaction to be committed at the same height on every node.
             tx: ExpectTx,
             /// Expects all balances to add up to the total supply, on every node.
             balances: Balances,
@@ -1432,7 +1435,7 @@ table! {
 }
 
 table! {
-    /// Expects a transaction to be committed exactly once, on every node.
+    /// Expects a transaction to be committed at the same height on every node.
     ExpectTx "`tx`" {
         needs {
             /// ID of the `tx` step.
@@ -1456,7 +1459,15 @@ table! {
     }
 }
 
-words! {
+keywords! {
+    /// The component that restarts a killed node.
+    Restarter "restart" -> trialnet_model::FaultDuration {
+        /// The kubelet restarts the container, with its usual back-off.
+        "kubelet" => trialnet_model::FaultDuration::UntilKubeletRestart,
+    } later {}
+}
+
+keywords! {
     /// The chain that the nodes run.
     Chain "chain" -> trialnet_model::ChainKind {
         /// Trialnet's built-in minimal BFT chain. Needs no installation.
@@ -1481,7 +1492,7 @@ pub(super) enum BuiltinDialect {
     Cometbft,
 }
 
-words! {
+keywords! {
     /// A built-in RPC dialect that a custom chain can use.
     Dialect "dialect" -> BuiltinDialect {
         /// Ethereum's JSON-RPC.
@@ -1491,9 +1502,9 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// The consensus model of a custom chain.
-    Consensus "engine" -> ConsensusModel {
+    Consensus "consensus" -> ConsensusModel {
         /// Unspecified: quorum analysis is skipped.
         "none" => ConsensusModel::Unknown,
         /// Needs more than two thirds of the voting power.
@@ -1507,7 +1518,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// The encoding of heights in RPC requests.
     Numbering "numbers" -> trialnet_model::custom::HeightFormat {
         /// 16
@@ -1519,7 +1530,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// A node's role in consensus.
     Role "role" -> trialnet_model::Role {
         /// Votes in consensus.
@@ -1529,7 +1540,7 @@ words! {
     } later { "seed", "light", }
 }
 
-words! {
+keywords! {
     /// When a node is started.
     Start "start" -> trialnet_model::Start {
         /// Starts with the network.
@@ -1539,7 +1550,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// How a node that starts late catches up.
     Sync "sync" -> trialnet_model::SyncMode {
         /// Block sync: fetches every block since genesis.
@@ -1549,7 +1560,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// Whether a node's data survives a restart.
     Persistence "persistence" -> trialnet_model::Persistence {
         /// Data survives when the process is killed or replaced.
@@ -1571,9 +1582,9 @@ pub(super) enum KillMethod {
     Evict,
 }
 
-words! {
+keywords! {
     /// The method that a `kill` uses.
-    KillMode "how" -> KillMethod {
+    KillMode "method" -> KillMethod {
         /// Kills the process with SIGKILL.
         "process" => KillMethod::Process,
         /// Deletes the pod with a grace period. Kubernetes recreates it.
@@ -1585,7 +1596,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// How an upgrade divides the nodes into batches.
     Strategy "strategy" -> trialnet_model::upgrade::Strategy {
         /// One node at a time.
@@ -1601,7 +1612,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// The action to take when an upgrade fails on a node.
     OnFailure "on_failure" -> trialnet_model::upgrade::OnFailure {
         /// Leaves the nodes as they are and fails the step.
@@ -1614,9 +1625,9 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// How a cluster node fails.
-    OutageKind "how" -> trialnet_model::Outage {
+    OutageKind "method" -> trialnet_model::Outage {
         /// Powers the cluster node off, which terminates its processes.
         "stop" => trialnet_model::Outage::Stop,
         /// Freezes the cluster node and its processes.
@@ -1624,7 +1635,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// How validator keys are generated.
     Keys "keys" -> trialnet_model::Keys {
         /// Derived from the seed by trialnet.
@@ -1635,7 +1646,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// The type of cluster.
     Provider "provider" -> trialnet_model::Provider {
         /// kind (Kubernetes in Docker). Images are loaded into the cluster nodes.
@@ -1647,7 +1658,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// Image pull policy.
     PullPolicy "pull_policy" -> trialnet_model::PullPolicy {
         /// Always pulls the image.
@@ -1659,7 +1670,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// How link faults are injected between pods.
     LinkFaults "link_faults" -> trialnet_model::LinkFaults {
         /// By TCP proxies inside the pods. Needs no privileges, but the nodes must dial only the peer addresses that
@@ -1670,18 +1681,18 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// Where the observer runs.
     ObserveFrom "from" -> trialnet_model::ObserveFrom {
         /// In the trialnet process.
-        "here" => trialnet_model::ObserveFrom::Here,
+        "host" => trialnet_model::ObserveFrom::Host,
         /// In a pod in the run's namespace. It queries the nodes directly, so it keeps working during an API server
         /// outage.
         "cluster" => trialnet_model::ObserveFrom::Cluster,
     } later {}
 }
 
-words! {
+keywords! {
     /// Where a partition puts nodes that are not listed: `false` isolates each one, `true` adds them to the first side.
     Others "others" -> bool {
         /// Puts each unlisted node on its own side.
@@ -1691,7 +1702,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// The direction of a partition: `true` if it is one-way.
     Direction "direction" -> bool {
         /// Drops traffic in both directions.
@@ -1702,7 +1713,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// Whether a fault continues when a target's pod or container is replaced.
     OnRestart "on_restart" -> trialnet_model::OnRestart {
         /// Applies the fault to the replacement.
@@ -1712,7 +1723,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// An invariant that is checked throughout the run.
     Invariant "invariant" -> trialnet_model::Invariant {
         /// All nodes have the same block hash at each height.
@@ -1722,7 +1733,7 @@ words! {
         /// The hash that a node reported for a height never changes.
         "hash-change" => trialnet_model::Invariant::HashChange,
         /// A node's height never decreases.
-        "height-back" => trialnet_model::Invariant::HeightBack,
+        "height-regression" => trialnet_model::Invariant::HeightRegression,
         /// The parent of block h+1 is block h.
         "parent-link" => trialnet_model::Invariant::ParentLink,
         /// A partition side without a quorum makes no progress.
@@ -1738,7 +1749,7 @@ words! {
     } later {}
 }
 
-words! {
+keywords! {
     /// The verdict of a run.
     Verdict "verdict" -> trialnet_model::verdict::Verdict {
         /// The chain violated a safety property.

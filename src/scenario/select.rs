@@ -55,13 +55,13 @@ impl TrackedFault {
 
     fn may_be_active(&self, now: Ms) -> bool {
         !self.ended
-            && match self.fault.lasts {
+            && match self.fault.duration {
                 FaultDuration::For(time) => now.since(self.since) < time + self.repeat_span,
-                FaultDuration::Platform => self
+                FaultDuration::UntilKubeletRestart => self
                     .restart_timeout
                     .is_none_or(|limit| now.since(self.since) < limit + self.repeat_span),
                 FaultDuration::UntilHealed => true,
-                FaultDuration::Itself => false,
+                FaultDuration::Immediate => false,
             }
     }
 
@@ -69,10 +69,13 @@ impl TrackedFault {
     fn keeps_down(&self) -> bool {
         !self.ended
             && self.restart_timeout.is_none()
-            && matches!(self.fault.lasts, FaultDuration::UntilHealed | FaultDuration::Platform)
+            && matches!(
+                self.fault.duration,
+                FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
+            )
             && matches!(
                 self.fault.kind,
-                FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::ReadOnly
+                FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::DiskReadOnly
             )
             && matches!(self.fault.targets, Targets::Nodes(_))
     }
@@ -95,7 +98,7 @@ impl Timeline {
 
     /// Returns whether a fault impairs the node until another step ends it.
     pub(super) fn is_impaired_until_healed(&self, node: usize) -> bool {
-        let stays = |tracked: &&TrackedFault| !tracked.ended && tracked.fault.lasts == FaultDuration::UntilHealed;
+        let stays = |tracked: &&TrackedFault| !tracked.ended && tracked.fault.duration == FaultDuration::UntilHealed;
         self.faults
             .iter()
             .filter(stays)
@@ -173,19 +176,19 @@ impl Checker<'_> {
             let help = did_you_mean(group, groups.iter().copied());
             return self.report_unknown_node(place, format!("unknown group `{group}`"), help);
         }
-        if let Some(word) = text.strip_prefix("role:") {
-            let role = match word {
+        if let Some(keyword) = text.strip_prefix("role:") {
+            let role = match keyword {
                 "validator" => Role::Validator,
                 "full" => Role::Full,
                 _ => {
-                    let help = did_you_mean(word, ["validator", "full"]);
-                    return self.report_unknown_node(place, format!("unknown role `{word}`"), help);
+                    let help = did_you_mean(keyword, ["validator", "full"]);
+                    return self.report_unknown_node(place, format!("unknown role `{keyword}`"), help);
                 }
             };
             let found: Nodes = all().filter(|(_, node)| node.role == role).map(|(i, _)| i).collect();
             if found.is_empty() {
                 let help = format!("groups: {}", list(&groups.into_iter().collect::<Vec<_>>(), 12));
-                return self.report_unknown_node(place, format!("no node has the role `{word}`"), help);
+                return self.report_unknown_node(place, format!("no node has the role `{keyword}`"), help);
             }
             return Some(found);
         }
@@ -294,9 +297,9 @@ impl Checker<'_> {
         }
     }
 
-    fn pick(&mut self, here: &StepContext, word: &At<String>, candidates: &Nodes) -> Option<Targets> {
-        let pick = match word.as_str() {
-            "leader" => return self.pick_leader(word, candidates),
+    fn pick(&mut self, here: &StepContext, keyword: &At<String>, candidates: &Nodes) -> Option<Targets> {
+        let pick = match keyword.as_str() {
+            "leader" => return self.pick_leader(keyword, candidates),
             "half" => Pick::Half,
             "f" => Pick::F,
             "f+1" => Pick::FPlusOne,
@@ -304,10 +307,14 @@ impl Checker<'_> {
             number => match number.parse::<usize>() {
                 Ok(count) if count > 0 => Pick::Count(count),
                 _ => {
-                    let words = ["1", "half", "f", "f+1", "minority", "leader"];
-                    let problem = Problem::new(code::PICK, &word.at, format!("invalid value \"{number}\" for `pick`"))
-                        .label("unknown value")
-                        .help(did_you_mean(number, words));
+                    let keywords = ["1", "half", "f", "f+1", "minority", "leader"];
+                    let problem = Problem::new(
+                        code::PICK,
+                        &keyword.at,
+                        format!("invalid value \"{number}\" for `pick`"),
+                    )
+                    .label("unknown value")
+                    .help(did_you_mean(number, keywords));
                     self.problems.push(problem);
                     return None;
                 }
@@ -321,7 +328,7 @@ impl Checker<'_> {
                 let names = self.names(candidates);
                 let problem = Problem::new(
                     code::PICK,
-                    &word.at,
+                    &keyword.at,
                     format!(
                         "cannot pick {count} nodes from {} candidates: {}",
                         names.len(),
@@ -334,15 +341,15 @@ impl Checker<'_> {
                 return None;
             }
             _ => {
-                let mut net = net_of(&self.plan, self.plan.network.engine);
+                let mut net = net_of(&self.plan, self.plan.network.consensus);
                 net.powers.clone_from(&self.powers);
                 match quorum::pick(&net, &self.quorum_effects(), &order, pick) {
                     Ok(picked) => picked,
-                    Err(why) => {
+                    Err(reason) => {
                         let problem = Problem::new(
                             code::QUORUM_PICK,
-                            &word.at,
-                            format!("cannot satisfy `pick = \"{}\"`: {why}", word.value),
+                            &keyword.at,
+                            format!("cannot satisfy `pick = \"{}\"`: {reason}", keyword.value),
                         )
                         .label("rejected by quorum analysis")
                         .help(format!(
@@ -358,21 +365,21 @@ impl Checker<'_> {
         Some(Targets::Nodes(self.names(&picked.into_iter().collect())))
     }
 
-    fn pick_leader(&mut self, word: &At<String>, candidates: &Nodes) -> Option<Targets> {
+    fn pick_leader(&mut self, keyword: &At<String>, candidates: &Nodes) -> Option<Targets> {
         let help = "pick a number of nodes, or list them in `nodes`";
         if self.reject_if_attached(
-            &word.at,
+            &keyword.at,
             "cannot identify the leader: the keys of attached pods are unknown",
             help,
         ) {
             return None;
         }
-        self.require_known_keys(&word.at)?;
+        self.require_known_keys(&keyword.at)?;
         let among: Nodes = candidates.iter().copied().filter(|&i| self.powers[i] > 0).collect();
         if among.is_empty() {
             let problem = Problem::new(
                 code::PICK,
-                &word.at,
+                &keyword.at,
                 "cannot pick the leader: none of the candidates is a validator",
             )
             .label("requires a validator")

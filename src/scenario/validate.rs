@@ -29,15 +29,15 @@ use indexmap::IndexMap;
 use trialnet_chain::ChainAdapter;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{ChainKind, FORMAT, Invariants, Limits, Ms, Network, Outcome, Persistence, Plan};
+use trialnet_model::{ChainKind, FORMAT, Invariants, Ms, Network, Outcome, Persistence, Plan, Timeouts};
 
 use super::Options;
-use super::diag::{Problem, did_you_mean, line_column, nearest};
+use super::diag::{Problem, Severity, did_you_mean, line_column, nearest};
 use super::quorum_analysis::analyze_plan;
 use super::raw::{self, At, Time};
 use super::select::{Nodes, Timeline};
 
-/// Validates the parts of a scenario that could be parsed, and returns its plan.
+/// Validates the parts of a scenario that could be parsed, and returns its plan and warnings.
 ///
 /// # Errors
 /// All problems, including those passed in.
@@ -46,7 +46,7 @@ pub(super) fn validate(
     source: &str,
     problems: Vec<Problem>,
     options: &Options<'_>,
-) -> Result<Plan, Vec<Problem>> {
+) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let mut check = Checker::new(source, problems, options);
     if check.reject_other_format(raw) {
         return Err(check.problems);
@@ -58,11 +58,11 @@ pub(super) fn validate(
             check.network(network, raw.versions.as_ref());
         }
     });
-    check.check_quorum_input(|check| check.limits(raw.limits.as_ref()));
+    check.check_quorum_input(|check| check.timeouts(raw.timeouts.as_ref()));
     check.observe(raw);
     check.check_quorum_input(|check| check.invariants(raw.invariants.as_ref()));
     let uncheckable = check.plan.network.uncheckable_invariants();
-    check.plan.invariants.off.extend(uncheckable);
+    check.plan.invariants.disabled.extend(uncheckable);
     check.outcome(raw.outcome.as_ref());
     check.check_quorum_input(|check| {
         let begin = check.timeline.clone();
@@ -86,6 +86,8 @@ pub(super) struct Checker<'a> {
     source: &'a str,
     options: &'a Options<'a>,
     pub(super) problems: Vec<Problem>,
+    /// Problems that do not keep the scenario from running.
+    warnings: Vec<Problem>,
     /// Byte offsets of the parse errors.
     parse_errors: Vec<usize>,
     /// Whether the current step has a parse error, in which case a key that seems missing may only be invalid.
@@ -110,7 +112,7 @@ pub(super) struct Checker<'a> {
     current: usize,
     /// Span of each step in the plan.
     spans: Vec<Range<usize>>,
-    /// Span of `limits.run`, if it is set.
+    /// Span of `timeouts.run`, if it is set.
     run_limit: Option<Range<usize>>,
     /// Each node's voting power after the steps so far.
     pub(super) powers: Vec<u64>,
@@ -171,7 +173,7 @@ pub(super) struct StepContext {
 
 /// The longest duration that any key accepts.
 const MAX_DURATION: Ms = Ms::secs(24 * 60 * 60);
-/// The default `limits.settle` is at least this many block times.
+/// The default `timeouts.settle` is at least this many block times.
 const SETTLE_BLOCKS: u64 = 5;
 
 impl<'a> Checker<'a> {
@@ -179,13 +181,13 @@ impl<'a> Checker<'a> {
         let plan = Plan {
             format: FORMAT,
             scenario: String::new(),
-            about: None,
+            description: None,
             seed: 0,
             backend: options.backend,
             kubernetes: trialnet_model::Kubernetes::default(),
             network: Network {
                 chain: ChainKind::Devnode,
-                engine: ConsensusModel::default(),
+                consensus: ConsensusModel::default(),
                 jails: false,
                 custom: None,
                 version: String::new(),
@@ -200,7 +202,7 @@ impl<'a> Checker<'a> {
                 attach: None,
             },
             versions: IndexMap::new(),
-            limits: Limits {
+            timeouts: Timeouts {
                 start: Ms::secs(120),
                 run: Ms::secs(600),
                 settle: Ms::secs(30),
@@ -208,12 +210,12 @@ impl<'a> Checker<'a> {
             invariants: Invariants {
                 max_stall: Ms::default(),
                 max_lag: 0,
-                off: BTreeSet::new(),
+                disabled: BTreeSet::new(),
             },
             steps: Vec::new(),
             outcome: None,
             repeats: Vec::new(),
-            sums: Vec::new(),
+            quorum: Vec::new(),
             chaos: None,
             matrix: IndexMap::new(),
         };
@@ -225,6 +227,7 @@ impl<'a> Checker<'a> {
             step_has_parse_error: false,
             rejected_actions: BTreeSet::new(),
             problems,
+            warnings: Vec::new(),
             plan,
             adapter: None,
             nodes_known: false,
@@ -241,7 +244,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Returns whether the file uses an unsupported format version. If so, that becomes the only reported problem.
+    /// Returns whether the file uses an unsupported format version. If so, reports it.
     fn reject_other_format(&mut self, raw: &raw::Scenario) -> bool {
         match &raw.format {
             Some(format) if format.value != u64::from(FORMAT) => {
@@ -254,9 +257,13 @@ impl<'a> Checker<'a> {
                 .help(if format.value > u64::from(FORMAT) {
                     "this file requires a newer version of trialnet"
                 } else {
-                    "write `format = 1`"
+                    "write `format = 2`, and replace the old names that the other errors point to"
                 });
-                self.problems = vec![problem];
+                // The keys of a newer format are unknown, so errors about them would mislead.
+                if format.value > u64::from(FORMAT) {
+                    self.problems.clear();
+                }
+                self.problems.push(problem);
                 true
             }
             _ => false,
@@ -268,33 +275,33 @@ impl<'a> Checker<'a> {
             self.check_name("scenario name", name, 40);
             self.plan.scenario.clone_from(name);
         }
-        self.plan.about = raw.about.as_ref().map(|about| about.value.clone());
+        self.plan.description = raw.description.as_ref().map(|description| description.value.clone());
         self.plan.seed = self.options.seed.unwrap_or_default();
     }
 
-    fn limits(&mut self, raw: Option<&At<raw::Timeouts>>) {
+    fn timeouts(&mut self, raw: Option<&At<raw::Timeouts>>) {
         // After the last step every node has to see a few more blocks.
         let blocks = Ms(self.plan.network.block_time.0.saturating_mul(SETTLE_BLOCKS));
-        self.plan.limits.settle = self.plan.limits.settle.max(blocks);
+        self.plan.timeouts.settle = self.plan.timeouts.settle.max(blocks);
         let Some(raw::Timeouts {
             start,
             run,
             settle,
             table: _,
-        }) = raw.map(|limits| &limits.value)
+        }) = raw.map(|timeouts| &timeouts.value)
         else {
             return;
         };
         let second = Ms::secs(1);
         if let Some(start) = self.duration_in_range(start.as_ref(), second, Ms::secs(3600)) {
-            self.plan.limits.start = start;
+            self.plan.timeouts.start = start;
         }
         self.run_limit = run.as_ref().map(|run| run.at.clone());
         if let Some(run) = self.duration_in_range(run.as_ref(), second, MAX_DURATION) {
-            self.plan.limits.run = run;
+            self.plan.timeouts.run = run;
         }
         if let Some(settle) = self.duration_in_range(settle.as_ref(), second, Ms::secs(3600)) {
-            self.plan.limits.settle = settle;
+            self.plan.timeouts.settle = settle;
         }
     }
 
@@ -309,7 +316,7 @@ impl<'a> Checker<'a> {
         let Some(raw::Invariants {
             max_stall,
             max_lag,
-            off,
+            disabled,
             table: _,
         }) = raw.map(|invariants| &invariants.value)
         else {
@@ -322,8 +329,8 @@ impl<'a> Checker<'a> {
         if let Some(lag) = self.number_in_range(max_lag.as_ref(), "max_lag", 1, 1_000_000) {
             self.plan.invariants.max_lag = lag;
         }
-        if let Some(off) = off {
-            self.plan.invariants.off = off.iter().map(|invariant| invariant.0).collect();
+        if let Some(disabled) = disabled {
+            self.plan.invariants.disabled = disabled.iter().map(|invariant| invariant.0).collect();
         }
     }
 
@@ -332,15 +339,15 @@ impl<'a> Checker<'a> {
             verdict,
             code: finding,
             node,
-            says,
+            message_contains,
             only,
-            also,
+            allowed_codes,
             table: _,
         }) = raw.map(|outcome| &outcome.value)
         else {
             return;
         };
-        let others = || also.iter().flat_map(|also| also.iter());
+        let others = || allowed_codes.iter().flat_map(|allowed_codes| allowed_codes.iter());
         let named = finding.iter().chain(others());
         for finding in named.filter(|finding| trialnet_model::codes::find(finding).is_none()) {
             let known: Vec<&str> = trialnet_model::codes::all().map(|(code, _, _)| *code).collect();
@@ -349,7 +356,7 @@ impl<'a> Checker<'a> {
                 |near| format!("did you mean `{near}`?"),
             );
             let problem = Problem::new(
-                code::UNKNOWN_WORD,
+                code::UNKNOWN_VALUE,
                 &finding.at,
                 format!("unknown finding code \"{}\"", finding.value),
             )
@@ -359,13 +366,15 @@ impl<'a> Checker<'a> {
         }
         let node = node.as_ref().and_then(|node| self.resolve_node(node));
         if let Some(verdict) = verdict {
-            let only = also.is_some() || only.as_ref().is_some_and(|only| only.value);
+            let only = allowed_codes.is_some() || only.as_ref().is_some_and(|only| only.value);
             self.plan.outcome = Some(Outcome {
                 verdict: verdict.0,
                 code: finding.as_ref().map(|finding| finding.value.clone()),
                 node: node.map(|index| self.plan.network.nodes[index].name.clone()),
-                says: says.as_ref().map(|says| says.value.clone()),
-                also: only.then(|| others().map(|code| code.value.clone()).collect()),
+                message_contains: message_contains
+                    .as_ref()
+                    .map(|message_contains| message_contains.value.clone()),
+                allowed_codes: only.then(|| others().map(|code| code.value.clone()).collect()),
             });
         }
     }
@@ -391,25 +400,34 @@ impl<'a> Checker<'a> {
         self.quorum_inputs_valid &= self.problems.len() == before;
     }
 
-    /// Runs quorum analysis and returns the plan if there are no problems.
-    fn finish(mut self) -> Result<Plan, Vec<Problem>> {
-        if self.adapter.is_none() || !self.quorum_inputs_valid {
-            return Err(self.problems);
+    /// Reports a problem that does not keep the scenario from running.
+    fn warn(&mut self, problem: Problem) {
+        let severity = Severity::Warning;
+        self.warnings.push(Problem { severity, ..problem });
+    }
+
+    /// Runs quorum analysis. Returns the plan and the warnings, or all problems if there is an error.
+    fn finish(mut self) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
+        if self.adapter.is_some() && self.quorum_inputs_valid {
+            self.check_never_versions();
+            let analysis = analyze_plan(&self.plan, self.plan.network.consensus);
+            self.plan.quorum = analysis.steps;
+            for found in analysis.problems {
+                let span = self.spans.get(found.step).cloned().unwrap_or(0..0);
+                let severity = found.severity();
+                let problem = Problem::new(found.code, &span, found.message)
+                    .label(format!("step {}", found.step + 1))
+                    .help(found.help);
+                match severity {
+                    Severity::Error => self.problems.push(problem),
+                    Severity::Warning => self.warn(problem),
+                }
+            }
+            if self.problems.is_empty() {
+                return Ok((self.plan, self.warnings));
+            }
         }
-        self.check_never_versions();
-        let analysis = analyze_plan(&self.plan, self.plan.network.engine);
-        if analysis.problems.is_empty() && self.problems.is_empty() {
-            self.plan.sums = analysis.steps;
-            return Ok(self.plan);
-        }
-        for problem in analysis.problems {
-            let span = self.spans.get(problem.step).cloned().unwrap_or(0..0);
-            self.problems.push(
-                Problem::new(problem.code, &span, problem.message)
-                    .label(format!("step {}", problem.step + 1))
-                    .help(problem.help),
-            );
-        }
+        self.problems.append(&mut self.warnings);
         Err(self.problems)
     }
 
@@ -479,31 +497,31 @@ impl<'a> Checker<'a> {
         self.duration_in_range(time, Ms(1), MAX_DURATION)
     }
 
-    /// Checks a timeout, which must expire before `limits.run` does.
+    /// Checks a timeout, and warns if `timeouts.run` expires first.
     fn check_timeout(&mut self, time: Option<&At<Time>>) -> Option<Ms> {
         let limit = self.positive_duration(time)?;
-        let (run, passed) = (self.plan.limits.run, self.timeline.elapsed);
+        let (run, passed) = (self.plan.timeouts.run, self.timeline.elapsed);
         // Steps that already exceed the run timeout are reported separately.
         if passed + limit <= run || passed > run {
             return Some(limit);
         }
         let message = format!(
-            "this timeout expires {} after the network is ready, but `limits.run` is {run}",
+            "this timeout expires {} after the network is ready, but `timeouts.run` is {run}",
             passed + limit
         );
-        let mut problem = Problem::new(code::RUN_LIMIT, &time?.at, message)
+        let mut problem = Problem::new(code::RUN_TIMEOUT, &time?.at, message)
             .label("exceeds the run timeout")
-            .help("shorten this timeout, or increase `run` under [limits]");
+            .help("shorten this timeout, or increase `run` under [timeouts]");
         if let Some(limit) = &self.run_limit {
             problem = problem.related(limit, "run timeout set here");
         }
-        self.problems.push(problem);
-        None
+        self.warn(problem);
+        Some(limit)
     }
 
     /// Returns whether an earlier rejected step may have been one of these actions.
     pub(super) fn may_have_rejected(&self, actions: &[&str]) -> bool {
-        let fits = |word: &&str| word.is_empty() || actions.contains(word);
+        let fits = |action: &&str| action.is_empty() || actions.contains(action);
         self.rejected_actions.iter().any(fits)
     }
 

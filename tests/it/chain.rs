@@ -23,7 +23,7 @@ use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
 use trialnet_model::{
-    BackendKind, ChainKind, FORMAT, Invariants, Limits, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start,
+    BackendKind, ChainKind, FORMAT, Invariants, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start, Timeouts,
     Tx, TxBody,
 };
 
@@ -77,7 +77,7 @@ impl Net {
 
     /// Renders `plan` and routes each link to the address that `via` returns for its destination.
     fn with_routes(plan: Plan, slot: u8, mut via: impl FnMut(SocketAddr) -> SocketAddr) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let process = u8::try_from(std::process::id() % 250).unwrap() + 1;
         let ip = |index: usize| Ipv4Addr::new(127, 98, process, slot + u8::try_from(index).unwrap());
         let mut addresses = Addresses::default();
@@ -88,7 +88,7 @@ impl Net {
                     (trialnet_chain::P2P.to_owned(), 26656),
                     (trialnet_chain::RPC.to_owned(), 26657),
                 ]),
-                volumes: BTreeMap::from([("home".to_owned(), folder.path().join(&node.name))]),
+                volumes: BTreeMap::from([("home".to_owned(), dir.path().join(&node.name))]),
             };
             addresses.nodes.insert(node.name.clone(), node_addresses);
         }
@@ -108,7 +108,7 @@ impl Net {
             .nodes;
         for spec in &specs {
             for file in &spec.components[0].files {
-                let path = folder.path().join(&spec.name).join(&file.path);
+                let path = dir.path().join(&spec.name).join(&file.path);
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();
                 std::fs::write(path, &file.content).unwrap();
             }
@@ -120,7 +120,7 @@ impl Net {
             running: specs.iter().map(|_| None).collect(),
             client: Client::new().unwrap(),
             plan,
-            dir: folder,
+            dir,
             specs,
         }
     }
@@ -207,13 +207,13 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
     Plan {
         format: FORMAT,
         scenario: "real-programs".into(),
-        about: None,
+        description: None,
         seed: 7,
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain,
-            engine: adapter.engine(),
+            consensus: adapter.engine(),
             jails: false,
             custom: None,
             version: version.into(),
@@ -228,7 +228,7 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
             nodes,
         },
         versions: IndexMap::from([(version.to_owned(), adapter.version(version).unwrap())]),
-        limits: Limits {
+        timeouts: Timeouts {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
@@ -236,12 +236,12 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
         invariants: Invariants {
             max_stall: Ms::secs(10),
             max_lag: 5,
-            off: BTreeSet::new(),
+            disabled: BTreeSet::new(),
         },
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
-        sums: Vec::new(),
+        quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         chaos: None,
     }
@@ -300,7 +300,7 @@ async fn a_single_validator_produces_blocks() {
             .wait_for_status(0, "three blocks", |status| status.height >= 3)
             .await;
         let known = adapter(ChainKind::Cometbft).version(version).unwrap();
-        assert_eq!(Some(status.version), known.reports);
+        assert_eq!(Some(status.version), known.reported_version);
         assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
         let rpc = net.rpc(0);

@@ -28,8 +28,8 @@ fn scenario(bug: bool) -> String {
         Default::default()
     };
     format!(
-        "format = 1\nname = \"rehearsed\"\n[network]\nchain = \"devnode\"\nblock_time = \"200ms\"\n\
-         {config}[network.groups.validator]\nrole = \"validator\"\ncount = 7\n[limits]\nsettle = \"15s\"\n\
+        "format = 2\nname = \"chaos\"\n[network]\nchain = \"devnode\"\nblock_time = \"200ms\"\n\
+         {config}[network.groups.validator]\nrole = \"validator\"\ncount = 7\n[timeouts]\nsettle = \"15s\"\n\
          {stall}[chaos]\nduration = \"10s\"\nevery = \"600ms\"\nfor = [\"500ms\", \"1s\"]\nkinds = {{ kill = 4, pause \
          = 1 }}\nmargin = \"2s\"\n[[steps]]\nexpect.height = {{ at_least = 2, within = \"30s\" }}\n"
     )
@@ -37,7 +37,7 @@ fn scenario(bug: bool) -> String {
 
 fn scenario_dir(bug: bool) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("rehearsed.toml"), scenario(bug)).unwrap();
+    fs::write(dir.path().join("chaos.toml"), scenario(bug)).unwrap();
     dir
 }
 
@@ -56,15 +56,12 @@ struct ChaosRun {
 }
 
 fn start_chaos_run(dir: &Path, seed: u64) -> ChaosRun {
-    let folder = dir.join(format!("run-{seed}"));
-    let mut command = trialnet(
-        dir,
-        &["run", "rehearsed.toml", "--seed", &seed.to_string(), "--run-dir"],
-    );
-    command.arg(&folder);
+    let run_path = dir.join(format!("run-{seed}"));
+    let mut command = trialnet(dir, &["run", "chaos.toml", "--seed", &seed.to_string(), "--run-dir"]);
+    command.arg(&run_path);
     ChaosRun {
         seed,
-        run_dir: folder,
+        run_dir: run_path,
         output: std::thread::spawn(move || command.output().unwrap()),
     }
 }
@@ -84,7 +81,7 @@ fn first_failure(dir: &Path, seeds: impl IntoIterator<Item = u64>, code: Option<
         }
         let Some(ChaosRun {
             seed,
-            run_dir: folder,
+            run_dir: run_path,
             output,
         }) = running.pop_front()
         else {
@@ -94,9 +91,9 @@ fn first_failure(dir: &Path, seeds: impl IntoIterator<Item = u64>, code: Option<
         match output.status.code() {
             Some(0) => {}
             Some(100) => {
-                let first = verdict(&folder)["findings"][0]["code"].clone();
+                let first = verdict(&run_path)["findings"][0]["code"].clone();
                 if found.is_none() && code.is_none_or(|code| first == code) {
-                    found = Some((seed, folder));
+                    found = Some((seed, run_path));
                 } else {
                     println!("seed {seed}: {first}");
                 }
@@ -110,7 +107,7 @@ fn first_failure(dir: &Path, seeds: impl IntoIterator<Item = u64>, code: Option<
 
 fn plan(seed: u64) -> Plan {
     let dir = scenario_dir(true);
-    trialnet_cli::run::load(&dir.path().join("rehearsed.toml"), BackendKind::Local, Some(seed))
+    trialnet_cli::run::load(&dir.path().join("chaos.toml"), BackendKind::Local, Some(seed))
         .unwrap()
         .plan
 }
@@ -128,8 +125,8 @@ fn begins_with_the_pair(seed: u64) -> bool {
     matches!(PAIR.map(first), [Some(one), Some(other)] if one.abs_diff(other) <= 700)
 }
 
-fn verdict(folder: &Path) -> Value {
-    serde_json::from_slice(&fs::read(folder.join("verdict.json")).unwrap()).unwrap()
+fn verdict(run_path: &Path) -> Value {
+    serde_json::from_slice(&fs::read(run_path.join("verdict.json")).unwrap()).unwrap()
 }
 
 /// Returns all seeds in the full suite; otherwise a tenth of them, from the first whose schedule starts with both
@@ -148,15 +145,15 @@ fn seeds() -> std::ops::Range<u64> {
 #[ignore = "starts node processes; depends on the wall clock; slow"]
 fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     let dir = scenario_dir(true);
-    let (seed, folder) =
+    let (seed, run_path) =
         first_failure(dir.path(), seeds(), Some("liveness/stall")).expect("a chaos run that finds the bug");
-    let found = verdict(&folder);
+    let found = verdict(&run_path);
     assert_eq!(found["verdict"], "liveness-failed", "seed {seed}: {found}");
 
     let file = "smallest.toml";
     let arguments = [
         "shrink",
-        folder.to_str().unwrap(),
+        run_path.to_str().unwrap(),
         "-o",
         file,
         "--code",
@@ -190,8 +187,8 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     // The shrunk scenario fails with its declared outcome, unless a busy host puts more than a second between the
     // crashes.
     let fails = |again: u32| {
-        let folder = format!("again-{again}");
-        let output = trialnet(dir.path(), &["run", file, "--run-dir", &folder]).output();
+        let run_path = format!("again-{again}");
+        let output = trialnet(dir.path(), &["run", file, "--run-dir", &run_path]).output();
         output.unwrap().status.code() == Some(100)
     };
     assert!((0..5).any(fails), "{text}");
@@ -225,7 +222,7 @@ fn chaos_runs_of_a_healthy_network_pass() {
 #[test]
 fn shrink_rejects_a_missing_run_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let output = trialnet(dir.path(), &["shrink", "no-such-folder"]).output().unwrap();
+    let output = trialnet(dir.path(), &["shrink", "no-such-directory"]).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("no run directory"));
 }

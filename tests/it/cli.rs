@@ -60,7 +60,7 @@ fn invalid_and_missing_files_are_reported() {
     let arguments = [
         "validate",
         "fixtures/invalid/many-at-once.toml",
-        "scenarios/kill-one.toml",
+        "scenarios/devnode/kill-one.toml",
     ];
     insta::assert_snapshot!("validate", transcript(&call(root(), &arguments)));
     insta::assert_snapshot!("no-such-file", transcript(&call(root(), &["run", "no-such-file.toml"])));
@@ -68,7 +68,7 @@ fn invalid_and_missing_files_are_reported() {
 
 #[test]
 fn commands_expand_and_filter_a_matrix() {
-    let file = "scenarios/sizes.toml";
+    let file = "scenarios/devnode/matrix.toml";
     insta::assert_snapshot!("matrix-list", transcript(&call(root(), &["list", file])));
     insta::assert_snapshot!("matrix-validate", transcript(&call(root(), &["validate", file])));
     let only = ["plan", file, "--seed", "1", "--only", "validator-7"];
@@ -83,12 +83,12 @@ fn plan_prints_one_json_document_for_each_run() {
     for backend in ["local", "kubernetes"] {
         let output = call(
             root(),
-            &["plan", "scenarios/sizes.toml", "--json", "--backend", backend],
+            &["plan", "scenarios/devnode/matrix.toml", "--json", "--backend", backend],
         );
         assert_eq!(output.status.code(), Some(0), "{}", transcript(&output));
         let plans = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
         let names: Vec<_> = plans.map(|plan| plan.unwrap()["scenario"].clone()).collect();
-        assert_eq!(names, ["sizes-validator-4", "sizes-validator-7"]);
+        assert_eq!(names, ["matrix-validator-4", "matrix-validator-7"]);
     }
 }
 
@@ -97,7 +97,7 @@ fn plan_prints_one_json_document_for_each_run() {
 #[ignore = "starts node processes"]
 fn runs_of_a_matrix_are_repeated_and_compared() {
     let dir = tempfile::tempdir().unwrap();
-    let text = "format = 1\nname = \"again\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
+    let text = "format = 2\nname = \"again\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
                 \"validator\"\n[matrix]\n\"groups.v.count\" = [1, 2]\n[[steps]]\nexpect.progress = { blocks = 1, \
                 within = \"30s\" }\n";
     std::fs::write(dir.path().join("again.toml"), text).unwrap();
@@ -125,8 +125,8 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
             output_text.contains(&format!("trialnet run again.toml --only {name} --seed 3")),
             "{output_text}"
         );
-        for folder in [name.to_owned(), format!("{name}-2")] {
-            let junit = std::fs::read_to_string(dir.path().join("runs").join(folder).join("junit.xml")).unwrap();
+        for run_dir in [name.to_owned(), format!("{name}-2")] {
+            let junit = std::fs::read_to_string(dir.path().join("runs").join(run_dir).join("junit.xml")).unwrap();
             assert!(junit.contains(&format!("<testsuite name=\"{name}\"")), "{junit}");
         }
     }
@@ -156,7 +156,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
 #[ignore = "starts node processes"]
 fn until_fail_stops_at_the_first_failure() {
     let dir = tempfile::tempdir().unwrap();
-    let text = "format = 1\nname = \"fails\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
+    let text = "format = 2\nname = \"fails\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
                 \"validator\"\n[[steps]]\nexpect.height = { at_least = 1_000_000 }\n";
     std::fs::write(dir.path().join("fails.toml"), text).unwrap();
     let output = call(dir.path(), &["run", "fails.toml", "--until-fail", "--run-dir", "runs"]);
@@ -195,15 +195,15 @@ fn the_scenario_written_by_init_passes() {
 fn doctor_fails_if_a_version_of_the_scenario_has_no_binary_or_image() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = r#"
-format = 1
+format = 2
 name = "missing"
 [network]
 chain = "cometbft"
 version = "old"
 groups.validator = { role = "validator", count = 4 }
 [versions]
-old = { binary = "/bin/sh", image = "example/chain:old", reports = "1" }
-new = { binary = "no-such-binary", reports = "2" }
+old = { binary = "/bin/sh", image = "example/chain:old", reported_version = "1" }
+new = { binary = "no-such-binary", reported_version = "2" }
 unused = { binary = "no-such-binary" }
 [[steps]]
 upgrade = { to = "new" }
@@ -227,7 +227,7 @@ fn doctor_lists_host_checks_and_missing_binaries() {
     let dir = tempfile::tempdir().unwrap();
     let output = trialnet(dir.path())
         .arg("doctor")
-        .env("PATH", "/no/such/folder")
+        .env("PATH", "/no/such/directory")
         .output()
         .unwrap();
     let filters = vec![(r"(run registry +)\S+", "${1}PATH"), (r"up to \d+", "up to N")];
@@ -237,11 +237,11 @@ fn doctor_lists_host_checks_and_missing_binaries() {
 #[test]
 fn nothing_starts_if_any_file_is_invalid() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("runs");
+    let run_dir = dir.path().join("runs");
     let (good, bad) = ("scenarios/quickstart.toml", "fixtures/invalid/corrupt.toml");
-    let output = call(root(), &["run", good, bad, "--run-dir", folder.to_str().unwrap()]);
+    let output = call(root(), &["run", good, bad, "--run-dir", run_dir.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(94), "{}", transcript(&output));
-    assert!(!folder.exists(), "{}", transcript(&output));
+    assert!(!run_dir.exists(), "{}", transcript(&output));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn keep_controls_whether_node_homes_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = |least: u32, window: &str| {
         format!(
-            "format = 1\nname = \"kept\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+            "format = 2\nname = \"kept\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
              \"validator\"\ncount = 1\n[[steps]]\nexpect.height = {{ at_least = {least}{window} }}\n"
         )
     };
@@ -268,13 +268,13 @@ fn keep_controls_whether_node_homes_are_removed() {
         ("fails.toml", "never", 100, false),
         ("fails.toml", "on-failure", 100, true),
     ] {
-        let folder = dir.path().join(format!("{file}-{keep}"));
+        let run_dir = dir.path().join(format!("{file}-{keep}"));
         let output = call(
             dir.path(),
-            &["run", file, "--keep", keep, "--run-dir", folder.to_str().unwrap()],
+            &["run", file, "--keep", keep, "--run-dir", run_dir.to_str().unwrap()],
         );
         assert_eq!(output.status.code(), Some(code), "{}", transcript(&output));
-        let home = folder.join("homes/validator-0");
+        let home = run_dir.join("homes/validator-0");
         assert_eq!(home.is_dir(), kept, "{file} --keep {keep}: {}", transcript(&output));
     }
 }
@@ -320,9 +320,9 @@ const FILTERS: &[(&str, &str)] = &[
 fn run(name: &str, expected: Verdict, steps: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let text = format!(
-        "format = 1\nname = \"{name}\"\nabout = \"A run for a snapshot.\"\n[network]\nchain = \"devnode\"\n\
+        "format = 2\nname = \"{name}\"\ndescription = \"A run for a snapshot.\"\n[network]\nchain = \"devnode\"\n\
          [network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
-         [limits]\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\n{steps}"
+         [timeouts]\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\n{steps}"
     );
     std::fs::write(dir.path().join("shown.toml"), text).unwrap();
     let arguments = ["run", "shown.toml", "--seed", "7", "--run-dir", "evidence"];
@@ -358,4 +358,14 @@ fn a_failing_run_prints_progress_and_the_finding() {
          [[steps]]\nexpect.progress = { blocks = 2, within = \"2m\" }\n",
     );
     insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("fails", text) });
+}
+
+#[test]
+fn a_warning_fails_validation_only_if_warnings_are_denied() {
+    let file = "fixtures/invalid/quorum-halt-not-declared.toml";
+    insta::assert_snapshot!("warning", transcript(&call(root(), &["validate", file])));
+    for command in ["validate", "run"] {
+        let output = call(root(), &[command, file, "--deny-warnings"]);
+        assert_eq!(output.status.code(), Some(94), "{}", transcript(&output));
+    }
 }

@@ -5,7 +5,7 @@ use trialnet_model::verdict::Verdict;
 use crate::support;
 
 const SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "crash"
 
 [network]

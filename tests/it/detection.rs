@@ -109,8 +109,8 @@ fn run(steps: &str, tamper: &str) -> FinishedRun {
     let settle = if never_reverted { "10s" } else { "60s" };
     run_text(
         &format!(
-            "format = 1\nname = \"turned\"\n[network]\nchain = \"devnode\"\n\
-             [network.groups.validator]\nrole = \"validator\"\ncount = 4\n[limits]\nsettle = \"{settle}\"\n\
+            "format = 2\nname = \"turned\"\n[network]\nchain = \"devnode\"\n\
+             [network.groups.validator]\nrole = \"validator\"\ncount = 4\n[timeouts]\nsettle = \"{settle}\"\n\
              [invariants]\nmax_stall = \"60s\"\n\
              [[steps]]\nexpect.height = {{ at_least = 2, within = \"60s\" }}\n{steps}"
         ),
@@ -194,7 +194,7 @@ impl FinishedRun {
         assert_eq!(first["code"], finding, "{shown}");
         assert_eq!(first["class"], self.verdict["verdict"], "{shown}");
         assert_eq!(first["node"].as_str(), node, "{shown}");
-        let observed = first["seen"].as_str().unwrap();
+        let observed = first["observed"].as_str().unwrap();
         assert!(
             observed.contains(fragment),
             "{observed:?} does not contain {fragment:?}"
@@ -363,7 +363,7 @@ fn a_resume_without_effect_is_detected() {
 #[test]
 #[ignore = "starts node processes"]
 fn a_fork_is_detected_even_in_truncated_records() {
-    let text = fs::read_to_string(repo_path("scenarios/caught/another-hash.toml")).unwrap();
+    let text = fs::read_to_string(repo_path("fixtures/scenarios/hash-mismatch.toml")).unwrap();
     let text = text.replace("\"30s\"", "\"2m\"") + "[invariants]\nmax_stall = \"60s\"\n";
     let result = run_text(&text, "");
     result.assert_finding(
@@ -385,13 +385,13 @@ fn a_fork_is_detected_even_in_truncated_records() {
 
 /// Judges `records` with the plan of the original run, in a directory without `verdict.json`.
 fn judge_records(dir: &Path, records: &str) -> (Option<i32>, String) {
-    let folder = dir.join("cut");
-    if folder.exists() {
-        fs::remove_dir_all(&folder).unwrap();
+    let truncated = dir.join("cut");
+    if truncated.exists() {
+        fs::remove_dir_all(&truncated).unwrap();
     }
-    fs::create_dir(&folder).unwrap();
-    fs::copy(dir.join("run/plan.json"), folder.join("plan.json")).unwrap();
-    fs::write(folder.join("records.jsonl"), records).unwrap();
+    fs::create_dir(&truncated).unwrap();
+    fs::copy(dir.join("run/plan.json"), truncated.join("plan.json")).unwrap();
+    fs::write(truncated.join("records.jsonl"), records).unwrap();
     let judged = trialnet(dir, &["judge", "cut"], "");
     (judged.status.code(), utf8(&judged.stdout) + &utf8(&judged.stderr))
 }
@@ -400,11 +400,11 @@ fn judge_records(dir: &Path, records: &str) -> (Option<i32>, String) {
 fn truncated_records_can_be_judged() {
     let dir = tempfile::tempdir().unwrap();
     let (plan, text, records) = crate::trials::example();
-    let mut folder = RunDir::create(&dir.path().join("run"), &plan, &text).unwrap();
+    let mut run_dir = RunDir::create(&dir.path().join("run"), &plan, &text).unwrap();
     for record in records {
-        folder.event(&Event::Record(record)).unwrap();
+        run_dir.event(&Event::Record(record)).unwrap();
     }
-    drop(folder);
+    drop(run_dir);
     let records = fs::read_to_string(dir.path().join("run/records.jsonl")).unwrap();
     let (code, stdout) = judge_records(dir.path(), &records);
     assert_eq!(code, Some(0), "{stdout}");
@@ -415,7 +415,7 @@ fn truncated_records_can_be_judged() {
         for end in [from, usize::midpoint(from, to), to - 2] {
             let (code, stdout) = judge_records(dir.path(), &records[..end]);
             assert_eq!(code, Some(3), "cut at byte {end}:\n{stdout}");
-            assert!(stdout.contains("run/cut-off"), "cut at byte {end}:\n{stdout}");
+            assert!(stdout.contains("run/incomplete"), "cut at byte {end}:\n{stdout}");
             assert!(
                 stdout.contains("the run did not finish"),
                 "cut at byte {end}:\n{stdout}"
@@ -463,7 +463,7 @@ fn unsatisfiable_plans_are_rejected_with_the_quorum_calculation() {
     for (name, code, calculation) in cases {
         let dir = tempfile::tempdir().unwrap();
         let file = repo_path(&format!("fixtures/invalid/{name}.toml"));
-        let refused = trialnet(dir.path(), &["run", file.to_str().unwrap()], "");
+        let refused = trialnet(dir.path(), &["run", "--deny-warnings", file.to_str().unwrap()], "");
         let stderr = utf8(&refused.stderr);
         assert_eq!(refused.status.code(), Some(94), "{stderr}");
         assert!(stderr.contains(code) && stderr.contains(calculation), "{stderr}");
@@ -486,7 +486,7 @@ fn a_missing_binary_is_an_infrastructure_error_with_an_install_hint() {
     result.assert_finding(
         96,
         INFRASTRUCTURE,
-        "infra/program-missing",
+        "infra/binary-not-found",
         None,
         "no-such-cometbft is not on PATH: `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.17`",
     );
@@ -497,7 +497,7 @@ fn a_missing_binary_is_an_infrastructure_error_with_an_install_hint() {
 /// Returns a scenario that sends transfers to three sealers running the binary `geth`.
 fn transfer_scenario(geth: &Path) -> String {
     format!(
-        "format = 1\nname = \"turned\"\n[network]\nchain = \"ethereum\"\nversion = \"given\"\nblock_time = \"1s\"\n\
+        "format = 2\nname = \"turned\"\n[network]\nchain = \"ethereum\"\nversion = \"given\"\nblock_time = \"1s\"\n\
          [versions.given]\nbinary = {geth:?}\n[network.groups.sealer]\nrole = \"validator\"\ncount = 3\n\
          [[steps]]\nload = {{ rate = 10, for = \"3s\" }}\n[[steps]]\nexpect.balances = {{ within = \"60s\" }}\n"
     )
@@ -514,7 +514,7 @@ fn a_core_that_outlives_its_application_is_killed_and_reported() {
     fs::set_permissions(&hanging, fs::Permissions::from_mode(0o755)).unwrap();
     let scenario = format!(
         r#"
-format = 1
+format = 2
 name = "hanging"
 versions."0.38.17".binary = "{}"
 [network]
@@ -559,7 +559,7 @@ fn balances_above_the_total_supply_are_detected() {
     result.assert_single_finding();
     let finding = &result.verdict["findings"][0];
     assert_eq!(finding["code"], "expect/balances", "{shown}");
-    let observed = finding["seen"].as_str().unwrap();
+    let observed = finding["observed"].as_str().unwrap();
     let (sum, rest) = observed.split_once(" at height ").unwrap();
     let (_, supply) = rest.split_once(", but the total supply is ").unwrap();
     let number = |text: &str| {
@@ -577,11 +577,11 @@ fn balances_above_the_total_supply_are_detected() {
 fn an_upgrade_plan_for_a_past_height_fails() {
     require_binary("simd-0.45.16");
     // Blocks are produced faster than the scenario's `block_time`.
-    let text = "format = 1\nname = \"too-late\"\nlimits.start = \"20s\"\n[network]\nchain = \"cosmos-sdk\"\nversion = \
-         \"0.45.16\"\nblock_time = \"1s\"\nconfig = { \"consensus.timeout_commit\" = \"100ms\" }\ngroups.validator = { \
-         role = \"validator\", count = 1 }\n[[steps]]\nexpect.log = { contains = \"height=50\", within = \"2m\" }\n\
-         [[steps]]\nid = \"v046\"\nupgrade = { strategy = \"at-height\", height = 45, plan = \"v045-to-v046\" }\n\
-         [[steps]]\nexpect.halt = { of = \"v046\", for = \"5s\" }\n";
+    let text = "format = 2\nname = \"too-late\"\ntimeouts.start = \"20s\"\n[network]\nchain = \"cosmos-sdk\"\nversion \
+                = \"0.45.16\"\nblock_time = \"1s\"\nconfig = { \"consensus.timeout_commit\" = \"100ms\" }\n\
+                groups.validator = { role = \"validator\", count = 1 }\n[[steps]]\nexpect.log = { contains = \
+                \"height=50\", within = \"2m\" }\n[[steps]]\nid = \"v046\"\nupgrade = { strategy = \"at-height\", \
+                height = 45, plan = \"v045-to-v046\" }\n[[steps]]\nexpect.halt = { of = \"v046\", for = \"5s\" }\n";
     let result = run_text(text, "");
     let shown = format!("{}{}", result.stderr, result.stdout);
     result.assert_outcome(100, Verdict::ExpectationFailed);

@@ -362,7 +362,7 @@ fn four_validators_make_progress_and_agree() {
             .unwrap()
             .contains("current blockchain height")
     );
-    assert_eq!(node.get("/nonsense").unwrap().0, 404);
+    assert_eq!(node.get("/invalid").unwrap().0, 404);
     assert_eq!(node.get("/commit?height=x").unwrap().0, 500);
 }
 
@@ -753,7 +753,10 @@ fn misbehave(node: &Node, spec: &str) {
 #[ignore = "starts node processes"]
 fn rpc_misbehaviors_return_false_hashes_and_heights() {
     let mut net = Net::new(&[10; 4], &mesh(4));
-    for (index, spec) in ["wrong-hash@4", "go-back=3@8", "app-hash@5"].iter().enumerate() {
+    for (index, spec) in ["wrong-hash@4", "height-regression=3@8", "app-hash@5"]
+        .iter()
+        .enumerate()
+    {
         net.nodes[index].start_with(&[spec]);
     }
     net.nodes[3].start();
@@ -807,7 +810,7 @@ fn rpc_misbehaviors_return_false_hashes_and_heights() {
     }
     net.wait_for_blocks(1);
     net.assert_agreement();
-    let (status, error) = honest.get("/misbehave?spec=%22nonsense%22").unwrap();
+    let (status, error) = honest.get("/misbehave?spec=%22invalid%22").unwrap();
     assert_eq!(status, 500);
     assert!(
         error["error"]["data"]

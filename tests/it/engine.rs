@@ -50,7 +50,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         id: (!id.is_empty()).then(|| id.to_owned()),
         name: None,
         when: None,
-        go_on: false,
+        continue_on_failure: false,
         background: false,
         line: index + 1,
         action,
@@ -58,13 +58,13 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
     Plan {
         format: FORMAT,
         scenario: "double".to_owned(),
-        about: None,
+        description: None,
         seed: 7,
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: ConsensusModel::Bft,
+            consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "0.1.0".to_owned(),
@@ -81,7 +81,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
                 .collect(),
         },
         versions: [("0.1.0".to_owned(), Version::default())].into_iter().collect(),
-        limits: Limits {
+        timeouts: Timeouts {
             start: Ms::secs(5),
             run: Ms::secs(30),
             settle: Ms::secs(5),
@@ -89,12 +89,12 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         invariants: Invariants {
             max_stall: Ms::secs(3),
             max_lag: 20,
-            off: BTreeSet::new(),
+            disabled: BTreeSet::new(),
         },
         steps: actions.into_iter().enumerate().map(step).collect(),
         outcome: None,
         repeats: Vec::new(),
-        sums: Vec::new(),
+        quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         chaos: None,
     }
@@ -102,7 +102,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
 
 fn expect(what: Condition, window: Window) -> Action {
     Action::Expect(Expect {
-        what,
+        condition: what,
         nodes: None,
         window,
     })
@@ -112,13 +112,13 @@ fn progress(blocks: u64) -> Action {
     expect(Condition::Progress { blocks }, Window::Within(Ms::secs(10)))
 }
 
-fn fault(id: &str, kind: FaultKind, nodes: &[&str], lasts: FaultDuration) -> Action {
+fn fault(id: &str, kind: FaultKind, nodes: &[&str], duration: FaultDuration) -> Action {
     let targets = Targets::Nodes(nodes.iter().map(|&node| node.to_owned()).collect());
     Action::Fault(Fault {
         id: id.to_owned(),
         kind,
         targets,
-        lasts,
+        duration,
         component: None,
         wipe: false,
         on_restart: trialnet_model::OnRestart::Reapply,
@@ -267,7 +267,7 @@ async fn a_healthy_chain_passes() {
         .assert_verdict(Verdict::Passed);
 }
 
-/// Blocks take 50 ms, `max_lag` is 20 and `limits.settle` is five seconds.
+/// Blocks take 50 ms, `max_lag` is 20 and `timeouts.settle` is five seconds.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_starts_behind_must_catch_up_within_the_settle_timeout() {
     let late = |until| {
@@ -367,7 +367,8 @@ async fn a_node_start_is_recorded_before_the_verified_revert() {
     let devnode = trialnet_chain::adapter(ChainKind::Devnode);
     let ended = run_with_driver(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
     ended.assert_verdict(Verdict::Passed);
-    let position = |wanted: &dyn Fn(&Record) -> bool| ended.records.iter().position(|stamped| wanted(&stamped.record));
+    let position =
+        |predicate: &dyn Fn(&Record) -> bool| ended.records.iter().position(|stamped| predicate(&stamped.record));
     let started = position(
         &|record| matches!(record, Record::Node { node, event: NodeEvent::Started { generation: 2, .. } } if node == "validator-1"),
     );
@@ -436,7 +437,7 @@ fn loss(id: &str, percent: f64) -> Action {
     let links = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)].map(pair).to_vec();
     fault(
         id,
-        FaultKind::Loss { links, percent },
+        FaultKind::PacketLoss { links, percent },
         &names,
         FaultDuration::UntilHealed,
     )
@@ -684,7 +685,7 @@ async fn a_restart_completes_without_a_heal() {
     let steps = vec![
         (
             "again",
-            fault("again", FaultKind::Restart, &["validator-2"], FaultDuration::Itself),
+            fault("again", FaultKind::Restart, &["validator-2"], FaultDuration::Immediate),
         ),
         ("", progress(2)),
     ];
@@ -732,7 +733,7 @@ async fn a_join_fails_on_timeout() {
 
 /// Builds a delay across three regions: 20 ms between the first two and 60 ms to the third. Validators 0 and 1 are in
 /// the first region.
-fn regions(id: &str, lasts: FaultDuration) -> Action {
+fn regions(id: &str, duration: FaultDuration) -> Action {
     let pair = |a: usize, b: usize| (format!("validator-{a}"), format!("validator-{b}"));
     let kind = FaultKind::Delay {
         links: vec![pair(0, 2), pair(0, 3), pair(1, 2), pair(1, 3), pair(2, 3)],
@@ -741,7 +742,7 @@ fn regions(id: &str, lasts: FaultDuration) -> Action {
         each: vec![Ms(20), Ms(60), Ms(20), Ms(60), Ms(60)],
     };
     let all = ["validator-0", "validator-1", "validator-2", "validator-3"];
-    fault(id, kind, &all, lasts)
+    fault(id, kind, &all, duration)
 }
 
 #[tokio::test(start_paused = true)]
@@ -896,7 +897,7 @@ async fn the_memory_backend_refuses_to_start_a_running_node() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
             let start = futures::FutureExt::now_or_never(memory.ops().start("validator-1"));
-            assert_eq!(start.unwrap().unwrap_err().code, "infra/node-runs");
+            assert_eq!(start.unwrap().unwrap_err().code, "infra/node-running");
         }
     })
     .await;
@@ -989,20 +990,20 @@ async fn an_unexpected_node_exit_is_detected() {
 #[tokio::test(start_paused = true)]
 async fn a_node_exit_during_startup_fails_the_run_immediately() {
     let mut plan = plan(vec![("", progress(1))]);
-    plan.limits.start = Ms::secs(60);
+    plan.timeouts.start = Ms::secs(60);
     // Without a quorum the network never becomes ready, so the exit happens during startup.
     plan.network.nodes[0].start = Start::Manual;
     plan.network.nodes[1].start = Start::Manual;
     let died = std::sync::atomic::AtomicBool::new(false);
     let ended = run_with(plan, Tamper::None, |memory, _, event| {
-        let answered = matches!(
+        let responded = matches!(
             event,
             Event::Record(TimedRecord {
                 record: Record::Sample(_),
                 ..
             })
         );
-        if answered && !died.swap(true, std::sync::atomic::Ordering::SeqCst) {
+        if responded && !died.swap(true, std::sync::atomic::Ordering::SeqCst) {
             memory.die("validator-3", 7);
         }
     })
@@ -1018,7 +1019,7 @@ async fn a_node_exit_during_startup_fails_the_run_immediately() {
 #[tokio::test(start_paused = true)]
 async fn a_start_timeout_is_an_infra_error() {
     let mut plan = plan(vec![("", progress(1))]);
-    plan.limits.start = Ms(600);
+    plan.timeouts.start = Ms(600);
     plan.network.nodes[0].start = Start::Manual;
     plan.network.nodes[1].start = Start::Manual;
     let ended = run(plan, Tamper::None).await;
@@ -1098,7 +1099,7 @@ async fn a_failed_step_skips_later_steps_unless_continue_is_set() {
     assert_eq!(ended.finished.report.steps[1].state, StepEnd::NotReached);
 
     let mut plan = plan(vec![("", unsatisfiable()), ("", progress(1))]);
-    plan.steps[0].go_on = true;
+    plan.steps[0].continue_on_failure = true;
     let ended = run(plan, Tamper::None).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[1].state, StepEnd::Ok);
@@ -1110,7 +1111,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
         let load = Action::Load(Load {
             id: "load".to_owned(),
             rate: 50.0,
-            lasts: Some(Ms(300)),
+            duration: Some(Ms(300)),
             size: 16,
             call: None,
             nodes: vec![to.to_owned()],
@@ -1120,7 +1121,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
     };
     let ended = run(plan(steps("validator-0")), Tamper::None).await;
     ended.assert_verdict(Verdict::Passed);
-    let observed = &ended.finished.report.steps[1].seen;
+    let observed = &ended.finished.report.steps[1].observed;
     assert!(observed.contains("committed after "), "{observed}");
 
     let ended = run(plan(steps("validator-1")), Tamper::None).await;
@@ -1129,7 +1130,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
     assert_eq!(ended.finished.report.steps[2].state, StepEnd::NotReached);
 
     let mut continuing = plan(steps("validator-1"));
-    continuing.steps[1].go_on = true;
+    continuing.steps[1].continue_on_failure = true;
     let ended = run(continuing, Tamper::None).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.finished.report.steps[2].state, StepEnd::Ok);
@@ -1155,7 +1156,7 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
         let load = Action::Load(Load {
             id: Load::WHOLE_RUN_ID.to_owned(),
             rate: 50.0,
-            lasts: None,
+            duration: None,
             size: 16,
             call: None,
             nodes: vec!["validator-0".to_owned(), "validator-1".to_owned()],
@@ -1176,7 +1177,7 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
     assert_eq!(load.state, StepEnd::Ok);
     assert!(load.began_ms <= first.ended_ms, "{load:?} vs. {first:?}");
     assert!(load.ended_ms >= last.ended_ms, "{load:?} vs. {last:?}");
-    assert!(load.seen.contains("accepted"), "{}", load.seen);
+    assert!(load.observed.contains("accepted"), "{}", load.observed);
 
     let height = Condition::Height(Bounds {
         at_least: Some(1_000_000),
@@ -1190,10 +1191,10 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
 #[tokio::test(start_paused = true)]
 async fn the_run_timeout_aborts_the_steps() {
     let mut plan = plan(vec![("", Action::Wait(Ms::secs(20)))]);
-    plan.limits.run = Ms(300);
+    plan.timeouts.run = Ms(300);
     let ended = run(plan, Tamper::None).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
-    assert_eq!(ended.codes()[0].0, "run/limit");
+    assert_eq!(ended.codes()[0].0, "run/timeout");
 }
 
 /// Builds a plan for the Kubernetes backend, where the kubelet restarts nodes that exit.
@@ -1223,7 +1224,7 @@ async fn a_fault_ends_when_kubernetes_restarts_the_node() {
         let steps = vec![
             (
                 "victim",
-                fault("victim", kind, &["validator-1"], FaultDuration::Platform),
+                fault("victim", kind, &["validator-1"], FaultDuration::UntilKubeletRestart),
             ),
             ("", recovery("victim")),
             ("", progress(2)),
@@ -1254,7 +1255,12 @@ async fn healing_a_pod_deletion_waits_for_the_replacement() {
     let steps = vec![
         (
             "victim",
-            fault("victim", DELETE_POD, &["validator-1"], FaultDuration::Platform),
+            fault(
+                "victim",
+                DELETE_POD,
+                &["validator-1"],
+                FaultDuration::UntilKubeletRestart,
+            ),
         ),
         ("", heal),
         ("", recovery("victim")),
@@ -1269,12 +1275,17 @@ async fn a_pod_that_is_not_replaced_is_an_infra_error() {
     let steps = vec![
         (
             "victim",
-            fault("victim", DELETE_POD, &["validator-1"], FaultDuration::Platform),
+            fault(
+                "victim",
+                DELETE_POD,
+                &["validator-1"],
+                FaultDuration::UntilKubeletRestart,
+            ),
         ),
         ("", recovery("victim")),
     ];
     let mut plan = kubernetes_plan(steps);
-    plan.limits.start = Ms::secs(2);
+    plan.timeouts.start = Ms::secs(2);
     let ended = run(plan, Tamper::StartNothing).await;
     ended.assert_verdict(Verdict::Infrastructure);
     assert!(ended.codes().contains(&("infra/revert-failed", Some("validator-1"))));
@@ -1284,7 +1295,12 @@ async fn a_pod_that_is_not_replaced_is_an_infra_error() {
 async fn an_ineffective_pod_kill_is_an_infra_error() {
     let steps = vec![(
         "victim",
-        fault("victim", FaultKind::Kill, &["validator-1"], FaultDuration::Platform),
+        fault(
+            "victim",
+            FaultKind::Kill,
+            &["validator-1"],
+            FaultDuration::UntilKubeletRestart,
+        ),
     )];
     let ended = run(kubernetes_plan(steps), Tamper::RemoveNothing).await;
     ended.assert_verdict(Verdict::Infrastructure);
@@ -1301,14 +1317,14 @@ async fn eviction_refusal_must_match_the_expectation() {
     ended.assert_verdict(Verdict::Passed);
     let ended = run(kubernetes_plan(evict()), Tamper::None).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
-    assert_eq!(ended.codes(), [("expect/not-refused", None)]);
+    assert_eq!(ended.codes(), [("expect/not-blocked", None)]);
     let steps = vec![(
         "victim",
         fault(
             "victim",
             FaultKind::Remove(Removal::Evict),
             &["validator-1"],
-            FaultDuration::Platform,
+            FaultDuration::UntilKubeletRestart,
         ),
     )];
     let ended = run(kubernetes_plan(steps), Tamper::RefuseEvictions).await;
@@ -1321,7 +1337,7 @@ async fn a_cluster_node_is_drained_and_uncordoned() {
     let heal = || Action::Heal {
         faults: vec!["away".to_owned()],
     };
-    let drain = |lasts| fault("away", FaultKind::Drain, &["validator-1"], lasts);
+    let drain = |duration| fault("away", FaultKind::Drain, &["validator-1"], duration);
     let healed = vec![
         ("away", drain(FaultDuration::UntilHealed)),
         ("", progress(2)),
@@ -1374,13 +1390,13 @@ async fn cordoning_a_cluster_node_leaves_its_pod_running() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_node_fails_and_recovers() {
-    let steps = |how| {
-        let lasts = FaultDuration::For(Ms::secs(1));
-        let off = fault("off", FaultKind::Machine(how), &["validator-1"], lasts);
+    let steps = |method| {
+        let duration = FaultDuration::For(Ms::secs(1));
+        let off = fault("off", FaultKind::NodeFailure(method), &["validator-1"], duration);
         vec![("off", off), ("", progress(2)), ("", recovery("off"))]
     };
-    for how in [Outage::Stop, Outage::Pause] {
-        let ended = run(kubernetes_plan(steps(how)), Tamper::None).await;
+    for method in [Outage::Stop, Outage::Pause] {
+        let ended = run(kubernetes_plan(steps(method)), Tamper::None).await;
         ended.assert_verdict(Verdict::Passed);
         assert_eq!(ended.states("off"), FULL_LIFECYCLE);
     }
@@ -1400,13 +1416,13 @@ async fn drain_refusal_must_match_the_expectation() {
         .assert_verdict(Verdict::Passed);
     let ended = run(kubernetes_plan(steps()), Tamper::None).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
-    assert_eq!(ended.codes(), [("expect/not-refused", None)]);
+    assert_eq!(ended.codes(), [("expect/not-blocked", None)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_declared_wipe_allows_the_height_to_reset() {
-    let lost = |kind, lasts| {
-        let Action::Fault(fault) = fault("victim", kind, &["validator-1"], lasts) else {
+    let lost = |kind, duration| {
+        let Action::Fault(fault) = fault("victim", kind, &["validator-1"], duration) else {
             unreachable!()
         };
         Action::Fault(Fault { wipe: true, ..fault })
@@ -1420,18 +1436,18 @@ async fn a_declared_wipe_allows_the_height_to_reset() {
         };
         ended.records.iter().filter(wiped).count()
     };
-    for (kind, lasts) in [
+    for (kind, duration) in [
         (FaultKind::Kill, FaultDuration::For(Ms(700))),
         (FaultKind::Stop, FaultDuration::For(Ms(700))),
-        (FaultKind::Restart, FaultDuration::Itself),
+        (FaultKind::Restart, FaultDuration::Immediate),
     ] {
-        let steps = vec![("victim", lost(kind, lasts)), ("", recovery("victim"))];
+        let steps = vec![("victim", lost(kind, duration)), ("", recovery("victim"))];
         let ended = run(plan(steps), Tamper::None).await;
         ended.assert_verdict(Verdict::Passed);
         assert_eq!(wiped(&ended), 1);
     }
     let steps = vec![
-        ("victim", lost(DELETE_POD, FaultDuration::Platform)),
+        ("victim", lost(DELETE_POD, FaultDuration::UntilKubeletRestart)),
         ("", recovery("victim")),
     ];
     let mut plan = kubernetes_plan(steps);
@@ -1443,8 +1459,8 @@ async fn a_declared_wipe_allows_the_height_to_reset() {
 
 #[tokio::test(start_paused = true)]
 async fn chaos_runs_alongside_the_steps_and_skips_faults_over_budget() {
-    let timed = |at: u64, id: &str, kind: FaultKind, node: &str, lasts: FaultDuration| {
-        let Action::Fault(fault) = fault(id, kind, &[node], lasts) else {
+    let timed = |at: u64, id: &str, kind: FaultKind, node: &str, duration: FaultDuration| {
+        let Action::Fault(fault) = fault(id, kind, &[node], duration) else {
             unreachable!("it is a fault")
         };
         ScheduledFault { at: Ms(at), fault }
@@ -1462,12 +1478,12 @@ async fn chaos_runs_alongside_the_steps_and_skips_faults_over_budget() {
                 "chaos-4",
                 FaultKind::Restart,
                 "validator-3",
-                FaultDuration::Itself,
+                FaultDuration::Immediate,
             ),
         ],
         recovery: Ms::secs(5),
-        halts: false,
-        most: None,
+        allow_halt: false,
+        max_targets: None,
         margin: Ms(0),
     });
     let ended = run(plan, Tamper::None).await;
@@ -1477,8 +1493,8 @@ async fn chaos_runs_alongside_the_steps_and_skips_faults_over_budget() {
     }
     assert_eq!(ended.states("chaos-2"), [FaultState::Skipped]);
     let skipped_fault = &ended.finished.report.faults[1];
-    let why = skipped_fault.skipped.as_deref().unwrap();
-    assert!(why.contains("20 of 40 voting power online (27 needed)"), "{why}");
+    let reason = skipped_fault.skipped.as_deref().unwrap();
+    assert!(reason.contains("20 of 40 voting power online (27 needed)"), "{reason}");
     // The step finished much earlier, so the run waited for the last fault.
     assert!(
         ended.finished.report.timings["run"] >= 11_000,

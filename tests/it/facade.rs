@@ -51,7 +51,7 @@ fn an_unexpected_outcome_fails_the_test() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = |name: &str, outcome: &str, least: u64, within: &str| {
         let text = format!(
-            "format = 1\nname = \"{name}\"\n{outcome}[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
+            "format = 2\nname = \"{name}\"\n{outcome}[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
              = \"validator\"\ncount = 1\n[[steps]]\nexpect.height = {{ at_least = {least}, within = \"{within}\" }}\n"
         );
         std::fs::write(dir.path().join(format!("{name}.toml")), text).unwrap();

@@ -16,7 +16,7 @@ fn write_scenario(dir: &Path, before: &str, steps: &str) {
     std::fs::write(&launcher, script).unwrap();
     std::fs::set_permissions(&launcher, std::fs::Permissions::from_mode(0o755)).unwrap();
     let text = format!(
-        "format = 1\nname = \"host\"\n[network]\nchain = \"devnode\"\nversion = \"mine\"\n\
+        "format = 2\nname = \"host\"\n[network]\nchain = \"devnode\"\nversion = \"mine\"\n\
          groups.validator = {{ role = \"validator\" }}\n[versions.mine]\nbinary = \"./launcher\"\n{steps}"
     );
     std::fs::write(dir.join("scenario/host.toml"), support::with_hang_guards(&text)).unwrap();

@@ -176,12 +176,12 @@ fn assert_handles(label: &str, input: &[u8], act: impl FnOnce()) {
 
 fn files(under: &str, extension: &str) -> Vec<PathBuf> {
     let mut paths = Vec::new();
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(under)];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    let mut dirs = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(under)];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|known| known == extension) {
                 paths.push(path);
             }
@@ -235,11 +235,11 @@ fn scenarios() {
 }
 
 #[test]
-fn run_folders() {
-    if run_in_subprocess("run_folders") {
+fn run_dirs() {
+    if run_in_subprocess("run_dirs") {
         return;
     }
-    corpus("run_folders", "jsonl");
+    corpus("run_dirs", "jsonl");
     let dir = tempfile::tempdir().unwrap();
     let (plan, text, _) = trials::example();
     drop(RunDir::create(dir.path(), &plan, &text).unwrap());
@@ -308,7 +308,7 @@ impl FakeNode {
         });
         succeeded
             .into_iter()
-            .filter_map(|(question, ok)| ok.then_some(question))
+            .filter_map(|(name, ok)| ok.then_some(name))
             .collect()
     }
 
@@ -396,28 +396,28 @@ fn custom_answers() {
     if run_in_subprocess("custom_answers") {
         return;
     }
-    let dialect = |ask: &str, under: &str| {
-        let question = |at: &str| RpcQuery {
-            ask: RpcRequest::of(ask, json!([])),
+    let dialect = |request: &str, under: &str| {
+        let query = |at: &str| RpcQuery {
+            request: RpcRequest::of(request, json!([])),
             at: format!("{under}{at}"),
         };
         Dialect::Own(RpcQueries {
             headers: std::collections::BTreeMap::new(),
             numbers: HeightFormat::Hex,
-            height: question("/height"),
+            height: query("/height"),
             block: Some(BlockQuery {
-                ask: RpcRequest::of(ask, json!(["{height}"])),
+                request: RpcRequest::of(request, json!(["{height}"])),
                 hash: format!("{under}/block/hash"),
                 parent: Some(format!("{under}/block/parent")),
                 state: Some(format!("{under}/block/state")),
             }),
-            peers: Some(question("/peers")),
-            syncing: Some(question("/syncing")),
-            version: Some(question("/version")),
+            peers: Some(query("/peers")),
+            syncing: Some(query("/syncing")),
+            version: Some(query("/version")),
         })
     };
-    let nodes =
-        [("ask", ""), ("/ask", "/result")].map(|(ask, under)| AssertUnwindSafe(FakeNode::new(dialect(ask, under))));
+    let nodes = [("ask", ""), ("/ask", "/result")]
+        .map(|(request, under)| AssertUnwindSafe(FakeNode::new(dialect(request, under))));
     for node in &nodes {
         node.fuzz("custom_answers", &["status", "headers", "app_state", "peers"]);
     }
@@ -455,11 +455,11 @@ fn mutated_run_directories_never_panic() {
     let dir = tempfile::tempdir().unwrap();
     let intact = dir.path().join("whole");
     let (plan, text, records) = trials::example();
-    let mut folder = RunDir::create(&intact, &plan, &text).unwrap();
+    let mut run_dir = RunDir::create(&intact, &plan, &text).unwrap();
     for record in records {
-        folder.event(&Event::Record(record)).unwrap();
+        run_dir.event(&Event::Record(record)).unwrap();
     }
-    drop(folder);
+    drop(run_dir);
     let read = |file: &str| std::fs::read(intact.join(file)).unwrap();
     let (plan, records) = (read(run_dir::PLAN), read(run_dir::RECORDS));
     let mut judged = 0;

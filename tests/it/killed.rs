@@ -21,8 +21,8 @@ const MAX_KILL_DELAY_MS: u64 = 4000;
 
 /// A scenario that keeps a kill, a pause and a delay active until the run is killed.
 const SCENARIO: &str = r#"
-format = 1
-name = "struck"
+format = 2
+name = "faulted"
 [network]
 chain = "devnode"
 [network.groups.validator]
@@ -44,7 +44,7 @@ wait = "5m"
 
 /// A scenario that soon reverts its faults and finishes.
 const SHORT_SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "ending"
 [network]
 chain = "devnode"
@@ -68,7 +68,7 @@ const MAX_MARKER_DELAY_MS: u64 = 150;
 
 /// A scenario of consecutive upgrades.
 const UPGRADE_SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "moving"
 [network]
 chain = "devnode"
@@ -78,11 +78,11 @@ count = 4
 [[steps]]
 expect.height = { at_least = 2, within = "60s" }
 [[steps]]
-upgrade = { to = "0.2.0", gate = { grow = 1, within = "30s" } }
+upgrade = { to = "0.2.0", gate = { blocks = 1, within = "30s" } }
 [[steps]]
-upgrade = { to = "0.3.0", strategy = "batch", batch = 2, gate = { grow = 1, within = "30s" } }
+upgrade = { to = "0.3.0", strategy = "batch", batch = 2, gate = { blocks = 1, within = "30s" } }
 [[steps]]
-upgrade = { to = "0.2.0", strategy = "all-at-once", gate = { grow = 1, within = "30s" } }
+upgrade = { to = "0.2.0", strategy = "all-at-once", gate = { blocks = 1, within = "30s" } }
 [[steps]]
 wait = "1m"
 "#;
@@ -112,7 +112,7 @@ impl TestRun {
 
     fn start_scenario(scenario: &str, stderr: Stdio) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("struck.toml");
+        let file = dir.path().join("faulted.toml");
         fs::write(&file, scenario).unwrap();
         let child = support::trialnet(dir.path())
             .arg("run")
@@ -224,7 +224,7 @@ impl TestRun {
 
     fn is_supervisor_alive(&self) -> bool {
         let runs = registry::list_runs_in(&self.dir.path().join("state"));
-        runs.iter().any(|entry| entry.guard.is_alive())
+        runs.iter().any(|entry| entry.supervisor.is_alive())
     }
 
     /// Runs `trialnet gc` on the state directory of this run and returns its output.
@@ -375,7 +375,7 @@ fn gc_cleans_up_after_sigkill_of_trialnet_and_its_supervisor() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    trial.kill_with_supervisor(entry["guard"]["pid"].as_u64().unwrap());
+    trial.kill_with_supervisor(entry["supervisor"]["pid"].as_u64().unwrap());
 
     let planned = trial.gc(&["--dry-run"]);
     assert!(trial.run_dir().join("homes").exists(), "{planned}");
@@ -398,7 +398,7 @@ fn gc_cleans_up_after_sigkill_of_both_at_random_moments() {
         });
         sleep_randomly(&mut rng);
         let (entry, sockets) = (trial.entry().unwrap(), trial.listening_sockets());
-        trial.kill_with_supervisor(entry["guard"]["pid"].as_u64().unwrap());
+        trial.kill_with_supervisor(entry["supervisor"]["pid"].as_u64().unwrap());
         trial.gc(&[]);
         trial.assert_no_leftovers(&sockets);
         trial.assert_judgeable();
@@ -471,7 +471,7 @@ fn sigkill_of_the_supervisor_at_random_moments_leaves_nothing() {
         sleep_randomly(&mut rng);
         let entry = trial.entry();
         let sockets = trial.listening_sockets();
-        let supervisor_pid = entry.and_then(|entry| entry["guard"]["pid"].as_u64());
+        let supervisor_pid = entry.and_then(|entry| entry["supervisor"]["pid"].as_u64());
         let Some(supervisor_pid) = supervisor_pid else {
             // The local supervisor has not started yet, so there is nothing to kill.
             send_signal(u64::from(trial.child.id()), nix::sys::signal::Signal::SIGTERM);
@@ -576,7 +576,7 @@ fn a_third_signal_exits_and_leaves_cleanup_to_the_supervisor() {
     trial.wait_for_record("\"ready\"");
     let sockets = trial.listening_sockets();
     let entry = trial.entry().unwrap();
-    let supervisor_pid = entry["guard"]["pid"].as_u64().unwrap();
+    let supervisor_pid = entry["supervisor"]["pid"].as_u64().unwrap();
     // While paused, the local supervisor cannot tear down. The kernel resumes it when trialnet exits (see _exit(2) on
     // orphaned process groups).
     send_signal(supervisor_pid, Signal::SIGSTOP);

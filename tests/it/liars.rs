@@ -106,7 +106,7 @@ const INFRASTRUCTURE: Class = Class::Infrastructure;
 const EXPECTATION: Class = Class::ExpectationFailed;
 
 /// A short settle timeout, for cases in which some nodes never catch up.
-const SHORT_SETTLE: &str = "[limits]\nsettle = \"2s\"";
+const SHORT_SETTLE: &str = "[timeouts]\nsettle = \"2s\"";
 
 /// Runs long enough for the invariants to detect a misbehavior; a safety violation ends the run immediately.
 const PROGRESS_STEPS: &[&str] = &["expect.progress = { blocks = 25, within = \"60s\" }"];
@@ -125,13 +125,13 @@ const CASES: &[Case] = &[
         row("liar-0", true, "app-hash@8", on_node("safety/app-state", SAFETY, "liar-0", 8..=14, 60)),
     ] },
     Case { name: "back", honest: 3, settings: "", steps: PROGRESS_STEPS, rows: &[
-        row("liar-0", true, "go-back=9@10", on_node("safety/height-back", SAFETY, "liar-0", 1..=4, 30)),
+        row("liar-0", true, "height-regression=9@10", on_node("safety/height-regression", SAFETY, "liar-0", 1..=4, 30)),
     ] },
     Case { name: "diverged", honest: 3, settings: "", steps: PROGRESS_STEPS, rows: &[
         row("liar-0", true, "diverge@8", on_node("safety/app-state", SAFETY, "liar-0", 8..=9, 60)),
     ] },
     Case { name: "alone", honest: 3, settings: "", steps: PROGRESS_STEPS, rows: &[
-        row("liar-0", true, "alone@8", on_node("safety/fork", SAFETY, "liar-0", 9..=12, 60)),
+        row("liar-0", true, "commit-alone@8", on_node("safety/fork", SAFETY, "liar-0", 9..=12, 60)),
     ] },
     // Two of four validators equivocate, so that the two honest ones commit different blocks.
     Case { name: "forked", honest: 2, settings: "", steps: PROGRESS_STEPS, rows: &[
@@ -140,7 +140,7 @@ const CASES: &[Case] = &[
     ] },
     Case { name: "past", honest: 4, settings: "", steps: &[
         "expect.height = { at_least = 10, within = \"60s\" }",
-        "misbehave = { nodes = [\"honest-2\"], how = \"wrong-hash@6\" }",
+        "misbehave = { nodes = [\"honest-2\"], behavior = \"wrong-hash@6\" }",
         "expect.progress = { blocks = 40, within = \"60s\" }",
     ], rows: &[
         row("honest-2", true, "step: wrong-hash@6", on_node("safety/hash-change", SAFETY, "honest-2", 6..=6, 110)),
@@ -148,49 +148,49 @@ const CASES: &[Case] = &[
     Case { name: "forgets", honest: 4, settings: "", steps: &[
         "id = \"hello\"\ntx = { value = \"hello=world\" }",
         "expect.tx = { of = \"hello\", within = \"30s\" }",
-        "misbehave = { nodes = [\"honest-2\"], how = \"forget-txs\" }",
+        "misbehave = { nodes = [\"honest-2\"], behavior = \"forget-txs\" }",
         "expect.progress = { blocks = 20, within = \"60s\" }",
     ], rows: &[
         row("honest-2", true, "step: forget-txs", on_node("safety/tx-lost", SAFETY, "honest-2", 1..=12, 45)),
     ] },
     Case { name: "minority", honest: 4, settings: "", steps: &[
         "id = \"cut\"\npartition = { sides = [[\"honest-0\", \"honest-1\", \"honest-2\"], [\"honest-3\"]] }",
-        "misbehave = { nodes = [\"honest-3\"], how = \"alone\" }",
+        "misbehave = { nodes = [\"honest-3\"], behavior = \"commit-alone\" }",
         "expect.progress = { blocks = 20, within = \"60s\" }",
     ], rows: &[
-        row("honest-3", true, "step: alone", on_node("safety/minority-growth or safety/fork", SAFETY, "honest-3", 1..=60, 60)),
+        row("honest-3", true, "step: commit-alone", on_node("safety/minority-growth or safety/fork", SAFETY, "honest-3", 1..=60, 60)),
     ] },
     Case { name: "no-quorum", honest: 4, settings: "", steps: &[
         "id = \"cut\"\npartition = { sides = [[\"honest-0\", \"honest-1\"], [\"honest-2\", \"honest-3\"]] }",
-        "misbehave = { nodes = [\"honest-3\"], how = \"alone\" }",
+        "misbehave = { nodes = [\"honest-3\"], behavior = \"commit-alone\" }",
         "expect.halt = { of = \"cut\", for = \"3s\" }",
     ], rows: &[
-        row("honest-3", true, "step: alone", on_node("safety/grew-without-quorum", SAFETY, "honest-3", 1..=60, 60)),
+        row("honest-3", true, "step: commit-alone", on_node("safety/grew-without-quorum", SAFETY, "honest-3", 1..=60, 60)),
     ] },
     Case { name: "stranger", honest: 4, settings: "", steps: PROGRESS_STEPS, rows: &[
-        row("liar-0", false, "says-chain=mainnet@8", on_node("infra/other-chain", INFRASTRUCTURE, "liar-0", 0..=0, 15)),
+        row("liar-0", false, "wrong-chain=mainnet@8", on_node("infra/other-chain", INFRASTRUCTURE, "liar-0", 0..=0, 15)),
     ] },
     Case { name: "claims", honest: 4, settings: "", steps: &[
         "continue = true\nexpect.version = { nodes = [\"version-0\"], is = \"0.1.0\", within = \"1s\" }",
         "continue = true\nexpect.peers = { nodes = [\"peers-0\"], at_least = 5, at_most = 5, within = \"2s\" }",
     ], rows: &[
-        row("version-0", false, "says-version=9.9.9", on_node("expect/version", Class::ExpectationFailed, "version-0", 0..=99, 0)),
-        row("peers-0", false, "says-peers=42", on_node("expect/peers", Class::ExpectationFailed, "peers-0", 0..=99, 0)),
+        row("version-0", false, "wrong-version=9.9.9", on_node("expect/version", Class::ExpectationFailed, "version-0", 0..=99, 0)),
+        row("peers-0", false, "wrong-peers=42", on_node("expect/peers", Class::ExpectationFailed, "peers-0", 0..=99, 0)),
     ] },
     // Invalid responses from these nodes must not affect the samples of the others.
     Case { name: "answers", honest: 4, settings: SHORT_SETTLE, steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "wait = \"8s\"",
     ], rows: &[
-        row("garbage-0", false, "garbage@8", on_node("liveness/silent", LIVENESS, "garbage-0", 7..=9, 80)),
-        row("endless-0", false, "endless-body@8", on_node("liveness/silent", LIVENESS, "endless-0", 7..=9, 80)),
-        row("half-0", false, "half-body@8", on_node("liveness/silent", LIVENESS, "half-0", 7..=9, 80)),
-        row("types-0", false, "wrong-types@8", on_node("liveness/silent", LIVENESS, "types-0", 7..=9, 80)),
-        row("redirect-0", false, "redirect@8", on_node("liveness/silent", LIVENESS, "redirect-0", 7..=9, 80)),
+        row("garbage-0", false, "garbage@8", on_node("liveness/unreachable", LIVENESS, "garbage-0", 7..=9, 80)),
+        row("endless-0", false, "endless-body@8", on_node("liveness/unreachable", LIVENESS, "endless-0", 7..=9, 80)),
+        row("half-0", false, "half-body@8", on_node("liveness/unreachable", LIVENESS, "half-0", 7..=9, 80)),
+        row("types-0", false, "wrong-types@8", on_node("liveness/unreachable", LIVENESS, "types-0", 7..=9, 80)),
+        row("redirect-0", false, "redirect@8", on_node("liveness/unreachable", LIVENESS, "redirect-0", 7..=9, 80)),
         row("hangs-0", false, "hang@8", on_node("liveness/hang", LIVENESS, "hangs-0", 7..=9, 110)),
         row("lags-0", false, "lag@8", on_node("liveness/lag", LIVENESS, "lags-0", 8..=9, 80)),
         row("frozen-0", false, "freeze@8", on_node("liveness/lag", LIVENESS, "frozen-0", 8..=9, 80)),
-        row("nobody-0", false, "no-validators@8", on_node("liveness/garbage", LIVENESS, "nobody-0", 8..=60, 110)),
+        row("no-validators-0", false, "no-validators@8", on_node("liveness/invalid-response", LIVENESS, "no-validators-0", 8..=60, 110)),
     ] },
     Case { name: "processes", honest: 4, settings: SHORT_SETTLE, steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
@@ -205,7 +205,7 @@ const CASES: &[Case] = &[
         row("disk-0", false, "slow-disk=1ms", None),
         row("clock-0", true, "clock=1h", None),
     ] },
-    Case { name: "starts-late", honest: 4, settings: "[limits]\nstart = \"10s\"", steps: PROGRESS_STEPS, rows: &[
+    Case { name: "starts-late", honest: 4, settings: "[timeouts]\nstart = \"10s\"", steps: PROGRESS_STEPS, rows: &[
         row("late-0", false, "slow-start=30s", Some(ExpectedFinding {
             code: "infra/start-timeout", class: INFRASTRUCTURE, node: None, heights: 0..=0, max_polls: 0,
         })),
@@ -214,7 +214,7 @@ const CASES: &[Case] = &[
         row("ends-0", false, "crash-loop=1ms", on_node("infra/exit-at-start", INFRASTRUCTURE, "ends-0", 0..=99, 0)),
     ] },
     // Expectations on nodes that make no progress.
-    Case { name: "asked", honest: 4, settings: "[limits]\nsettle = \"6s\"", steps: &[
+    Case { name: "asked", honest: 4, settings: "[timeouts]\nsettle = \"6s\"", steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "id = \"gone\"\nstop = { nodes = [\"away-0\"], for = \"500ms\" }",
         "continue = true\nexpect.recovery = { of = \"gone\", within = \"5s\" }",
@@ -233,23 +233,23 @@ const CASES: &[Case] = &[
         row("stuck-0", false, "freeze@8", on_node("liveness/not-recovered", LIVENESS, "stuck-0", 8..=9, 0)),
     ] },
     // Each node misbehaves through the configuration of its upgrade, or stops before its halt height.
-    Case { name: "upgraded", honest: 4, settings: "[limits]\nstart = \"15s\"\nsettle = \"2s\"", steps: &[
+    Case { name: "upgraded", honest: 4, settings: "[timeouts]\nstart = \"15s\"\nsettle = \"2s\"", steps: &[
         "continue = true\nupgrade = { nodes = [\"ends-0\"], config = { misbehave = \"crash-loop=1ms\" } }",
         "continue = true\nupgrade = { nodes = [\"mute-0\"], config = { misbehave = \"hang\" } }",
-        "continue = true\nupgrade = { nodes = [\"other-0\"], config = { misbehave = \"says-version=9.9.9\" } }",
+        "continue = true\nupgrade = { nodes = [\"other-0\"], config = { misbehave = \"wrong-version=9.9.9\" } }",
         "continue = true\nupgrade = { nodes = [\"still-0\"], config = { misbehave = \"freeze\" }, gate = { within = \
          \"5s\" } }",
         "continue = true\nupgrade = { nodes = [\"early-0\"], env = { A = \"1\" }, strategy = \"at-height\", height = \
          12 }",
     ], rows: &[
         row("ends-0", false, "step: crash-loop=1ms", on_node("upgrade/exited", EXPECTATION, "ends-0", 0..=999, 0)),
-        row("mute-0", false, "step: hang", on_node("upgrade/silent", EXPECTATION, "mute-0", 0..=999, 0)),
-        row("other-0", false, "step: says-version=9.9.9", on_node("upgrade/version", EXPECTATION, "other-0", 0..=999, 0)),
+        row("mute-0", false, "step: hang", on_node("upgrade/unreachable", EXPECTATION, "mute-0", 0..=999, 0)),
+        row("other-0", false, "step: wrong-version=9.9.9", on_node("upgrade/version", EXPECTATION, "other-0", 0..=999, 0)),
         row("still-0", false, "step: freeze", on_node("upgrade/gate", EXPECTATION, "still-0", 0..=999, 0)),
         row("early-0", false, "crash@8", on_node("upgrade/halt", EXPECTATION, "early-0", 0..=8, 0)),
     ] },
     // A halted chain fails every step that needs a block.
-    Case { name: "stands", honest: 4, settings: "[limits]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"60s\"", steps: &[
+    Case { name: "stands", honest: 4, settings: "[timeouts]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"60s\"", steps: &[
         "expect.height = { at_least = 8, within = \"60s\" }",
         "id = \"hello\"\ntx = { value = \"hello=world\" }",
         "continue = true\nexpect.tx = { of = \"hello\", within = \"10s\" }",
@@ -263,7 +263,7 @@ const CASES: &[Case] = &[
         row("liar-3", true, "silent@8", on_network("run/when", LIVENESS)),
     ] },
     // A node that missed the addition of a validator does not report it, and rejects the transaction that removes it.
-    Case { name: "stale", honest: 4, settings: "[limits]\nsettle = \"6s\"", steps: &[
+    Case { name: "stale", honest: 4, settings: "[timeouts]\nsettle = \"6s\"", steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "tx = { node = \"honest-0\", power = { validator = \"refuses-0\", to = 1 } }",
         "expect.validators = { nodes = [\"group:honest\"], count = 5, within = \"60s\" }",
@@ -275,13 +275,13 @@ const CASES: &[Case] = &[
         row("refuses-0", false, "freeze@8", on_network("expect/tx-refused", EXPECTATION)),
     ] },
     // Half of the voting power stops voting.
-    Case { name: "silent", honest: 2, settings: "[limits]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &["wait = \"8s\""], rows: &[
+    Case { name: "silent", honest: 2, settings: "[timeouts]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &["wait = \"8s\""], rows: &[
         row("liar-0", true, "silent@8", Some(ExpectedFinding {
             code: "liveness/stall", class: LIVENESS, node: None, heights: 8..=9, max_polls: 90,
         })),
         row("liar-1", true, "silent@8", None),
     ] },
-    Case { name: "deadlock", honest: 2, settings: "[limits]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &[
+    Case { name: "deadlock", honest: 2, settings: "[timeouts]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &[
         "expect.height = { at_least = 3, within = \"60s\" }",
         "kill = { nodes = [\"honest-0\", \"honest-1\"], down = \"1s\" }",
         "wait = \"7s\"",
@@ -319,7 +319,7 @@ impl Case {
     /// Returns the scenario text. If `lying` is false, the same nodes are all honest.
     fn scenario(&self, name: &str, misbehaving: bool) -> String {
         let mut text = format!(
-            "format = 1\nname = \"{name}\"\n{}\n[network]\nchain = \"devnode\"\n\
+            "format = 2\nname = \"{name}\"\n{}\n[network]\nchain = \"devnode\"\n\
              [network.groups.honest]\nrole = \"validator\"\ncount = {}\n",
             self.settings, self.honest
         );
@@ -364,15 +364,15 @@ struct FinishedRun {
 }
 
 fn read_run(dir: &Path, name: &str, stderr: &str) -> FinishedRun {
-    let folder = dir.join("runs").join(name);
-    let (plan, records) = run_dir::read(&folder).unwrap_or_else(|error| panic!("{name}: {error}\n{stderr}"));
+    let run_path = dir.join("runs").join(name);
+    let (plan, records) = run_dir::read(&run_path).unwrap_or_else(|error| panic!("{name}: {error}\n{stderr}"));
     FinishedRun {
         plan,
         records: records.map(Result::unwrap).collect(),
-        report: run_dir::verdict(&folder)
+        report: run_dir::verdict(&run_path)
             .unwrap()
             .unwrap_or_else(|| panic!("{name}: no verdict\n{stderr}")),
-        dir: folder,
+        dir: run_path,
     }
 }
 
@@ -396,7 +396,7 @@ impl FinishedRun {
             .iter()
             .filter(|record| record.at >= start && record.at <= known.at);
         let late = late.map(|stamped| match stamped.record {
-            Record::Late { by, .. } => by.0,
+            Record::PollDelay { by, .. } => by.0,
             _ => 0,
         });
         let interval = (self.plan.network.block_time.0 / 3).clamp(50, 500);
@@ -436,8 +436,12 @@ impl FinishedRun {
     /// Returns the first RPC failure of an honest node after the network became ready.
     fn honest_rpc_failure(&self) -> Option<&Record> {
         let ready = self.records.iter().position(|record| record.record == Record::Ready)?;
-        let silent = |record: &&Record| matches!(record, Record::Silent { node, .. } if node.starts_with("honest-"));
-        self.records[ready..].iter().map(|stamped| &stamped.record).find(silent)
+        let failure =
+            |record: &&Record| matches!(record, Record::RpcFailure { node, .. } if node.starts_with("honest-"));
+        self.records[ready..]
+            .iter()
+            .map(|stamped| &stamped.record)
+            .find(failure)
     }
 
     /// Returns the longest time without a sample of `node` while the steps ran.
@@ -458,8 +462,8 @@ impl FinishedRun {
 
     /// Describes an RPC failure or a sampling gap of an honest node, if there was one.
     fn sampling_problem(&self, case: &Case) -> Option<String> {
-        if let Some(silent) = self.honest_rpc_failure() {
-            return Some(format!("{silent:?}"));
+        if let Some(failure) = self.honest_rpc_failure() {
+            return Some(format!("{failure:?}"));
         }
         (0..case.honest).find_map(|at| {
             let gap = self.longest_gap(&format!("honest-{at}"));
@@ -473,7 +477,7 @@ impl FinishedRun {
                 code,
                 node,
                 height,
-                seen: observed,
+                observed,
                 ..
             } = finding;
             format!("  {code} {} {height:?}: {observed}", node.as_deref().unwrap_or("-"))
@@ -683,13 +687,13 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     // Validation rejects an expected halt while a quorum remains, and progress without a quorum is a safety violation.
     ("expect/halt", "src/judge/tests/expectations.rs", "a_halt_where_a_quorum_is_left_is_a_wrong_expectation"),
     ("expect/load", "tests/it/engine.rs", "a_fully_rejected_load_skips_later_steps_unless_continue_is_set"),
-    ("expect/not-refused", "tests/it/engine.rs", "eviction_refusal_must_match_the_expectation"),
+    ("expect/not-blocked", "tests/it/engine.rs", "eviction_refusal_must_match_the_expectation"),
     ("liveness/restart", "src/judge/tests/invariants.rs", "an_unexpected_restart_is_reported"),
     ("membership/refused", "tests/it/engine/membership.rs", "removing_an_unconfirmed_validator_is_refused"),
-    ("run/cut-off", "tests/it/detection.rs", "truncated_records_can_be_judged"),
+    ("run/incomplete", "tests/it/detection.rs", "truncated_records_can_be_judged"),
     ("run/interrupted", "src/judge/tests/evidence.rs", "an_interruption_does_not_hide_a_violation"),
     ("run/join", "tests/it/engine.rs", "a_join_fails_on_timeout"),
-    ("run/limit", "tests/it/engine.rs", "the_run_timeout_aborts_the_steps"),
+    ("run/timeout", "tests/it/engine.rs", "the_run_timeout_aborts_the_steps"),
     ("upgrade/genesis", "tests/it/engine/toy.rs", "a_node_that_keeps_its_genesis_fails_its_upgrade"),
     ("upgrade/plan", "tests/it/detection.rs", "an_upgrade_plan_for_a_past_height_fails"),
     ("upgrade/rollback-failed", "tests/it/engine/upgrade.rs", "a_failed_rollback_is_reported"),

@@ -19,7 +19,7 @@ use crate::support::{self, assert_verdict};
 
 /// A scenario that waits until its fault is healed manually.
 const SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "watched"
 [network]
 chain = "devnode"
@@ -27,7 +27,7 @@ block_time = "200ms"
 [network.groups.validator]
 role = "validator"
 count = 4
-[limits]
+[timeouts]
 run = "20m"
 settle = "2m"
 [invariants]
@@ -80,7 +80,7 @@ impl Run {
         let verdict: Value = serde_json::from_str(&verdict).unwrap();
         assert_verdict(&verdict, Verdict::Passed, &output);
         assert!(status.success(), "{output}");
-        assert!(verdict["faults"][0]["by_hand_ms"].is_number(), "{verdict}");
+        assert!(verdict["faults"][0]["manual_heal_ms"].is_number(), "{verdict}");
     }
 }
 
@@ -160,18 +160,18 @@ fn watch_follows_a_run_and_heals_its_fault() {
     }
     let page = http_request("GET", &url, "");
     assert!(
-        page.starts_with("HTTP/1.0 200") && page.contains(r#""life":"live""#),
+        page.starts_with("HTTP/1.0 200") && page.contains(r#""progress":"live""#),
         "{page}"
     );
     let events = http_request("GET", &format!("{url}events"), "event: change");
     assert!(
-        events.contains("event: whole") && events.contains(r#""id":"asleep""#),
+        events.contains("event: snapshot") && events.contains(r#""id":"asleep""#),
         "{events}"
     );
     let heal = |fault: &str| http_request("POST", &format!("{url}heal/{fault}"), "");
-    let refused = heal("nobody");
+    let refused = heal("unknown");
     assert!(
-        refused.ends_with(r#"{"Err":"fault \"nobody\" is not active"}"#),
+        refused.ends_with(r#"{"Err":"fault \"unknown\" is not active"}"#),
         "{refused}"
     );
     let healed = heal("asleep");
@@ -199,20 +199,20 @@ fn a_browser_follows_a_run_and_heals_after_confirmation() {
     let first = browser.evaluate(height);
     browser.wait_for(&format!("{height} > {first}"), "document.body.innerText");
     let lane = "document.querySelector('[data-lane=asleep]')?.dataset.state";
-    browser.wait_for(&format!("{lane} === 'on'"), lane);
+    browser.wait_for(&format!("{lane} === 'active'"), lane);
     browser.click("[data-fault=asleep]");
     let dialog_open = "document.querySelector('dialog[open]') !== null";
     browser.wait_for(dialog_open, "document.body.innerText");
-    browser.click("dialog button:not(.sure)");
+    browser.click("dialog button:not(.confirm)");
     browser.wait_for(&format!("!({dialog_open})"), "document.body.innerText");
     assert_eq!(
         browser.evaluate(lane),
-        "on",
+        "active",
         "canceling the dialog must not heal the fault"
     );
     browser.click("[data-fault=asleep]");
-    browser.click("dialog .sure");
-    browser.wait_for(&format!("{lane} === 'over'"), lane);
+    browser.click("dialog .confirm");
+    browser.wait_for(&format!("{lane} === 'reverted'"), lane);
     let verdict = "document.getElementById('verdict').textContent";
     browser.wait_for(&format!("{verdict} === 'passed'"), verdict);
     let key = "document.querySelector('.chart').dispatchEvent(new KeyboardEvent('keydown', { key: 'ArrowLeft', \
@@ -288,11 +288,11 @@ fn the_page_reconnects_after_a_lost_connection() {
     browser.wait_for(&format!("{height} > 0"), "document.body.innerText");
     // The page shows a notice until it has received the full state again.
     browser.evaluate(
-        "new MutationObserver(() => { window.said ||= document.getElementById('lost') !== null \
+        "new MutationObserver(() => { window.noticeShown ||= document.getElementById('lost') !== null \
          }).observe(document.body, { childList: true, subtree: true })",
     );
     proxy.drop_connections();
-    browser.wait_for("window.said === true", "document.body.innerText");
+    browser.wait_for("window.noticeShown === true", "document.body.innerText");
     browser.wait_for("document.getElementById('lost') === null", "document.body.innerText");
     let then = browser.evaluate(height);
     browser.wait_for(&format!("{height} > {then}"), "document.body.innerText");

@@ -124,9 +124,9 @@ impl Net {
         let run = options.run_id.clone();
         let (tx, records) = mpsc::unbounded_channel();
         let local = Local::new(options, tx);
-        let wanted: Vec<_> = (0..nodes).map(node_request).collect();
+        let requests: Vec<_> = (0..nodes).map(node_request).collect();
         let links: Vec<_> = links.into_iter().map(|(from, to)| link(from, to)).collect();
-        let addresses = local.reserve(&wanted, &links).await?;
+        let addresses = local.reserve(&requests, &links).await?;
         let specs: Vec<_> = (0..nodes)
             .map(|index| {
                 let own = addresses.nodes[&name(index)].clone();
@@ -185,10 +185,8 @@ impl Net {
 
     async fn wait_for_error(&mut self, code: &str) -> String {
         self.wait_for_record(code, |record| match record {
-            Record::Trouble {
-                code: actual,
-                seen: observed,
-                ..
+            Record::InfraError {
+                code: actual, observed, ..
             } if actual == code => Some(observed),
             _ => None,
         })
@@ -279,7 +277,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     .await;
     let ops = net.local.ops();
     assert_eq!(net.run_state(0).await, RunState::Running);
-    assert_eq!(ops.start("n-0").await.unwrap_err().code, "infra/node-runs");
+    assert_eq!(ops.start("n-0").await.unwrap_err().code, "infra/node-running");
 
     ops.kill("n-0", None).await.unwrap();
     assert_eq!(net.run_state(0).await, RunState::Gone);
@@ -290,11 +288,11 @@ async fn nodes_are_killed_stopped_paused_and_started() {
             event:
                 NodeEvent::Exited {
                     signal,
-                    asked,
+                    requested,
                     generation,
                     ..
                 },
-        } => Some((node, signal, asked, generation)),
+        } => Some((node, signal, requested, generation)),
         _ => None,
     });
     assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
@@ -335,7 +333,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
         log.contains("generation 1 ===") && log.contains("generation 2 ===\nended politely\n"),
         "{log}"
     );
-    assert_eq!(ops.kill("nobody", None).await.unwrap_err().code, "infra/io");
+    assert_eq!(ops.kill("unknown", None).await.unwrap_err().code, "infra/io");
     net.down().await;
 }
 
@@ -398,14 +396,14 @@ async fn restarting_one_component_leaves_the_other_running() {
     assert!(socket.exists(), "the files of a running component must not change");
     ops.kill("two", Some("app")).await.unwrap();
     ops.kill("two", Some("app")).await.unwrap();
-    assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-runs");
+    assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-running");
     ops.start("two").await.unwrap();
     assert_eq!(states().await, [(RunState::Running, 2), (RunState::Running, 2)]);
     assert!(
         !socket.exists(),
         "stale files of a killed component must be removed before it restarts"
     );
-    assert_eq!(ops.start("two").await.unwrap_err().code, "infra/node-runs");
+    assert_eq!(ops.start("two").await.unwrap_err().code, "infra/node-running");
     assert_eq!(ops.kill("two", Some("none")).await.unwrap_err().code, "infra/io");
     ops.kill("two", None).await.unwrap();
     assert_eq!(states().await, [(RunState::Gone, 2), (RunState::Gone, 2)]);
@@ -422,7 +420,7 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     let data = dir.path().join("run/homes/two/data");
     std::fs::write(data.join("once"), "changed").unwrap();
     std::fs::write(data.join("blocks"), "many").unwrap();
-    assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-runs");
+    assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-running");
     ops.kill("two", None).await.unwrap();
     ops.start("two").await.unwrap();
     assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "changed");
@@ -455,7 +453,10 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
         sha256: before[0].sha256.clone(),
         offsets: vec![4],
     }];
-    assert_eq!(ops.corrupt("two", &damages).await.unwrap_err().code, "infra/node-runs");
+    assert_eq!(
+        ops.corrupt("two", &damages).await.unwrap_err().code,
+        "infra/node-running"
+    );
     ops.kill("two", None).await.unwrap();
     ops.corrupt("two", &damages).await.unwrap();
     ops.corrupt("two", &damages).await.unwrap();
@@ -552,16 +553,18 @@ async fn an_unexpected_exit_is_recorded_with_the_log_tail() {
         },
     )
     .await;
-    let (code, asked, tail) = net
+    let (code, requested, tail) = net
         .wait_for_record("the exit", |record| match record {
             Record::Node {
-                event: NodeEvent::Exited { code, asked, tail, .. },
+                event: NodeEvent::Exited {
+                    code, requested, tail, ..
+                },
                 ..
-            } => Some((code, asked, tail)),
+            } => Some((code, requested, tail)),
             _ => None,
         })
         .await;
-    assert_eq!((code, asked), (Some(7), false));
+    assert_eq!((code, requested), (Some(7), false));
     assert_eq!((tail.len(), tail.last().map(String::as_str)), (20, Some("last words")));
     // All 8 MiB are in the log, although nothing read it during the run.
     assert!(net.log(0).len() > 8 << 20);
@@ -601,9 +604,9 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
         spec("bad", missing),
     ];
     let error = net.local.apply(&specs).await.unwrap_err();
-    assert_eq!(error.code, "infra/program-missing");
+    assert_eq!(error.code, "infra/binary-not-found");
     assert!(
-        error.seen.contains("no-such-chain") && error.seen.contains("fetch it"),
+        error.observed.contains("no-such-chain") && error.observed.contains("fetch it"),
         "{error}"
     );
     assert!(net.local.state("good").await.is_err());
@@ -657,7 +660,7 @@ async fn jobs_run_to_completion_or_time_out() {
         .await
         .unwrap_err();
     assert_eq!(failed.code, "infra/job-failed");
-    assert!(failed.seen.contains("exit code 3: reason"), "{failed}");
+    assert!(failed.observed.contains("exit code 3: reason"), "{failed}");
     let late = net.local.run_job(&job("sleep 600", Ms(50))).await.unwrap_err();
     assert_eq!(late.code, "infra/job-timeout");
     net.down().await;
@@ -682,12 +685,15 @@ async fn a_killed_supervisor_leaves_nothing() {
     })
     .await;
     net.local.pause("n-2").await.unwrap();
-    send_signal(net.entry().guard.pid, Signal::SIGKILL);
-    let observed = net.wait_for_error("infra/guard-died").await;
+    send_signal(net.entry().supervisor.pid, Signal::SIGKILL);
+    let observed = net.wait_for_error("infra/supervisor-exited").await;
     assert!(observed.contains("SIGKILL"), "{observed}");
     assert_gone(&net.run, dir.path()).await;
-    assert_eq!(net.local.kill("n-0", None).await.unwrap_err().code, "infra/guard-died");
-    assert_eq!(net.local.renew().await.unwrap_err().code, "infra/guard-died");
+    assert_eq!(
+        net.local.kill("n-0", None).await.unwrap_err().code,
+        "infra/supervisor-exited"
+    );
+    assert_eq!(net.local.renew().await.unwrap_err().code, "infra/supervisor-exited");
     assert_eq!(net.run_state(0).await, RunState::Gone);
     net.down().await;
 }
@@ -704,14 +710,14 @@ async fn the_supervisor_tears_down_on_sigterm() {
         },
     )
     .await;
-    let supervisor_pid = net.entry().guard.pid;
+    let supervisor_pid = net.entry().supervisor.pid;
     // The local supervisor ignores the signals that a terminal sends to the whole process group.
     send_signal(supervisor_pid, Signal::SIGINT);
     send_signal(supervisor_pid, Signal::SIGHUP);
     net.local.renew().await.unwrap();
     assert_eq!(net.run_state(0).await, RunState::Running);
     send_signal(supervisor_pid, Signal::SIGTERM);
-    net.wait_for_error("infra/guard-died").await;
+    net.wait_for_error("infra/supervisor-exited").await;
     assert_gone(&net.run, dir.path()).await;
 }
 
@@ -842,9 +848,9 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
     // Throughput never exceeds the limit, and is close to it whenever the proxies get enough CPU.
     let assert_throttled = async |pair| {
         wait_until("throughput is close to the limit", async || {
-            let (least, most) = measure_throughput(&net, pair, RATE).await;
-            assert!(least <= RATE * 11 / 10, "measured {least} bit/s with a limit of {RATE}");
-            most >= RATE * 7 / 10
+            let (min, max) = measure_throughput(&net, pair, RATE).await;
+            assert!(min <= RATE * 11 / 10, "measured {min} bit/s with a limit of {RATE}");
+            max >= RATE * 7 / 10
         })
         .await;
     };
@@ -889,7 +895,7 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
         loss: 0.5,
         ..rate_limit(0, 1)
     };
-    assert_eq!(net.local.filter(&[lossy]).await.unwrap_err().code, "infra/not-offered");
+    assert_eq!(net.local.filter(&[lossy]).await.unwrap_err().code, "infra/unsupported");
     assert_eq!(
         net.local.filter(&[rate_limit(0, 2)]).await.unwrap_err().code,
         "infra/io"
@@ -1009,7 +1015,7 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
     assert!(before.destroy(NO_GRACE).await.is_empty());
     assert_eq!(
         before.reserve(&[node_request(0)], &[]).await.unwrap_err().code,
-        "infra/guard-setup"
+        "infra/supervisor-setup"
     );
 
     let config = NetConfig {

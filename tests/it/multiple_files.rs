@@ -14,7 +14,7 @@ fn write_scenario(dir: &Path, name: &str, wait: &str, height: u64) -> PathBuf {
     let file = dir.join(format!("{name}.toml"));
     let text = format!(
         r#"
-format = 1
+format = 2
 name = "{name}"
 [network]
 chain = "devnode"

@@ -56,8 +56,8 @@ fn blocks_take_longer_between_regions() {
         String::from_utf8_lossy(&output.stderr)
     );
     let records = read_records(&run_dir);
-    let at = |wanted: &dyn Fn(&Record) -> bool| records.iter().find(|stamped| wanted(&stamped.record)).unwrap().at;
-    let fault = |wanted: FaultState| at(&|record| matches!(record, Record::Fault { state, .. } if *state == wanted));
+    let at = |test: &dyn Fn(&Record) -> bool| records.iter().find(|stamped| test(&stamped.record)).unwrap().at;
+    let fault = |target: FaultState| at(&|record| matches!(record, Record::Fault { state, .. } if *state == target));
     let ready = at(&|record| *record == Record::Ready);
     let end = at(&|record| *record == Record::Phase(trialnet_model::record::Phase::Settling));
     let before = mean_block_interval(&records, ready, fault(FaultState::Planned));

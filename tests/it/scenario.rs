@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use trialnet_model::{
     Action, BackendKind, FaultKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets,
 };
-use trialnet_scenario::{Diagnostics, Options, RenderStyle};
+use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
 
 use crate::support::{is_full_suite, seed};
 
@@ -141,7 +141,7 @@ fn every_problem_has_a_span_and_a_remedy() {
             // A message that states the valid range or values needs no separate help.
             let states_valid_values = ["between", "up to", "at most", "takes"]
                 .iter()
-                .any(|words| problem.message.contains(words));
+                .any(|phrase| problem.message.contains(phrase));
             assert!(problem.help.is_some() || states_valid_values, "no remedy: {what}");
             assert!(
                 trialnet_model::codes::find(problem.code).is_some(),
@@ -201,22 +201,26 @@ fn valid_files_match_their_plan_snapshots() {
 
 #[test]
 fn shipped_scenarios_and_templates_are_valid() {
-    let shipped = files("scenarios");
+    let shipped = [files("scenarios"), files("fixtures/scenarios")].concat();
     assert!(shipped.len() >= 20, "{shipped:?}");
     for path in shipped {
         let kubernetes_only = path.file_name().unwrap().to_string_lossy().starts_with("kubernetes-");
         let backends = [BackendKind::Kubernetes, BackendKind::Local];
         for backend in &backends[..if kubernetes_only { 1 } else { 2 }] {
             let runs = trialnet_cli::run::load_all(&path, *backend, Some(seed()));
-            let plan = &runs.unwrap_or_else(|diagnostics| panic!("{backend:?}: {diagnostics}"))[0].plan;
-            // `about` explains why a scenario passes. One that must fail describes what is caught, and has an
+            let LoadedScenario { plan, warnings, .. } =
+                &runs.unwrap_or_else(|diagnostics| panic!("{backend:?}: {diagnostics}"))[0];
+            assert!(warnings.is_empty(), "{warnings}");
+            // `description` explains why a scenario passes. One that must fail describes what is caught, and has an
             // `outcome`.
-            let fails = path.starts_with(root().join("scenarios/caught"));
+            let fails = ["scenarios/expected-failures", "fixtures/scenarios"]
+                .iter()
+                .any(|dir| path.starts_with(root().join(dir)));
             let begin = if fails { "Caught" } else { "Passes because" };
-            let about = plan.about.as_deref().unwrap_or_default();
+            let description = plan.description.as_deref().unwrap_or_default();
             assert!(
-                about.starts_with(begin) && about.len() > begin.len() + 20,
-                "{path:?}: {about:?}"
+                description.starts_with(begin) && description.len() > begin.len() + 20,
+                "{path:?}: {description:?}"
             );
             assert_eq!(plan.outcome.is_some(), fails, "{path:?}: {:?}", plan.outcome);
         }
@@ -428,7 +432,7 @@ fn summary(plan: &Plan) -> String {
         network
             .custom
             .as_ref()
-            .map(|custom| format!("{:?}, {custom:?}", network.engine)),
+            .map(|custom| format!("{:?}, {custom:?}", network.consensus)),
         (network.keys != Keys::Seed).then(|| format!("keys {:?}", network.keys)),
         network.attach.as_ref().map(|attach| format!("{attach:?}")),
         (plan.kubernetes != Kubernetes::default()).then(|| format!("{:?}", plan.kubernetes)),
@@ -436,7 +440,7 @@ fn summary(plan: &Plan) -> String {
     for more in more.into_iter().flatten() {
         writeln!(text, "{more}").expect("writing to a string cannot fail");
     }
-    writeln!(text, "{:?}", plan.limits).expect("writing to a string cannot fail");
+    writeln!(text, "{:?}", plan.timeouts).expect("writing to a string cannot fail");
     writeln!(text, "{:?}", plan.invariants).expect("writing to a string cannot fail");
     writeln!(text, "outcome {:?}", plan.outcome).expect("writing to a string cannot fail");
     for step in &plan.steps {
@@ -452,11 +456,14 @@ fn summary(plan: &Plan) -> String {
         if let Some(when) = &step.when {
             write!(text, " when {when:?}").expect("writing to a string cannot fail");
         }
-        let flags = [(step.go_on, " continue"), (step.background, " background")];
+        let flags = [
+            (step.continue_on_failure, " continue"),
+            (step.background, " background"),
+        ];
         flags
             .iter()
             .filter(|(on, _)| *on)
-            .for_each(|(_, word)| text.push_str(word));
+            .for_each(|(_, flag)| text.push_str(flag));
         text.push('\n');
         for Repeat { after, fault, .. } in plan.repeats.iter().filter(|repeat| repeat.step == step.index) {
             let again = describe_action(&Action::Fault(fault.clone()));
@@ -464,17 +471,20 @@ fn summary(plan: &Plan) -> String {
         }
     }
     if let Some(chaos) = &plan.chaos {
-        let (recovery, halts, most) = (chaos.recovery, chaos.halts, chaos.most);
-        writeln!(text, "rehearsal: recovery {recovery}, halts {halts}, at most {most:?}")
-            .expect("writing to a string cannot fail");
+        let (recovery, allow_halt, most) = (chaos.recovery, chaos.allow_halt, chaos.max_targets);
+        writeln!(
+            text,
+            "chaos: recovery {recovery}, allow_halt {allow_halt}, at most {most:?}"
+        )
+        .expect("writing to a string cannot fail");
         for ScheduledFault { at, fault } in &chaos.schedule {
             let id = &fault.id;
             writeln!(text, "  {at} [{id}] {}", describe_action(&Action::Fault(fault.clone())))
                 .expect("writing to a string cannot fail");
         }
     }
-    for sum in &plan.sums {
-        writeln!(text, "sum {}: {}", sum.step + 1, sum.forecast).expect("writing to a string cannot fail");
+    for quorum in &plan.quorum {
+        writeln!(text, "quorum {}: {}", quorum.step + 1, quorum.liveness).expect("writing to a string cannot fail");
     }
     text
 }
@@ -497,7 +507,7 @@ fn describe_action(action: &Action) -> String {
     format!(
         "{} {component}{targets}, {:?}{more}{wipe}",
         fault.kind.keyword(),
-        fault.lasts
+        fault.duration
     )
 }
 
@@ -525,7 +535,7 @@ fn a_step_that_builds_on_a_possibly_failed_upgrade_is_rejected() {
         ),
     ] {
         let text = format!(
-            "format = 1\nname = 'back'\n[network]\nchain = 'cometbft'\nversion = '0.38.17'\n\
+            "format = 2\nname = 'back'\n[network]\nchain = 'cometbft'\nversion = '0.38.17'\n\
              [network.groups.validator]\nrole = 'validator'\ncount = 4\n\
              [[steps]]\nupgrade = {{ {first}, on_failure = '{on_failure}' }}\ncontinue = {continues}\n\
              [[steps]]\nupgrade = {{ {second} }}\n"
@@ -544,7 +554,7 @@ fn a_step_that_builds_on_a_possibly_failed_upgrade_is_rejected() {
 fn a_transaction_that_changes_no_power_is_rejected() {
     let text = |to: u64| {
         format!(
-            "format = 1\nname = 'same'\n[network]\nchain = 'devnode'\n[network.groups.validator]\nrole = 'validator'\n\
+            "format = 2\nname = 'same'\n[network]\nchain = 'devnode'\n[network.groups.validator]\nrole = 'validator'\n\
              count = 4\npower = 10\n[[steps]]\ntx = {{ power = {{ validator = 'validator-0', to = {to} }} }}\n"
         )
     };
@@ -557,7 +567,7 @@ fn a_transaction_that_changes_no_power_is_rejected() {
 fn a_background_upgrade_plan_must_cover_a_quorum() {
     let text = |nodes: &str| {
         format!(
-            "format = 1\nname = 'plan'\n[network]\nchain = 'cosmos-sdk'\nversion = '0.45.16'\n\
+            "format = 2\nname = 'plan'\n[network]\nchain = 'cosmos-sdk'\nversion = '0.45.16'\n\
              [network.groups.validator]\nrole = 'validator'\ncount = 4\n[[steps]]\nid = 'u'\nbackground = true\n\
              upgrade = {{ to = '0.46.16', nodes = [{nodes}], strategy = 'at-height', height = 70, plan = \
              'v045-to-v046' }}\n[[steps]]\njoin = {{ id = 'u', within = '3m' }}\n"
@@ -568,4 +578,55 @@ fn a_background_upgrade_plan_must_cover_a_quorum() {
         .unwrap_err()
         .to_string();
     assert!(diagnostics.contains("pass its gates"), "{diagnostics}");
+}
+
+fn load_steps(steps: &str) -> Result<LoadedScenario, Diagnostics> {
+    let options = Options {
+        seed: Some(1),
+        backend: BackendKind::Local,
+        capabilities: trialnet_local::capabilities(),
+        adapter: trialnet_chain::adapter,
+    };
+    let network = "network = { chain = \"devnode\", groups.validator = { role = \"validator\", count = 4 } }";
+    let text = format!("format = 2\nname = \"risky\"\n{network}\nsteps = [{steps}]\n");
+    trialnet_scenario::load_all_text("risky.toml", &text, &options).map(|mut runs| runs.remove(0))
+}
+
+fn severities(diagnostics: &Diagnostics) -> Vec<(&str, Severity)> {
+    let problems = diagnostics.problems().iter();
+    problems.map(|problem| (problem.code, problem.severity)).collect()
+}
+
+#[test]
+fn a_risky_scenario_loads_with_a_warning() {
+    for (steps, code) in [
+        (
+            r#"{ kill = { pick = "2" } }, { wait = "5s" }"#,
+            "quorum/undeclared-halt",
+        ),
+        (
+            r#"{ expect.height = { at_least = 1, within = "5s" } }"#,
+            "scenario/vacuous-expectation",
+        ),
+        (
+            r#"{ expect.height = { at_least = 9, within = "1h" } }"#,
+            "scenario/run-timeout",
+        ),
+    ] {
+        let loaded = load_steps(steps).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
+        assert_eq!(severities(&loaded.warnings), [(code, Severity::Warning)]);
+        assert_eq!(loaded.plan.quorum.len(), loaded.plan.steps.len());
+    }
+}
+
+#[test]
+fn a_certain_contradiction_is_an_error_and_is_reported_with_the_warnings() {
+    let steps = r#"{ kill = { pick = "2" } }, { expect.progress = { blocks = 3, within = "20s" } }"#;
+    assert_eq!(
+        severities(&load_steps(steps).unwrap_err()),
+        [
+            ("quorum/undeclared-halt", Severity::Warning),
+            ("quorum/contradiction", Severity::Error)
+        ]
+    );
 }

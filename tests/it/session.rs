@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn scenario(name: &str) -> String {
     format!(
-        "format = 1\nname = \"{name}\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+        "format = 2\nname = \"{name}\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
          \"validator\"\ncount = 4\n[network.groups.late]\nrole = \"full\"\ncount = 1\nstart = \"manual\"\n[[steps]]\n\
          start = {{ nodes = [\"late\"] }}\n"
     )
@@ -308,14 +308,14 @@ fn concurrent_sessions_are_independent() {
 #[ignore = "starts node processes"]
 fn no_process_outlives_a_killed_local_supervisor() {
     let sandbox = Sandbox::new();
-    sandbox.up("struck");
+    sandbox.up("faulted");
     let runs = sandbox.path().join("state/runs");
     let mut files = fs::read_dir(runs).unwrap().flatten().map(|file| file.path());
     let entry = files
         .find(|path| path.extension().is_some_and(|e| e == "json"))
         .unwrap();
     let entry: Value = serde_json::from_slice(&fs::read(entry).unwrap()).unwrap();
-    let supervisor = i32::try_from(entry["guard"]["pid"].as_i64().unwrap()).unwrap();
+    let supervisor = i32::try_from(entry["supervisor"]["pid"].as_i64().unwrap()).unwrap();
     assert!(processes(sandbox.path()).len() > 4);
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(supervisor),
@@ -327,7 +327,7 @@ fn no_process_outlives_a_killed_local_supervisor() {
         assert!(Instant::now() < deadline, "{:?}", processes(sandbox.path()));
         std::thread::sleep(Duration::from_millis(20));
     }
-    let (code, text) = sandbox.trialnet(&["status", "struck"]);
+    let (code, text) = sandbox.trialnet(&["status", "faulted"]);
     assert_eq!(code, Some(2), "{text}");
     sandbox.run_ok(&["gc"]);
     sandbox.wait_for_cleanup();

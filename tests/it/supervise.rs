@@ -51,7 +51,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         node: "n-0".to_owned(),
         component: "node".to_owned(),
         version: "test".to_owned(),
-        own: vec![exe().display().to_string()],
+        agent_command: vec![exe().display().to_string()],
         program: None,
         args: ["testnode"].iter().chain(args).map(|arg| (*arg).to_owned()).collect(),
         env: BTreeMap::new(),
@@ -190,10 +190,7 @@ struct Client {
 impl Client {
     async fn send(&mut self, request: SupervisorRequest) -> u64 {
         self.next += 1;
-        let call = Call {
-            id: self.next,
-            ask: request,
-        };
+        let call = Call { id: self.next, request };
         let line = serde_json::to_string(&call).unwrap() + "\n";
         self.writer.write_all(line.as_bytes()).await.unwrap();
         self.next
@@ -208,13 +205,13 @@ impl Client {
     async fn response(&mut self, id: u64) -> Result<Reply, InfraError> {
         loop {
             match self.receive().await.expect("a response before the connection closes") {
-                SupervisorMessage::Answer {
+                SupervisorMessage::Response {
                     id: response_id,
                     result,
                 } if response_id == id => return result,
-                SupervisorMessage::Answer { id, .. } => panic!("unexpected response to request {id}"),
+                SupervisorMessage::Response { id, .. } => panic!("unexpected response to request {id}"),
                 SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
-                SupervisorMessage::Trouble { id, trouble: error } => self.errors.push_back((id, error)),
+                SupervisorMessage::InfraError { id, error } => self.errors.push_back((id, error)),
             }
         }
     }
@@ -258,11 +255,11 @@ impl Client {
     async fn next_error(&mut self) -> InfraError {
         loop {
             if let Some((id, error)) = self.errors.pop_front() {
-                self.request_ok(SupervisorRequest::Heed(id)).await;
+                self.request_ok(SupervisorRequest::Acknowledge(id)).await;
                 return error;
             }
             match self.receive().await.expect("an error before the connection closes") {
-                SupervisorMessage::Trouble { id, trouble: error } => self.errors.push_back((id, error)),
+                SupervisorMessage::InfraError { id, error } => self.errors.push_back((id, error)),
                 SupervisorMessage::Event { number, event } => self.events.push_back((number, event)),
                 other => panic!("{other:?}"),
             }
@@ -286,7 +283,7 @@ impl Client {
                     generation,
                     code,
                     signal,
-                    asked,
+                    requested,
                     tail,
                     ..
                 },
@@ -294,7 +291,7 @@ impl Client {
                 number,
                 generation,
                 status: (code, signal),
-                requested: asked,
+                requested,
                 tail,
             },
             other => panic!("{other:?}"),
@@ -308,16 +305,16 @@ impl Client {
         }
     }
 
-    async fn wait_for_state(&mut self, wanted: RunState) {
-        wait_until(&format!("the state is {wanted:?}"), async || {
-            self.state().await.2 == wanted
+    async fn wait_for_state(&mut self, expected: RunState) {
+        wait_until(&format!("the state is {expected:?}"), async || {
+            self.state().await.2 == expected
         })
         .await;
     }
 
     async fn probe_link(&mut self, link: &LinkId, timeout: Ms) -> LinkEvidence {
-        let (links, look) = (vec![link.clone()], timeout.into());
-        match self.request(SupervisorRequest::Probe { links, look }).await.unwrap() {
+        let (links, options) = (vec![link.clone()], timeout.into());
+        match self.request(SupervisorRequest::Probe { links, options }).await.unwrap() {
             Reply::Links(mut all) => all.remove(0),
             other => panic!("{other:?}"),
         }
@@ -357,8 +354,8 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     let (number, generation, pid) = client.expect_started().await;
     assert_eq!((number, generation), (1, 1));
     assert_eq!(client.state().await, (Some(pid), 1, RunState::Running));
-    assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-runs");
-    assert_eq!(client.error_code(SupervisorRequest::Wipe).await, "infra/node-runs");
+    assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-running");
+    assert_eq!(client.error_code(SupervisorRequest::Wipe).await, "infra/node-running");
     let is_reachable = async || TcpStream::connect(address).await.is_ok();
     wait_until("the node listens", is_reachable).await;
 
@@ -637,8 +634,8 @@ async fn the_control_port_requires_the_token_and_limits_line_length() {
     let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
     let mut client = supervisor.connect(0).await;
     client.expect_started().await;
-    let hello = |token: &str| serde_json::json!({ "id": 0, "ask": { "Hello": { "after": 0, "token": token } } });
-    let kill = "{\"id\":1,\"ask\":\"Kill\"}\n";
+    let hello = |token: &str| serde_json::json!({ "id": 0, "request": { "Hello": { "after": 0, "token": token } } });
+    let kill = "{\"id\":1,\"request\":\"Kill\"}\n";
     for (request, expected_code) in [
         (kill.to_owned(), Some("infra/supervisor-refused")),
         (format!("{}\n{kill}", hello("")), Some("infra/supervisor-refused")),
@@ -729,7 +726,7 @@ async fn files_and_environment_match_the_spec() {
     assert_eq!([&before[0].file, &before[1].file], ["home/config/a", "home/config/b"]);
     assert_eq!(
         client.error_code(SupervisorRequest::Corrupt(vec![damage(0)])).await,
-        "infra/node-runs"
+        "infra/node-running"
     );
     client.request_ok(SupervisorRequest::Kill).await;
     client.request_ok(SupervisorRequest::Corrupt(vec![damage(0)])).await;
@@ -752,7 +749,10 @@ async fn files_and_environment_match_the_spec() {
     client.request_ok(SupervisorRequest::Kill).await;
     fs::remove_file(&mounted).unwrap();
     let error = client.request(SupervisorRequest::Start).await.unwrap_err();
-    assert!(error.code == "infra/home" && error.seen.contains("mounted"), "{error}");
+    assert!(
+        error.code == "infra/home" && error.observed.contains("mounted"),
+        "{error}"
+    );
     assert_eq!(client.state().await.2, RunState::Gone);
 }
 
@@ -807,7 +807,7 @@ async fn lease_expiry_reverts_every_fault() {
     let error = client.next_error().await;
     assert_eq!(error.code, "infra/lease-lost");
     assert!(
-        error.seen.contains("cleared 1 links") && error.seen.contains("resumed"),
+        error.observed.contains("cleared 1 links") && error.observed.contains("resumed"),
         "{error}"
     );
     client.wait_for_state(RunState::Running).await;
@@ -821,7 +821,7 @@ async fn lease_expiry_reverts_every_fault() {
     let error = client.next_error().await;
     assert_eq!(error.code, "infra/lease-lost");
     assert!(
-        error.seen.contains("cleared 1 links") && error.seen.contains("will be restarted"),
+        error.observed.contains("cleared 1 links") && error.observed.contains("will be restarted"),
         "{error}"
     );
     client.wait_for_state(RunState::Running).await;
@@ -840,7 +840,7 @@ async fn lease_expiry_restarts_a_process_that_exited_with_its_sibling() {
         client.wait_for_state(RunState::Running).await;
         client
             .request_ok(if sibling_down {
-                SupervisorRequest::Attend
+                SupervisorRequest::SiblingDown
             } else {
                 SupervisorRequest::Pause
             })
@@ -853,7 +853,7 @@ async fn lease_expiry_restarts_a_process_that_exited_with_its_sibling() {
         client.wait_for_state(RunState::Gone).await;
         if sibling_down {
             let error = client.next_error().await;
-            assert!(error.seen.contains("will be restarted"), "{error}");
+            assert!(error.observed.contains("will be restarted"), "{error}");
             client.wait_for_state(RunState::Running).await;
             assert_eq!(client.state().await.1, 2);
         } else {
@@ -1009,7 +1009,7 @@ async fn the_prober_observes_cuts_and_delays() {
     );
     let request = SupervisorRequest::Probe {
         links: vec![other],
-        look: Ms(10).into(),
+        options: Ms(10).into(),
     };
     assert_eq!(client.error_code(request).await, "infra/io");
 }
@@ -1023,7 +1023,7 @@ async fn requests_are_served_during_a_slow_probe() {
     let mut client = supervisor.connect(0).await;
     let request = SupervisorRequest::Probe {
         links: vec![link],
-        look: Ms::secs(3600).into(),
+        options: Ms::secs(3600).into(),
     };
     client.send(request).await;
     let mut other = supervisor.connect(0).await;

@@ -86,14 +86,14 @@ pub(crate) fn require_binary(name: &str) -> PathBuf {
 pub(crate) fn with_hang_guards(scenario: &str) -> String {
     // Edited as text, because `toml::Table` sorts its keys and the order of a scenario's groups is significant.
     let mut tables: Vec<&str> = scenario.split("\n[").collect();
-    tables.retain(|table| !table.starts_with("limits]") && !table.starts_with("invariants]"));
+    tables.retain(|table| !table.starts_with("timeouts]") && !table.starts_with("invariants]"));
     let text = tables.join("\n[");
     let mut parts: Vec<&str> = text.split("within = \"").collect();
     for part in &mut parts[1..] {
         (_, *part) = part.split_once('"').unwrap();
     }
     parts.join("within = \"2m\"")
-        + "\n[limits]\nstart = \"4m\"\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\nmax_lag = 200\n"
+        + "\n[timeouts]\nstart = \"4m\"\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\nmax_lag = 200\n"
 }
 
 /// Asserts the `verdict` field of a `verdict.json`. `output` is what the run printed.

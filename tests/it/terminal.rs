@@ -13,9 +13,9 @@ use crate::support;
 const SIZE: (u16, u16) = (40, 100);
 
 const SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "drawn"
-about = "A pause that is seen on the terminal while it is on."
+description = "A pause that is seen on the terminal while it is on."
 
 [network]
 chain = "devnode"
@@ -72,7 +72,7 @@ fn the_status_area_shows_heights_and_faults_until_the_verdict() {
     assert_eq!(child.wait().unwrap().code(), Some(0), "{}", screens.last().unwrap());
 
     let status_area = |screen: &String| screen.lines().rev().take(3).collect::<Vec<_>>().join("\n");
-    let shown = |word: &str| screens.iter().any(|screen| status_area(screen).contains(word));
+    let shown = |text: &str| screens.iter().any(|screen| status_area(screen).contains(text));
     println!("{}", screens[screens.len() / 2]);
     let heights =
         (2..40).filter(|height| shown(&format!("validator-3 {height}\n")) || shown(&format!("validator-3 {height} ")));

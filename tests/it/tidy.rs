@@ -6,22 +6,109 @@ use std::path::{Path, PathBuf};
 
 use trialnet_model::codes;
 
-/// Returns the path below `src` and the text of every product source file, without unit tests.
-fn product_sources() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut sources = Vec::new();
+/// Returns the path below `dir` and the text of every file that has one of these extensions.
+fn read_files(dir: &str, extensions: &[&str]) -> Vec<(String, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+    let mut files = Vec::new();
     let mut pending: Vec<PathBuf> = vec![root.clone()];
     while let Some(path) = pending.pop() {
         let name = path.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
         if path.is_dir() {
             pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if path.extension().is_some_and(|extension| extension == "rs") && !name.contains("tests") {
-            let text = fs::read_to_string(&path).unwrap();
-            let product = text.split("#[cfg(test)]\nmod tests").next().unwrap();
-            sources.push((name, product.to_owned()));
+        } else if extensions
+            .iter()
+            .any(|extension| path.extension() == Some(extension.as_ref()))
+        {
+            files.push((name, fs::read_to_string(&path).unwrap()));
         }
     }
+    files
+}
+
+/// Returns the product's source files without their unit tests.
+fn product_sources() -> Vec<(String, String)> {
+    let mut sources = read_files("src", &["rs"]);
+    sources.retain(|(name, _)| !name.contains("tests"));
+    for (_, text) in &mut sources {
+        text.truncate(text.find("#[cfg(test)]\nmod tests").unwrap_or(text.len()));
+    }
     sources
+}
+
+/// Retired words, each group with the term that replaces it.
+const RETIRED: &[(&str, &str)] = &[
+    ("whoever|somebody|nobody|everybody|anybody", "the name of the component"),
+    ("troubles?", "error"),
+    ("keepers?", "controller"),
+    ("desks?", "session"),
+    ("strikes?|struck", "inject, target"),
+    ("taken back|takes? back", "revert"),
+    ("reckon(s|ed)?|forecasts?", "evaluate, quorum analysis"),
+    ("rehearsals?", "chaos run"),
+    ("machines?", "host, cluster node"),
+    ("processors?", "CPU"),
+    ("folders?", "directory"),
+    ("volleys?", "probe burst"),
+    ("knocks?", "handshake"),
+];
+
+/// Established terms that contain a retired word, and the format 1 keys that the parser still recognizes.
+const ALLOWED: &[&str] = &[
+    "achine-readable",
+    "ELF machine",
+    "ElfError::Machine",
+    "Machine(u16)",
+    "e_machine",
+    "(\"machine\", ",
+    "(\"knock\", ",
+];
+
+#[test]
+fn retired_words_are_not_used() {
+    let pattern = |words: &str| regex::Regex::new(&format!("(?:^| )(?:{words})(?: |$)")).unwrap();
+    let patterns: Vec<_> = RETIRED
+        .iter()
+        .map(|(words, instead)| (pattern(words), instead))
+        .collect();
+    let any = pattern(&RETIRED.iter().map(|(words, _)| *words).collect::<Vec<_>>().join("|"));
+    let mut found = Vec::new();
+    for dir in ["src", "tests", "ci", "docs", "scenarios"] {
+        for (name, text) in read_files(dir, &["rs", "md", "toml", "js", "html", "css", "sh", "yml"]) {
+            for (index, line) in text.lines().enumerate() {
+                let words = split_words(line);
+                if name == "it/tidy.rs" || !any.is_match(&words) || ALLOWED.iter().any(|term| line.contains(term)) {
+                    continue;
+                }
+                let matching = patterns.iter().filter(|(pattern, _)| pattern.is_match(&words));
+                found.extend(
+                    matching.map(|(_, instead)| format!("{dir}/{name}:{}: write {instead}: {line}", index + 1)),
+                );
+            }
+        }
+    }
+    assert!(
+        found.is_empty(),
+        "see \"Vocabulary\" in CONTRIBUTING.md:\n{}",
+        found.join("\n")
+    );
+}
+
+/// Converts a line to lower-case words separated by spaces, splitting `snake_case` and `CamelCase` names.
+fn split_words(line: &str) -> String {
+    let mut words = String::new();
+    let mut previous = ' ';
+    for letter in line.chars() {
+        if letter.is_ascii_uppercase() && previous.is_ascii_lowercase() {
+            words.push(' ');
+        }
+        words.push(if letter.is_ascii_alphabetic() {
+            letter.to_ascii_lowercase()
+        } else {
+            ' '
+        });
+        previous = letter;
+    }
+    words
 }
 
 #[test]

@@ -35,9 +35,9 @@ const FULL_TRIALS: u64 = 10_000;
 const RETRY_SEED_OFFSET: u64 = 1_000_000;
 /// Scenario fragments that are rarely generated or often rejected. Each must appear in at least one trial that ran.
 const RARE_FRAGMENTS: &[&str] = &[
-    "fill =",
+    "disk_fill =",
     "cordon =",
-    "machine =",
+    "node_failure =",
     "all-at-once",
     "at-height",
     "\"leader\"",
@@ -103,11 +103,11 @@ fn untouched_nodes(plan: &Plan) -> Vec<usize> {
 fn pick_defect(plan: &Plan, rng: &mut SeededRng) -> Defect {
     let free = untouched_nodes(plan);
     let halts = plan.steps.iter().any(|step| match &step.action {
-        Action::Expect(expect) => matches!(expect.what, Condition::Halt { .. }),
+        Action::Expect(expect) => matches!(expect.condition, Condition::Halt { .. }),
         _ => false,
     });
     let has = |of: &dyn Fn(&FaultKind) -> bool| {
-        let own = |fault: &Fault| fault.lasts != FaultDuration::Platform && of(&fault.kind);
+        let own = |fault: &Fault| fault.duration != FaultDuration::UntilKubeletRestart && of(&fault.kind);
         plan.faults().any(|(_, fault)| own(fault))
     };
     let mut candidates = vec![Defect::Nothing; 6];
@@ -121,11 +121,9 @@ fn pick_defect(plan: &Plan, rng: &mut SeededRng) -> Defect {
             Defect::Node(node, NodeDefect::Stalls),
             Defect::Dies(node),
         ]);
-        if plan
-            .steps
-            .iter()
-            .any(|step| matches!(&step.action, Action::Expect(expect) if matches!(expect.what, Condition::Tx { .. })))
-        {
+        if plan.steps.iter().any(
+            |step| matches!(&step.action, Action::Expect(expect) if matches!(expect.condition, Condition::Tx { .. })),
+        ) {
             candidates.push(Defect::Node(node, NodeDefect::LosesTxs));
         }
     }
@@ -193,7 +191,7 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::Node(node, NodeDefect::States(_)) => any(&on(node, &["safety/app-state"])),
         // Transactions in the lost blocks are also queried.
         Defect::Node(node, NodeDefect::HeightRegression(_)) => {
-            any(&on(node, &["safety/height-back", "safety/tx-lost"]))
+            any(&on(node, &["safety/height-regression", "safety/tx-lost"]))
         }
         Defect::Node(node, NodeDefect::Hangs) => any(&on(node, &["liveness/hang"])),
         Defect::Node(node, NodeDefect::Stalls | NodeDefect::Late(_)) => {
@@ -201,7 +199,13 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
             any(&on(node, late)) || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
         }
         // The node never has a transaction that is sent later, so the expectation fails instead.
-        Defect::Node(node, NodeDefect::LosesTxs) => any(&on(node, &["safety/tx-lost", "expect/tx"])),
+        Defect::Node(node, NodeDefect::LosesTxs) => {
+            // If a fault ends before the timeout of `expect.tx`, the node might only be slow.
+            let missing = format!("{}: not committed", plan.network.nodes[node].name);
+            let is_inconclusive =
+                |finding: &Finding| finding.code == "evidence/fault-ended" && finding.observed.contains(&missing);
+            any(&on(node, &["safety/tx-lost", "expect/tx"])) || any(&is_inconclusive)
+        }
         Defect::Dies(node) => any(&on(node, &["liveness/exit"])),
         Defect::Stall => any(&|finding| finding.class == Class::LivenessFailed || finding.code.starts_with("upgrade/")),
         Defect::GrowsWithoutQuorum => any(&|finding| finding.class == Class::SafetyViolated),
@@ -236,13 +240,13 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         let Finding {
             code,
             node,
-            seen,
+            observed,
             expected,
             since_ms,
             ..
         } = finding;
         format!(
-            "  {code} {} at {since_ms}: {expected}; {seen}",
+            "  {code} {} at {since_ms}: {expected}; {observed}",
             node.as_deref().unwrap_or("-")
         )
     });
@@ -348,7 +352,7 @@ async fn run_trial(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Ti
 
 /// Returns the plan, scenario text and records of a short run with one fault.
 pub(crate) fn example() -> (Plan, String, Vec<TimedRecord>) {
-    let text = "format = 1\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+    let text = "format = 2\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
          \"validator\"\ncount = 4\n[[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], down = \"1s\" }\n\
          [[steps]]\nexpect.recovery = { of = \"victim\", within = \"60s\" }\n";
     let plan = trialnet_scenario::load_text("example.toml", text, &options(7, false)).unwrap();
@@ -442,7 +446,7 @@ fn random_trials_get_the_correct_verdict() {
                         return;
                     }
                     match run_next_valid(first + number, &refused) {
-                        Ok(text) => uncovered.lock().unwrap().retain(|word| !text.contains(word)),
+                        Ok(text) => uncovered.lock().unwrap().retain(|fragment| !text.contains(fragment)),
                         Err(message) => wrong.lock().unwrap().push(message),
                     }
                 }

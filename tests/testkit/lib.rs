@@ -69,7 +69,7 @@ pub enum Tamper {
     RemoveNothing,
     /// The disruption budget blocks all evictions.
     RefuseEvictions,
-    /// `corrupt` succeeds without effect.
+    /// `corrupt_files` succeeds without effect.
     CorruptNothing,
     /// `wipe` succeeds without effect.
     WipeNothing,
@@ -425,14 +425,14 @@ impl Memory {
     }
 
     /// Terminates a node, and has the simulated kubelet restart it.
-    fn exit_and_restart(&self, node: &str, mut how: impl FnMut(&mut MemoryNode)) -> Result<(), InfraError> {
+    fn exit_and_restart(&self, node: &str, mut method: impl FnMut(&mut MemoryNode)) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
         if tamper == Tamper::RemoveNothing {
             return Ok(());
         }
         self.with(node, |node| {
             node.exit(&self.events, None, false);
-            how(node);
+            method(node);
         })?;
         let index = self.lock().nodes.iter().position(|known| known.name == node);
         if let (Some(index), true) = (index, tamper != Tamper::StartNothing) {
@@ -466,7 +466,8 @@ impl World {
     /// Commits one block if a quorum exists. Every node connected to the quorum gets it.
     fn step(&mut self) {
         let (net, effects) = self.quorum_inputs();
-        let must = || self.ignores_quorum || quorum::evaluate(&net, &effects).liveness == ExpectedLiveness::MustGoOn;
+        let must =
+            || self.ignores_quorum || quorum::evaluate(&net, &effects).liveness == ExpectedLiveness::MustProgress;
         if !self.grows.unwrap_or_else(must) {
             return;
         }
@@ -551,7 +552,7 @@ impl World {
         let powers = self.powers(self.height);
         let mut best = (0, BTreeSet::new());
         for start in (0..self.nodes.len()).filter(|&index| up(index)) {
-            let mut seen = BTreeSet::from([start]);
+            let mut reached = BTreeSet::from([start]);
             let mut queue = vec![start];
             while let Some(here) = queue.pop() {
                 for &(a, b) in &self.plan.network.links {
@@ -562,14 +563,14 @@ impl World {
                     } else {
                         continue;
                     };
-                    if up(there) && !self.is_cut(a, b) && seen.insert(there) {
+                    if up(there) && !self.is_cut(a, b) && reached.insert(there) {
                         queue.push(there);
                     }
                 }
             }
-            let power: u64 = seen.iter().map(|&index| powers[index]).sum();
+            let power: u64 = reached.iter().map(|&index| powers[index]).sum();
             if power > best.0 {
-                best = (power, seen);
+                best = (power, reached);
             }
         }
         best.1
@@ -666,7 +667,7 @@ impl MemoryNode {
         if *self.run.borrow() == RunState::Gone {
             return Err(InfraError {
                 code: "infra/node-down".to_owned(),
-                seen: "it is not running".to_owned(),
+                observed: "it is not running".to_owned(),
                 ..unknown(&self.name)
             });
         }
@@ -676,7 +677,7 @@ impl MemoryNode {
     }
 
     /// Terminates the node's simulated process.
-    fn exit(&mut self, events: &mpsc::UnboundedSender<Record>, code: Option<i32>, asked: bool) {
+    fn exit(&mut self, events: &mpsc::UnboundedSender<Record>, code: Option<i32>, requested: bool) {
         self.listens = false;
         if self.run.send_replace(RunState::Gone) == RunState::Gone {
             return;
@@ -687,7 +688,7 @@ impl MemoryNode {
             generation: self.generation,
             code,
             signal: if code.is_none() { Some(9) } else { None },
-            asked,
+            requested,
             tail: Vec::new(),
             cause: None,
         };
@@ -782,7 +783,7 @@ impl Deployer for Memory {
             code: resource.code().to_owned(),
             node: None,
             expected: format!("enough {}", resource.name()),
-            seen: format!("the host is out of {}", resource.name()),
+            observed: format!("the host is out of {}", resource.name()),
         });
         std::future::ready(exhausted).boxed()
     }
@@ -791,8 +792,8 @@ impl Deployer for Memory {
         Arc::new(self.clone())
     }
 
-    fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>> {
-        if how.grace > Ms(0) && self.lock().tamper == Tamper::IgnoreSigterm {
+    fn destroy(&self, method: Teardown) -> BoxFuture<'_, Vec<String>> {
+        if method.grace > Ms(0) && self.lock().tamper == Tamper::IgnoreSigterm {
             return std::future::pending().boxed();
         }
         let panics = self.lock().tamper == Tamper::PanicAtEnd;
@@ -843,12 +844,12 @@ impl NodeOps for Memory {
         self.kill(node, component)
     }
 
-    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn remove_pod<'a>(&'a self, node: &'a str, method: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         let (tamper, persistence) = {
             let world = self.lock();
             (world.tamper, world.plan.network.persistence)
         };
-        let done = if how == Removal::Evict && tamper == Tamper::RefuseEvictions {
+        let done = if method == Removal::Evict && tamper == Tamper::RefuseEvictions {
             Err(InfraError {
                 code: "infra/eviction-refused".to_owned(),
                 ..unknown(node)
@@ -869,15 +870,17 @@ impl NodeOps for Memory {
         &'a self,
         fault: &'a str,
         nodes: &'a [NodeName],
-        how: KubeNodeDisruption,
+        method: KubeNodeDisruption,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             if self.lock().tamper == Tamper::RemoveNothing {
                 return Ok(());
             }
-            self.lock().kube_nodes.insert(fault.to_owned(), (how, nodes.to_vec()));
+            self.lock()
+                .kube_nodes
+                .insert(fault.to_owned(), (method, nodes.to_vec()));
             for node in nodes {
-                match how {
+                match method {
                     // Each pod is rescheduled on another cluster node.
                     KubeNodeDisruption::Drain(_) => self.remove_pod(node, Removal::Evict).await?,
                     KubeNodeDisruption::Cordon => {}
@@ -891,30 +894,30 @@ impl NodeOps for Memory {
 
     fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         let disrupted = self.lock().kube_nodes.contains_key(fault);
-        let seen = if self.lock().tamper == Tamper::DockerFails {
+        let result = if self.lock().tamper == Tamper::DockerFails {
             Err(InfraError {
-                code: "infra/machine-docker".to_owned(),
+                code: "infra/kube-node-docker".to_owned(),
                 ..unknown(fault)
             })
         } else if disrupted {
             Ok("disrupted".to_owned())
         } else {
             Err(InfraError {
-                code: "infra/machine-none".to_owned(),
+                code: "infra/kube-node-missing".to_owned(),
                 ..unknown(fault)
             })
         };
-        async { seen }.boxed()
+        async { result }.boxed()
     }
 
     fn restore_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
         async move {
             let disrupted = {
-                let machines = &mut self.lock().kube_nodes;
-                match machines.get(fault) {
+                let kube_nodes = &mut self.lock().kube_nodes;
+                match kube_nodes.get(fault) {
                     // Keep cordons, because the revert check probes whether they are schedulable again.
                     Some((KubeNodeDisruption::Cordon, _)) => None,
-                    _ => machines.remove(fault),
+                    _ => kube_nodes.remove(fault),
                 }
             };
             let Some((KubeNodeDisruption::Fail(_), nodes)) = disrupted else {
@@ -955,24 +958,24 @@ impl NodeOps for Memory {
 
     fn copy<'a>(&'a self, node: &'a str, operation: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
         let done = self.with(node, |node| match operation {
-            SnapshotOp::Keep { name } => {
+            SnapshotOp::Save { name } => {
                 node.snapshots.insert(name.clone(), node.height);
             }
-            SnapshotOp::PutBack { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
+            SnapshotOp::Restore { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
             SnapshotOp::Write { text, .. } => node.signed.clone_from(text),
         });
         after_data_change(done)
     }
 
     fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
-        let seen = self.with(node, |node| Digest {
+        let digest = self.with(node, |node| Digest {
             file: "blocks".to_owned(),
             size: 64,
             // The content serves as the digest.
             sha256: format!("{:?}", node.file),
         });
         let there = pattern == "blocks" || self.with(node, |node| pattern == "*" && node.height > 0) == Ok(true);
-        async move { Ok(if there { vec![seen?] } else { Vec::new() }) }.boxed()
+        async move { Ok(if there { vec![digest?] } else { Vec::new() }) }.boxed()
     }
 
     fn stop<'a>(&'a self, node: &'a str, _grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
@@ -992,9 +995,9 @@ impl NodeOps for Memory {
                 let index = index.ok_or_else(|| unknown(node))?;
                 if *world.nodes[index].run.borrow() != RunState::Gone {
                     return Err(InfraError {
-                        code: "infra/node-runs".to_owned(),
+                        code: "infra/node-running".to_owned(),
                         expected: "a node that is down".to_owned(),
-                        seen: "it is already running".to_owned(),
+                        observed: "it is already running".to_owned(),
                         ..unknown(node)
                     });
                 }
@@ -1096,7 +1099,7 @@ impl NodeOps for Memory {
                 code: "infra/io".to_owned(),
                 node: Some(node.to_owned()),
                 expected: format!("the state of {node}"),
-                seen: "the state is unavailable".to_owned(),
+                observed: "the state is unavailable".to_owned(),
             };
             return std::future::ready(Err(error)).boxed();
         }
@@ -1134,8 +1137,14 @@ impl NodeOps for Memory {
         async move {
             let read_only = locked?;
             let refused = read_only.then(|| "Read-only file system".to_owned());
-            let (component, seen) = ("node".to_owned(), Writable { read_only, refused });
-            Ok(vec![VolumeEvidence { component, seen }])
+            let (component, observed) = (
+                "node".to_owned(),
+                Writable {
+                    read_only,
+                    write_error: refused,
+                },
+            );
+            Ok(vec![VolumeEvidence { component, observed }])
         }
         .boxed()
     }
@@ -1165,7 +1174,7 @@ impl NodeOps for Memory {
         async move {
             // Advance virtual time; otherwise a polling caller would spin forever.
             tokio::time::sleep(LINK_PROBE_TIME.duration()).await;
-            let seen = || {
+            let collect_evidence = || {
                 let world = self.lock();
                 let evidence = |link: &LinkId| {
                     let shape = world.shapes.iter().find(|shape| shape.link == *link);
@@ -1176,19 +1185,19 @@ impl NodeOps for Memory {
                     let latency = shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
                     let bytes = if cut { 0 } else { world.height };
                     let mut nodes = world.nodes.iter();
-                    let answers = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
-                    let first_byte = (answers && !cut && latency < probe.limit).then_some(latency);
+                    let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
+                    let first_byte = (responds && !cut && latency < probe.timeout).then_some(latency);
                     LinkEvidence {
                         link: link.clone(),
                         first_byte,
-                        past: (answers && probe.past).then_some(Ms(0)),
+                        baseline: (responds && probe.baseline).then_some(Ms(0)),
                         open: Some(BTreeMap::from([(1, bytes)])),
                         accepted: Some(BTreeMap::from([(1, bytes)])),
                     }
                 };
                 links.iter().map(evidence).collect()
             };
-            Ok(seen())
+            Ok(collect_evidence())
         }
         .boxed()
     }
@@ -1231,7 +1240,7 @@ impl NodeOps for Memory {
                 _ => u64::MAX,
             };
             let took = Ms(100);
-            let seen = stress.map(|Stress { cpu, memory, fill, .. }| StressUsage {
+            let usage = stress.map(|Stress { cpu, memory, fill, .. }| StressUsage {
                 busy: cpu,
                 used: Ms(took.0 * u64::from(cpu)),
                 took,
@@ -1241,7 +1250,7 @@ impl NodeOps for Memory {
             let component = "node".to_owned();
             Ok(vec![StressEvidence {
                 component,
-                observed: seen,
+                observed: usage,
             }])
         }
         .boxed()
@@ -1299,7 +1308,7 @@ fn unknown(node: &str) -> InfraError {
         code: "infra/io".to_owned(),
         node: Some(node.to_owned()),
         expected: format!("{node} can be acted on"),
-        seen: "there is no such node".to_owned(),
+        observed: "there is no such node".to_owned(),
     }
 }
 
@@ -1410,7 +1419,7 @@ impl InProcessNode for Rpc {
             let world = self.memory.lock();
             let MemoryNode { name, version, .. } = &world.nodes[self.index];
             let known = world.plan.versions.get(version);
-            let reports = known.and_then(|version| version.reports.clone());
+            let reports = known.and_then(|version| version.reported_version.clone());
             let (version, moniker) = (reports.unwrap_or_else(|| version.clone()), name.clone());
             let chain = world.plan.scenario.clone();
             let earliest = world.plan.network.initial_height.unwrap_or(1);
@@ -1504,12 +1513,12 @@ impl InProcessNode for Rpc {
             let mut world = self.memory.lock();
             let (command, from) = command.split_once('@').unwrap_or((command, ""));
             let from = from.parse().unwrap_or(world.height + 1);
-            let (word, value) = command.split_once('=').unwrap_or((command, ""));
+            let (name, value) = command.split_once('=').unwrap_or((command, ""));
             let node = &mut world.nodes[self.index];
-            match word {
+            match name {
                 "wrong-hash" => node.misbehaviors.push(NodeDefect::Hashes(from)),
                 "app-hash" => node.misbehaviors.push(NodeDefect::States(from)),
-                "go-back" => node
+                "height-regression" => node
                     .misbehaviors
                     .push(NodeDefect::HeightRegression(value.parse().unwrap_or(3))),
                 "hang" => node.misbehaviors.push(NodeDefect::Hangs),

@@ -146,7 +146,7 @@ impl ApiProxy {
         let mut line = String::new();
         let out = proxy.stdout.take().ok_or("kubectl proxy has no output")?;
         let read_result = BufReader::new(out).read_line(&mut line);
-        let address = line.trim().rsplit(' ').next().and_then(|word| word.parse().ok());
+        let address = line.trim().rsplit(' ').next().and_then(|text| text.parse().ok());
         // Constructed before the checks, so that an early return also kills the proxy.
         let api = Self {
             proxy,

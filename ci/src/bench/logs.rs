@@ -14,7 +14,7 @@ const TARGET: f64 = 100.0;
 const MAX_MEMORY: u32 = 100;
 
 const SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "bench"
 [network]
 chain = "devnode"
@@ -67,7 +67,7 @@ fn measure(line: &str) -> Result<(Duration, u64), Box<dyn std::error::Error>> {
         std::thread::sleep(Duration::from_millis(20));
     };
     wait_for("\"began\"")?;
-    let path = records.with_file_name("logs/validator-0.node.log");
+    let path = records.with_file_name("logs/validator-0.devnode.log");
     let mut log = File::options().append(true).open(path)?;
     let megabyte = line.repeat(1_000_000_usize.div_ceil(line.len()));
     let began = Instant::now();

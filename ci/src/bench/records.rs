@@ -17,7 +17,7 @@ const BLOCK_MS: u64 = 600;
 const READY_MS: u64 = 1500;
 
 const SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "hour"
 [network]
 chain = "devnode"
@@ -28,7 +28,7 @@ count = 10
 [network.groups.full]
 role = "full"
 count = 90
-[limits]
+[timeouts]
 run = "2h"
 [[steps]]
 wait = "1h"
@@ -141,7 +141,7 @@ impl RecordWriter {
         self.write_record(
             0,
             format_args!(
-                r#"{{"begin":{{"format":1,"trialnet":"0.1.0","run":"hour","scenario":"hour","seed":1,"backend":"local","wall":1795000000000}}}}"#
+                r#"{{"begin":{{"format":2,"trialnet":"0.1.0","run":"hour","scenario":"hour","seed":1,"backend":"local","wall":1795000000000}}}}"#
             ),
         )?;
         self.write_record(1, format_args!(r#"{{"phase":"starting"}}"#))?;

@@ -41,16 +41,16 @@ impl Outbox {
     pub(super) fn send(&self, message: &LocalMessage) {
         let clients = lock(&self.clients);
         match message {
-            LocalMessage::Answer { id, result } if id >> ID_BITS > 0 => {
+            LocalMessage::Response { id, result } if id >> ID_BITS > 0 => {
                 // Drop the response if the client has disconnected.
                 if let Some(client) = clients.get(&(id >> ID_BITS)) {
                     let id = id & ((1 << ID_BITS) - 1);
                     let result = result.clone();
-                    send_message(client, &LocalMessage::Answer { id, result });
+                    send_message(client, &LocalMessage::Response { id, result });
                 }
             }
-            LocalMessage::Answer { .. } => send_message(&self.stdout, message),
-            LocalMessage::Node { .. } | LocalMessage::Trouble(_) => {
+            LocalMessage::Response { .. } => send_message(&self.stdout, message),
+            LocalMessage::Node { .. } | LocalMessage::InfraError(_) => {
                 send_message(&self.stdout, message);
                 for client in clients.values() {
                     send_message(client, message);
@@ -112,7 +112,7 @@ impl Clients {
         self.incoming.recv().await
     }
 
-    /// Stops accepting clients and waits up to `limit` for pending output.
+    /// Stops accepting clients and waits up to `timeout` for pending output.
     pub(super) async fn close(self, timeout: Duration) {
         if let Some(acceptor) = self.acceptor {
             acceptor.abort();
@@ -146,14 +146,14 @@ fn spawn_client(
 async fn forward_requests(number: u64, read: OwnedReadHalf, calls: &mpsc::UnboundedSender<Call>) {
     let mut lines = BufReader::new(read).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let Ok(Call { id, ask }) = serde_json::from_str(&line) else {
+        let Ok(Call { id, request }) = serde_json::from_str(&line) else {
             return;
         };
         if id >> ID_BITS > 0
             || calls
                 .send(Call {
                     id: id | (number << ID_BITS),
-                    ask,
+                    request,
                 })
                 .is_err()
         {
@@ -194,7 +194,7 @@ mod tests {
             let mut stream = UnixStream::connect(&path).await.unwrap();
             let call = Call {
                 id: 7,
-                ask: LocalRequest::Renew,
+                request: LocalRequest::Renew,
             };
             let text = serde_json::to_string(&call).unwrap() + "\n";
             stream.write_all(text.as_bytes()).await.unwrap();
@@ -204,11 +204,11 @@ mod tests {
         assert_ne!(first.id, second.id, "equal IDs from two clients are distinct requests");
         for (call, slot) in [(first, 1), (second, 2)] {
             let result = Ok(Reply::Slot(Some(slot)));
-            outbox.send(&LocalMessage::Answer { id: call.id, result });
+            outbox.send(&LocalMessage::Response { id: call.id, result });
         }
         let mut slots = Vec::new();
         for stream in &mut streams {
-            let LocalMessage::Answer {
+            let LocalMessage::Response {
                 id: 7,
                 result: Ok(Reply::Slot(slot)),
             } = line(stream).await
@@ -220,15 +220,15 @@ mod tests {
         slots.sort_unstable();
         assert_eq!(slots, [Some(1), Some(2)]);
         assert!(parent_output.try_recv().is_err(), "the parent sent no request");
-        outbox.send(&LocalMessage::Trouble(trialnet_model::error::infra_error(
+        outbox.send(&LocalMessage::InfraError(trialnet_model::error::infra_error(
             "infra/x", "one", "two",
         )));
         assert!(parent_output.try_recv().is_ok());
-        assert!(matches!(line(&mut streams[0]).await, LocalMessage::Trouble(_)));
+        assert!(matches!(line(&mut streams[0]).await, LocalMessage::InfraError(_)));
         drop(outbox);
         clients.close(HANG_GUARD.duration()).await;
         let [_, mut other] = <[_; 2]>::try_from(streams).unwrap();
-        assert!(matches!(line(&mut other).await, LocalMessage::Trouble(_)));
+        assert!(matches!(line(&mut other).await, LocalMessage::InfraError(_)));
         assert_eq!(
             other.next_line().await.unwrap(),
             None,

@@ -66,7 +66,7 @@ impl Delays {
     /// # Errors
     /// See [`nft::set`]. Also fails if the kernel lacks NFQUEUE.
     pub(super) fn set(&self, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
-        let slow = rules.slowed.iter();
+        let slow = rules.delays.iter();
         let by = slow.flat_map(|slow| slow.from.iter().map(|from| (*from, (slow.latency, slow.jitter))));
         let config = DelayConfig {
             by_sender: by.collect(),
@@ -79,7 +79,7 @@ impl Delays {
         let mut all = lock(&self.0);
         if let Some(known) = all.get_mut(pod) {
             *known = config;
-        } else if !rules.slowed.is_empty() {
+        } else if !rules.delays.is_empty() {
             let queue = Queue::open()?;
             let (pod, delays) = (pod.to_owned(), self.clone());
             all.insert(pod.clone(), config);
@@ -212,12 +212,12 @@ impl Queue {
         Ok(())
     }
 
-    /// Waits up to `limit` for a packet.
-    fn wait(&self, limit: Duration) -> io::Result<()> {
+    /// Waits up to `timeout` for a packet.
+    fn wait(&self, timeout: Duration) -> io::Result<()> {
         // Round up, to avoid a busy loop.
-        let limit = limit.as_micros().div_ceil(1000);
-        let limit = PollTimeout::try_from(limit).map_err(io::Error::other)?;
-        match poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], limit) {
+        let timeout = timeout.as_micros().div_ceil(1000);
+        let timeout = PollTimeout::try_from(timeout).map_err(io::Error::other)?;
+        match poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], timeout) {
             Ok(_) | Err(Errno::EINTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -326,7 +326,7 @@ mod tests {
             };
             let set = |latency, lease| {
                 let rules = Rules {
-                    slowed: vec![slow(latency)],
+                    delays: vec![slow(latency)],
                     ..Rules::default()
                 };
                 delays.set("pod", &rules, Ms(lease))
@@ -363,16 +363,13 @@ mod tests {
     #[test]
     fn jitter_is_around_the_latency() {
         let all: Vec<Duration> = (0..200).map(|_| sample_delay(Ms(100), Ms(20))).collect();
-        let (least, most) = (all.iter().min().unwrap(), all.iter().max().unwrap());
+        let (min, max) = (all.iter().min().unwrap(), all.iter().max().unwrap());
         assert!(
-            *least >= Ms(80).duration() && *most <= Ms(120).duration(),
-            "{least:?} {most:?}"
+            *min >= Ms(80).duration() && *max <= Ms(120).duration(),
+            "{min:?} {max:?}"
         );
         // Fails by chance with a probability below 1e-20.
-        assert!(
-            *least < Ms(95).duration() && *most > Ms(105).duration(),
-            "{least:?} {most:?}"
-        );
+        assert!(*min < Ms(95).duration() && *max > Ms(105).duration(), "{min:?} {max:?}");
         assert_eq!(sample_delay(Ms(0), Ms(0)), Duration::ZERO);
     }
 

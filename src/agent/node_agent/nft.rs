@@ -66,7 +66,7 @@ pub(super) fn set(rules: &Rules, lease: Ms, waiting: bool) -> io::Result<()> {
         netlink::send_and_wait(SockProtocol::NetlinkNetFilter, &batch.bytes, batch.acknowledged)
     };
     match commit(Queueing::Native) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !rules.slowed.is_empty() => commit(Queueing::Iptables),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !rules.delays.is_empty() => commit(Queueing::Iptables),
         done => done,
     }
 }
@@ -214,7 +214,10 @@ impl Batch {
     fn rules(
         &mut self,
         Rules {
-            lost, slowed, bounds, ..
+            losses: lost,
+            delays: slowed,
+            rate_limits: bounds,
+            ..
         }: &Rules,
         by: Queueing,
     ) {
@@ -343,7 +346,7 @@ pub(super) fn probe() -> io::Result<()> {
         loss,
     };
     try_rules(&Rules {
-        lost: [0.5, 1.0].map(rule).to_vec(),
+        losses: [0.5, 1.0].map(rule).to_vec(),
         ..Rules::default()
     })
 }
@@ -359,7 +362,7 @@ pub(super) fn probe_queue() -> io::Result<()> {
         jitter: Ms(0),
     };
     try_rules(&Rules {
-        slowed: vec![slow],
+        delays: vec![slow],
         ..Rules::default()
     })
 }
@@ -374,7 +377,7 @@ pub(super) fn probe_classes() -> io::Result<()> {
         rate: 1_000_000,
     };
     try_rules(&Rules {
-        bounds: vec![bound],
+        rate_limits: vec![bound],
         ..Rules::default()
     })
 }
@@ -433,7 +436,7 @@ mod tests {
                     .count()
             };
             let rules = |loss| Rules {
-                lost: vec![LossRule {
+                losses: vec![LossRule {
                     from: vec!["127.0.0.2".parse().unwrap()],
                     loss,
                 }],

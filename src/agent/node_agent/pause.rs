@@ -64,7 +64,7 @@ impl Pauses {
         let (result_tx, result_rx) = channel();
         let of = containers.to_vec();
         let thread = std::thread::Builder::new()
-            .name("halts".to_owned())
+            .name("pause".to_owned())
             .spawn(move || trace(&of, lease, &result_tx, &renewals))?;
         result_rx
             .recv()

@@ -43,7 +43,7 @@ impl PodProbes {
             all.retain(|_, listeners| !listeners.is_empty());
             all.entry(pod).or_default().clone()
         };
-        Ok(Reply::Listens {
+        Ok(Reply::Listening {
             datagrams: listeners.listen(datagrams)?,
             connections: tcp_port,
         })
@@ -53,7 +53,7 @@ impl PodProbes {
     pub(super) async fn take_counts(&self, pod: String, port: u16) -> io::Result<Reply> {
         let listeners = lock(&self.0).get(&pod).cloned().unwrap_or_default();
         let (counts, overrun) = in_pod_netns(pod, move || listeners.take_counts(port)).await?;
-        Ok(Reply::Heard { counts, overrun })
+        Ok(Reply::Counts { counts, overrun })
     }
 }
 
@@ -75,20 +75,20 @@ pub(super) async fn send(pod: String, to: &[SocketAddr], sender: u16, burst: Pro
 /// Reads the byte counters of a pod's connections, then measures the connect time from the pod to each address.
 pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<Reply> {
     let count = to.len();
-    let (sockets, itself, open) = in_pod_netns(pod, move || {
+    let (sockets, loopback, open) = in_pod_netns(pod, move || {
         let sockets: io::Result<Vec<_>> = (0..=count).map(|_| TcpSocket::new_v4()).collect();
         // The kernel completes the handshake without a call to `accept`.
-        let itself = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        Ok((sockets?, itself, sockets::established().ok()))
+        let loopback = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        Ok((sockets?, loopback, sockets::established().ok()))
     })
     .await?;
-    let to = to.into_iter().chain([itself.local_addr()?]);
+    let to = to.into_iter().chain([loopback.local_addr()?]);
     let tried = sockets
         .into_iter()
         .zip(to)
         .map(|(socket, to)| connect_time(socket, to, timeout));
-    let mut answers = join_all(tried).await;
-    let itself = answers.pop().flatten();
+    let mut connect_times = join_all(tried).await;
+    let loopback = connect_times.pop().flatten();
     let open = open.map(|all| {
         let others = all.into_iter().filter(|one| !one.remote.ip().is_loopback());
         let open = others.map(|one| OpenConnection {
@@ -98,7 +98,11 @@ pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout:
         });
         open.collect()
     });
-    Ok(Reply::Reached { answers, itself, open })
+    Ok(Reply::Connections {
+        connect_times,
+        loopback,
+        open,
+    })
 }
 
 /// Returns the time to connect, which is one round trip; `None` on failure.

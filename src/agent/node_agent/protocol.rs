@@ -14,7 +14,7 @@ use trialnet_model::process::{RunState, StressUsage};
 use crate::tamper::Tamper;
 
 /// The protocol version.
-pub const PROTOCOL: u32 = 7;
+pub const PROTOCOL: u32 = 8;
 /// The node agent's port. It serves on its pod's 127.0.0.1, which a port-forward can reach but other pods cannot, and
 /// refuses connections to the pod IP.
 pub const PORT: u16 = 20_900;
@@ -34,8 +34,8 @@ pub enum AgentRequest {
         /// The [`token`] for this run and these pods.
         token: String,
     },
-    /// Applies packet and process rules to pods for the duration of the lease. Returns [`Reply::Held`].
-    Hold {
+    /// Applies packet and process rules to pods for the duration of the lease. Returns [`Reply::Applied`].
+    Apply {
         /// The time after which the rules expire and paused processes resume.
         lease: Ms,
         /// The run's pods on this cluster node, each with its complete rules.
@@ -44,7 +44,7 @@ pub enum AgentRequest {
         #[serde(default)]
         tamper: Option<Tamper>,
     },
-    /// Sends SIGKILL to all processes in the containers. Returns [`Reply::Held`].
+    /// Sends SIGKILL to all processes in the containers. Returns [`Reply::Applied`].
     Kill {
         /// The pod UID.
         pod: String,
@@ -61,14 +61,14 @@ pub enum AgentRequest {
         /// The container IDs.
         containers: Vec<String>,
     },
-    /// Measures the resource usage of a fault's stressors. Returns [`Reply::Stressed`].
-    Stressed {
+    /// Measures the resource usage of a fault's stressors. Returns [`Reply::StressUsage`].
+    MeasureStress {
         /// The container IDs.
         containers: Vec<String>,
         /// The fault ID.
         fault: String,
     },
-    /// Opens a UDP probe listener and a TCP listener in a pod for a short time. Returns [`Reply::Listens`].
+    /// Opens a UDP probe listener and a TCP listener in a pod for a short time. Returns [`Reply::Listening`].
     Listen {
         /// The pod UID.
         pod: String,
@@ -82,27 +82,27 @@ pub enum AgentRequest {
         /// The sender ID in each datagram.
         sender: u16,
         /// The burst sent to each destination.
-        volley: ProbeBurst,
+        burst: ProbeBurst,
     },
-    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Heard`].
-    Heard {
+    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Counts`].
+    ReadCounts {
         /// The pod UID.
         pod: String,
         /// The listener's port.
         port: u16,
     },
     /// Reads the byte counters of a pod's connections, then connects from the pod to each address. Returns
-    /// [`Reply::Reached`].
-    Reach {
+    /// [`Reply::Connections`].
+    ProbeConnections {
         /// The pod UID.
         pod: String,
         /// The destinations.
         to: Vec<SocketAddr>,
         /// The connect timeout.
-        limit: Ms,
+        timeout: Ms,
     },
     /// Remounts a volume read-only or read-write in a pod's containers. Fails if a file on it is open for writing. Has
-    /// no lease of its own: the mount disappears with the container. Returns [`Reply::Held`].
+    /// no lease of its own: the mount disappears with the container. Returns [`Reply::Applied`].
     Mount {
         /// The pod UID.
         pod: String,
@@ -122,20 +122,20 @@ impl AgentRequest {
     pub fn targets(&self) -> (Vec<&String>, Vec<&String>) {
         match self {
             Self::Hello { .. } => (Vec::new(), Vec::new()),
-            Self::Hold { pods, .. } => {
+            Self::Apply { pods, .. } => {
                 let containers = pods.iter().flat_map(|PodRules { rules, .. }| {
-                    (rules.halted.iter()).chain(rules.busy.iter().map(|busy| &busy.container))
+                    (rules.paused.iter()).chain(rules.stressors.iter().map(|stressor| &stressor.container))
                 });
                 (pods.iter().map(|rules| &rules.pod).collect(), containers.collect())
             }
             Self::Kill { pod, containers, .. } | Self::Processes { pod, containers } => {
                 (vec![pod], containers.iter().collect())
             }
-            Self::Stressed { containers, .. } => (Vec::new(), containers.iter().collect()),
+            Self::MeasureStress { containers, .. } => (Vec::new(), containers.iter().collect()),
             Self::Listen { pod }
             | Self::Send { pod, .. }
-            | Self::Heard { pod, .. }
-            | Self::Reach { pod, .. }
+            | Self::ReadCounts { pod, .. }
+            | Self::ProbeConnections { pod, .. }
             | Self::Mount { pod, .. } => (vec![pod], Vec::new()),
         }
     }
@@ -154,37 +154,37 @@ pub struct PodRules {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rules {
     /// Loss rules for incoming packets, applied in order.
-    pub lost: Vec<LossRule>,
+    pub losses: Vec<LossRule>,
     /// Delay rules for incoming packets that were not dropped.
     #[serde(default)]
-    pub slowed: Vec<DelayRule>,
+    pub delays: Vec<DelayRule>,
     /// Rate limits for outgoing packets.
-    pub bounds: Vec<EgressLimit>,
+    pub rate_limits: Vec<EgressLimit>,
     /// The IDs of the paused containers. A replacement container is not paused.
     #[serde(default)]
-    pub halted: Vec<String>,
+    pub paused: Vec<String>,
     /// The CPU stressors in its containers.
     #[serde(default)]
-    pub busy: Vec<CpuStressor>,
+    pub stressors: Vec<CpuStressor>,
 }
 
 impl Rules {
     /// Returns whether any rule ends when the node agent exits. Only loss and rate limits live entirely in the kernel.
     #[must_use]
     pub const fn ends_with_agent(&self) -> bool {
-        !self.slowed.is_empty() || !self.halted.is_empty() || !self.busy.is_empty()
+        !self.delays.is_empty() || !self.paused.is_empty() || !self.stressors.is_empty()
     }
 
     /// Returns whether there are no packet rules.
     #[must_use]
     pub const fn has_no_packet_rules(&self) -> bool {
-        self.lost.is_empty() && self.slowed.is_empty() && self.bounds.is_empty()
+        self.losses.is_empty() && self.delays.is_empty() && self.rate_limits.is_empty()
     }
 
     /// Returns whether there are no rules at all.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.has_no_packet_rules() && self.halted.is_empty() && self.busy.is_empty()
+        self.has_no_packet_rules() && self.paused.is_empty() && self.stressors.is_empty()
     }
 }
 
@@ -253,27 +253,27 @@ pub enum Reply {
         #[serde(default)]
         incarnation: u64,
         /// The reason why packet loss is unsupported on this cluster node, if its startup probe failed.
-        cannot: Option<String>,
+        loss_unsupported: Option<String>,
         /// The reason why packet delays are unsupported, if they are.
-        undelayed: Option<String>,
+        delay_unsupported: Option<String>,
         /// The reason why rate limits are unsupported, if they are.
-        unbound: Option<String>,
+        rate_limit_unsupported: Option<String>,
         /// The reason why pausing processes is unsupported, if it is.
-        unhalted: Option<String>,
+        pause_unsupported: Option<String>,
         /// The reason why CPU stress is unsupported, if it is.
-        unstressed: Option<String>,
+        stress_unsupported: Option<String>,
     },
     /// The request was applied.
-    Held {
+    Applied {
         /// The pods for which no process was found, because they have not started or have exited.
         absent: Vec<String>,
     },
     /// The oldest PID and the state of each container, in request order; `None` for a container without processes.
     Processes(Vec<Option<(u32, RunState)>>),
     /// The usage of each stressor, in request order; `None` if it is not running.
-    Stressed(Vec<Option<StressUsage>>),
+    StressUsage(Vec<Option<StressUsage>>),
     /// The ports of the new listeners.
-    Listens {
+    Listening {
         /// The UDP port that counts probe datagrams.
         datagrams: u16,
         /// The TCP port that accepts connections.
@@ -285,18 +285,18 @@ pub enum Reply {
         took: Ms,
     },
     /// The counts of a UDP probe listener.
-    Heard {
+    Counts {
         /// The number of datagrams, by sender ID.
         counts: BTreeMap<u16, u32>,
         /// The number of datagrams dropped because the receive buffer was full.
         overrun: u64,
     },
     /// The results of connection probes from a pod.
-    Reached {
+    Connections {
         /// The connect time to each destination, in request order; `None` on failure or timeout.
-        answers: Vec<Option<Ms>>,
+        connect_times: Vec<Option<Ms>>,
         /// The loopback connect time, a baseline for the cluster node's load.
-        itself: Option<Ms>,
+        loopback: Option<Ms>,
         /// The pod's established connections; `None` if the kernel does not list them.
         open: Option<Vec<OpenConnection>>,
     },

@@ -116,8 +116,8 @@ impl Stressors {
 /// Returns this process's command line up to the subcommand.
 fn own_command() -> io::Result<Vec<String>> {
     let line = fs::read_to_string("/proc/self/cmdline")?;
-    let words = line.split('\0').take_while(|arg| !["agent", STRESS[0]].contains(arg));
-    Ok(words.map(str::to_owned).collect())
+    let args = line.split('\0').take_while(|arg| !["agent", STRESS[0]].contains(arg));
+    Ok(args.map(str::to_owned).collect())
 }
 
 fn start(container: &str, cpu: u32) -> io::Result<Child> {
@@ -147,7 +147,7 @@ pub(crate) fn run_in_container(container: &str, cpu: u32) -> io::Result<ExitCode
     let own = own_command()?;
     let (exe, first) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let status = (Command::new(exe).args(first))
-        .args(["shim", "--guard", &std::process::id().to_string(), "--"])
+        .args(["shim", "--supervisor", &std::process::id().to_string(), "--"])
         .args(&own)
         .args([STRESS[0], STRESS[1], &cpu.to_string(), STRESS[2], "0"])
         .stdin(Stdio::null())

@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(left, ["lost+found"]);
         assert!(fs::metadata("/").is_ok());
         let error = wipe("n", &[dir.path().join("none")]).unwrap_err();
-        assert!(error.code == "infra/home" && error.seen.contains("none"), "{error}");
+        assert!(error.code == "infra/home" && error.observed.contains("none"), "{error}");
     }
 
     #[test]

@@ -39,14 +39,14 @@ const IDLE: Duration = Duration::from_secs(10);
 #[derive(Debug, Serialize, Deserialize)]
 struct Call {
     id: u64,
-    question: ProberRequest,
+    request: ProberRequest,
 }
 
 /// A response line on the prober's standard output.
 #[derive(Debug, Serialize, Deserialize)]
 struct ResponseLine {
     id: u64,
-    answer: Result<ProberResponse, InfraError>,
+    response: Result<ProberResponse, InfraError>,
 }
 
 /// A request to the prober.
@@ -59,12 +59,12 @@ pub(super) enum ProberRequest {
         /// The links to probe.
         links: Vec<LinkProbe>,
         /// The timeout for the first byte on a new connection.
-        limit: Ms,
+        timeout: Ms,
     },
     /// Lists the component's sockets.
     Sockets {
         /// The PID of its main process, if it is running.
-        program: Option<u32>,
+        main_pid: Option<u32>,
         /// The links that it may dial.
         links: Vec<SpecLink>,
     },
@@ -80,7 +80,7 @@ pub(super) enum ProberRequest {
     /// Checks whether this directory is writable.
     Volume(PathBuf),
     /// Measures the resource usage of a stressor.
-    Stressed(ProcessId),
+    MeasureStress(ProcessId),
     /// Opens a UDP probe listener.
     Listen,
     /// Sends a probe burst.
@@ -90,10 +90,10 @@ pub(super) enum ProberRequest {
         /// The sender ID in each datagram.
         sender: u16,
         /// The burst sent to each destination.
-        volley: ProbeBurst,
+        burst: ProbeBurst,
     },
     /// Closes a UDP probe listener and reads its counts.
-    Heard {
+    ReadCounts {
         /// The listener's port.
         port: u16,
     },
@@ -113,9 +113,9 @@ pub(super) enum ProberResponse {
     /// Whether the directory is writable.
     Volume(Writable),
     /// The stressor's usage; `None` if it is not running.
-    Stressed(Option<StressUsage>),
+    StressUsage(Option<StressUsage>),
     /// A UDP probe listener was opened.
-    Listens {
+    Listening {
         /// The listener's port.
         port: u16,
     },
@@ -125,7 +125,7 @@ pub(super) enum ProberResponse {
         took: Ms,
     },
     /// The counts of a UDP probe listener.
-    Heard {
+    Counts {
         /// The number of datagrams, by sender ID.
         counts: BTreeMap<u16, u32>,
         /// The number of datagrams dropped because the receive buffer was full.
@@ -152,9 +152,9 @@ async fn serve_requests() -> io::Result<()> {
         tokio::select! {
             line = requests.next_line() => {
                 let Some(line) = line? else { return Ok(()) };
-                let Call { id, question: request } = serde_json::from_str(&line)?;
+                let Call { id, request } = serde_json::from_str(&line)?;
                 let (sender, listeners) = (sender.clone(), listeners.clone());
-                tokio::spawn(async move { drop(sender.send(ResponseLine { id, answer: handle_request(request, &listeners).await })) });
+                tokio::spawn(async move { drop(sender.send(ResponseLine { id, response: handle_request(request, &listeners).await })) });
             }
             Some(message) = outgoing.recv() => {
                 let message: ResponseLine = message;
@@ -171,41 +171,41 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
             let port = udp_probe::socket()
                 .and_then(|socket| listeners.listen(socket))
                 .map_err(failed)?;
-            Ok(ProberResponse::Listens { port })
+            Ok(ProberResponse::Listening { port })
         }
-        ProberRequest::Send { to, sender, volley } => {
+        ProberRequest::Send { to, sender, burst } => {
             let begun = Instant::now();
-            let sockets = udp_probe::sockets(volley).map_err(failed)?;
-            udp_probe::send(sockets, &to, sender, volley).await.map_err(failed)?;
+            let sockets = udp_probe::sockets(burst).map_err(failed)?;
+            udp_probe::send(sockets, &to, sender, burst).await.map_err(failed)?;
             let took = begun.elapsed().into();
             Ok(ProberResponse::Sent { took })
         }
-        ProberRequest::Heard { port } => {
+        ProberRequest::ReadCounts { port } => {
             let (counts, overrun) = listeners.take_counts(port).map_err(failed)?;
-            Ok(ProberResponse::Heard { counts, overrun })
+            Ok(ProberResponse::Counts { counts, overrun })
         }
-        ProberRequest::Sockets { program, links } => Ok(ProberResponse::Sockets(socket_report(program, links))),
+        ProberRequest::Sockets { main_pid, links } => Ok(ProberResponse::Sockets(socket_report(main_pid, links))),
         ProberRequest::State(proc) => Ok(ProberResponse::State(proc.state())),
-        ProberRequest::Stressed(proc) => Ok(ProberResponse::Stressed(usage::measure(proc).await)),
+        ProberRequest::MeasureStress(proc) => Ok(ProberResponse::StressUsage(usage::measure(proc).await)),
         ProberRequest::Volume(root) => usage::check_writable(&root)
             .map(ProberResponse::Volume)
             .map_err(|error| infra_error(PROBER, "a successful volume probe", error.to_string())),
         ProberRequest::Files { node, root, pattern } => {
             corrupt::digests(&node, &root, &pattern).map(ProberResponse::Files)
         }
-        ProberRequest::Links { links, limit } => link_probe::probe_links(links, source, limit)
+        ProberRequest::Links { links, timeout } => link_probe::probe_links(links, source, timeout)
             .await
             .map(ProberResponse::Links),
     }
 }
 
-fn socket_report(program: Option<u32>, links: Vec<SpecLink>) -> Option<SocketReport> {
+fn socket_report(main_pid: Option<u32>, links: Vec<SpecLink>) -> Option<SocketReport> {
     let sockets = ownership::socket_table()?;
     let is_used = |link: &SpecLink| {
         let mut clients = sockets.iter().filter_map(|socket| socket.client_of(link.listen));
         clients.any(|client| client.ip() != SOURCE)
     };
-    let held = ownership::held_by(&program.into_iter().collect(), &sockets);
+    let held = ownership::held_by(&main_pid.into_iter().collect(), &sockets);
     let held = held.into_values().flatten();
     Some(SocketReport {
         proxied: links.into_iter().filter(is_used).map(|link| link.link).collect(),
@@ -237,9 +237,9 @@ impl Prober {
 
     /// Sends a request to the prober. Takes little longer than the request's own timeout.
     pub(super) async fn request(&self, request: ProberRequest) -> Result<ProberResponse, InfraError> {
-        let (answer, receiver) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         let ended = || failed("the prober exited before responding");
-        self.requests.send((request, answer)).map_err(|_| ended())?;
+        self.requests.send((request, response)).map_err(|_| ended())?;
         receiver.await.unwrap_or_else(|_| Err(ended()))
     }
 
@@ -264,15 +264,15 @@ type RequestReceiver = mpsc::UnboundedReceiver<(ProberRequest, oneshot::Sender<R
 /// Starts a prober when a request arrives, and lets it exit when idle.
 async fn manage_prober(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut incoming: RequestReceiver) {
     let mut next = 0;
-    while let Some((first, answer)) = incoming.recv().await {
+    while let Some((first, response)) = incoming.recv().await {
         let (requests, responses) = match spawn(&own, &pids) {
             Ok(pipes) => pipes,
             Err(error) => {
-                drop(answer.send(Err(failed(error))));
+                drop(response.send(Err(failed(error))));
                 continue;
             }
         };
-        let mut waiting = HashMap::from([(next, answer)]);
+        let mut waiting = HashMap::from([(next, response)]);
         let (mut requests, mut responses) = (requests, responses);
         if send(&mut requests, next, first).await.is_err() {
             continue;
@@ -282,15 +282,15 @@ async fn manage_prober(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut in
                 line = responses.next_line() => {
                     let message = line.ok().flatten().and_then(|line| serde_json::from_str(&line).ok());
                     // Pending callers detect the prober's exit when their channels close.
-                    let Some(ResponseLine { id, answer }) = message else { break };
+                    let Some(ResponseLine { id, response }) = message else { break };
                     if let Some(waits) = waiting.remove(&id) {
-                        drop(waits.send(answer));
+                        drop(waits.send(response));
                     }
                 }
                 request = incoming.recv() => {
-                    let Some((request, answer)) = request else { return };
+                    let Some((request, response)) = request else { return };
                     next += 1;
-                    waiting.insert(next, answer);
+                    waiting.insert(next, response);
                     if send(&mut requests, next, request).await.is_err() {
                         break;
                     }
@@ -303,8 +303,8 @@ async fn manage_prober(own: Vec<String>, pids: Arc<Mutex<BTreeSet<u32>>>, mut in
 
 /// Spawns a prober with `std::process`, because the supervisor reaps it, not tokio.
 fn spawn(own: &[String], pids: &Mutex<BTreeSet<u32>>) -> io::Result<(pipe::Sender, Lines<BufReader<pipe::Receiver>>)> {
-    let (program, args) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut child = Command::new(program)
+    let (main_pid, args) = own.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut child = Command::new(main_pid)
         .args(args)
         .arg("supervise-probe")
         .env_remove(RUN_VARIABLE)
@@ -321,7 +321,7 @@ fn spawn(own: &[String], pids: &Mutex<BTreeSet<u32>>) -> io::Result<(pipe::Sende
 }
 
 async fn send(to: &mut pipe::Sender, id: u64, request: ProberRequest) -> io::Result<()> {
-    to.write_all(&json_line(&Call { id, question: request })?).await
+    to.write_all(&json_line(&Call { id, request })?).await
 }
 
 fn lines(fd: OwnedFd) -> io::Result<Lines<BufReader<pipe::Receiver>>> {
@@ -339,7 +339,7 @@ mod tests {
         for _ in 0..2 {
             let error = prober.request(request.clone()).await.unwrap_err();
             assert_eq!(error.code, "infra/prober");
-            assert!(error.seen.contains("No such file"), "{error}");
+            assert!(error.observed.contains("No such file"), "{error}");
         }
         assert!(prober.pids().is_empty());
     }

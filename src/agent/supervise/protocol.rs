@@ -20,7 +20,7 @@ use trialnet_model::volume::{Damage, Digest, SnapshotOp, Writable};
 use trialnet_model::{Ms, NodeName, Stress};
 
 /// The version of the spec and the protocol.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 6;
 /// The longest request line, in bytes. A longer one closes the connection.
 pub const MAX_REQUEST: usize = 1 << 20;
 
@@ -48,7 +48,7 @@ pub struct Spec {
     /// Its version, for records.
     pub version: String,
     /// The command that runs trialnet in this container, without a subcommand.
-    pub own: Vec<String>,
+    pub agent_command: Vec<String>,
     /// The binary's path or name in the container; `None` for trialnet itself.
     pub program: Option<PathBuf>,
     /// Its arguments.
@@ -126,7 +126,7 @@ pub struct Call {
     /// Echoed in the response; unique per connection.
     pub id: u64,
     /// The request.
-    pub ask: SupervisorRequest,
+    pub request: SupervisorRequest,
 }
 
 /// A request to a supervisor.
@@ -147,7 +147,7 @@ pub enum SupervisorRequest {
     Kill,
     /// Declares, under the lease, that another component of the node is held down. If this process exits meanwhile, it
     /// restarts with that component.
-    Attend,
+    SiblingDown,
     /// Sends SIGKILL, responds, and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
     /// Sends SIGTERM, then SIGKILL after the grace period, and holds the process down under the lease. Responds when
@@ -161,10 +161,10 @@ pub enum SupervisorRequest {
     Shape(Vec<LinkShape>),
     /// Sets the stressors by fault ID, under the lease. Stressors not listed are stopped.
     Stress(BTreeMap<String, Stress>),
-    /// Has the prober measure this fault's stressor. Returns [`Reply::Stressed`].
-    Stressed(String),
+    /// Has the prober measure this fault's stressor. Returns [`Reply::StressUsage`].
+    MeasureStress(String),
     /// Acknowledges the error with this ID, so that it is not repeated.
-    Heed(u64),
+    Acknowledge(u64),
     /// Renews the lease.
     Renew,
     /// Empties the volumes; the process must be down.
@@ -179,7 +179,7 @@ pub enum SupervisorRequest {
     Digests(String),
     /// Declares whether a fault makes the first volume read-only. If the lease expires meanwhile, the container exits,
     /// because only a new container gets the original mount.
-    Lock(bool),
+    MarkReadOnly(bool),
     /// Has the prober check whether the first volume is writable. Returns [`Reply::Volume`].
     Volume,
     /// Has the prober read the process state. Returns [`Reply::State`].
@@ -189,11 +189,11 @@ pub enum SupervisorRequest {
         /// The links to probe.
         links: Vec<LinkId>,
         /// The probe options.
-        look: LinkProbeOptions,
+        options: LinkProbeOptions,
     },
     /// Lists the component's sockets and the links that it uses. Returns [`Reply::Sockets`].
     Sockets,
-    /// Has the prober open a short-lived UDP probe listener. Returns [`Reply::Listens`].
+    /// Has the prober open a short-lived UDP probe listener. Returns [`Reply::Listening`].
     Listen,
     /// Has the prober send a probe burst. Returns [`Reply::Sent`] when it is complete.
     Send {
@@ -202,10 +202,10 @@ pub enum SupervisorRequest {
         /// The sender ID in each datagram.
         sender: u16,
         /// The burst sent to each destination.
-        volley: ProbeBurst,
+        burst: ProbeBurst,
     },
-    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Heard`].
-    Heard {
+    /// Closes a UDP probe listener and reads its counts. Returns [`Reply::Counts`].
+    ReadCounts {
         /// The listener's port.
         port: u16,
     },
@@ -215,7 +215,7 @@ pub enum SupervisorRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SupervisorMessage {
     /// The response to a request on this connection.
-    Answer {
+    Response {
         /// The request ID.
         id: u64,
         /// The result.
@@ -230,11 +230,11 @@ pub enum SupervisorMessage {
     },
     /// An infrastructure error, such as an expired lease. Sent to all connections, and repeated on new ones until
     /// acknowledged.
-    Trouble {
+    InfraError {
         /// Unique within the pod; 0 for an error that is not repeated.
         id: u64,
         /// The error.
-        trouble: InfraError,
+        error: InfraError,
     },
 }
 
@@ -277,19 +277,19 @@ pub enum Reply {
     /// Whether the first volume is writable.
     Volume(Writable),
     /// The stressor's usage; `None` if it is not running.
-    Stressed(Option<StressUsage>),
+    StressUsage(Option<StressUsage>),
     /// The probe burst was sent.
     Sent {
         /// The time taken to send it.
         took: Ms,
     },
     /// A UDP probe listener was opened.
-    Listens {
+    Listening {
         /// The listener's port.
         port: u16,
     },
     /// The counts of a UDP probe listener.
-    Heard {
+    Counts {
         /// The number of datagrams, by sender ID.
         counts: BTreeMap<u16, u32>,
         /// The number of datagrams, from unknown senders, dropped because the receive buffer was full.

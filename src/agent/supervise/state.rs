@@ -25,7 +25,7 @@ pub(super) struct State {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct StoredState {
     /// Whether the process stays down until a start is requested.
-    held: bool,
+    held_down: bool,
     /// The number of starts, across all containers of the pod.
     generation: u32,
     /// The process of the latest generation.
@@ -47,9 +47,9 @@ struct StoredState {
 pub(super) struct Process {
     pub(super) proc: ProcessId,
     /// Whether its exit has not been recorded yet.
-    pub(super) runs: bool,
+    pub(super) running: bool,
     /// Whether its exit was requested.
-    pub(super) asked: bool,
+    pub(super) exit_requested: bool,
 }
 
 impl State {
@@ -64,7 +64,7 @@ impl State {
         let mut stored = match fs_err::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => StoredState {
-                held: !started,
+                held_down: !started,
                 ..StoredState::default()
             },
             Err(error) => return Err(error),
@@ -88,7 +88,7 @@ impl State {
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.stored.held
+        self.stored.held_down
     }
 
     pub(super) fn generation(&self) -> u32 {
@@ -102,7 +102,7 @@ impl State {
 
     /// Returns the latest generation's process if it is running.
     pub(super) fn running(&self) -> Option<Process> {
-        self.stored.process.filter(|process| process.runs)
+        self.stored.process.filter(|process| process.running)
     }
 
     /// Returns the ordinal of this container in its pod, from 1.
@@ -123,7 +123,7 @@ impl State {
 
     /// Sets whether the process is held down.
     pub(super) fn set_held(&mut self, held: bool) -> io::Result<()> {
-        self.stored.held = held;
+        self.stored.held_down = held;
         self.save()
     }
 
@@ -144,7 +144,7 @@ impl State {
     /// Marks the running process's exit as requested.
     pub(super) fn expect_exit(&mut self) -> io::Result<()> {
         if let Some(process) = &mut self.stored.process {
-            process.asked |= process.runs;
+            process.exit_requested |= process.running;
         }
         self.save()
     }
@@ -159,8 +159,8 @@ impl State {
         self.stored.generation += 1;
         self.stored.process = Some(Process {
             proc,
-            runs: true,
-            asked: false,
+            running: true,
+            exit_requested: false,
         });
         self.push(NodeEvent::Started {
             component: component.to_owned(),
@@ -178,18 +178,18 @@ impl State {
         (code, signal): (Option<i32>, Option<i32>),
         log: &ExitLog,
     ) -> Option<(u64, NodeEvent, io::Result<()>)> {
-        let process = self.stored.process.as_mut().filter(|process| process.runs)?;
-        process.runs = false;
-        let (ProcessId { pid, .. }, asked) = (process.proc, process.asked);
+        let process = self.stored.process.as_mut().filter(|process| process.running)?;
+        process.running = false;
+        let (ProcessId { pid, .. }, requested) = (process.proc, process.exit_requested);
         Some(self.push(NodeEvent::Exited {
             component: component.to_owned(),
             pid,
             generation: self.stored.generation,
             code,
             signal,
-            asked,
-            tail: if asked { Vec::new() } else { log.tail() },
-            cause: log.cause_of_exit(signal).filter(|_| !asked),
+            requested,
+            tail: if requested { Vec::new() } else { log.tail() },
+            cause: log.cause_of_exit(signal).filter(|_| !requested),
         }))
     }
 
@@ -230,7 +230,7 @@ mod tests {
         // The container dies here.
         let mut state = open(dir.path());
         assert!(state.is_held());
-        assert_eq!(state.running().map(|process| process.asked), Some(true));
+        assert_eq!(state.running().map(|process| process.exit_requested), Some(true));
         let (number, event, saved) = state
             .record_exit("node", (None, None), &ExitLog::from_bytes(b"x"))
             .unwrap();
@@ -238,21 +238,21 @@ mod tests {
         let NodeEvent::Exited {
             pid,
             generation,
-            asked,
+            requested,
             tail,
             ..
         } = event
         else {
             panic!("{event:?}")
         };
-        assert_eq!((number, pid, generation, asked, tail.len()), (2, 7, 1, true, 0));
+        assert_eq!((number, pid, generation, requested, tail.len()), (2, 7, 1, true, 0));
         assert!(state.record_exit("node", (None, None), &ExitLog::default()).is_none());
 
         let mut state = open(dir.path());
         assert!(state.running().is_none() && state.process().is_some());
         let (number, _, _) = state.record_start(PROC, "node", "2");
         assert_eq!((number, state.generation()), (3, 2));
-        assert_eq!(state.running().map(|process| process.asked), Some(false));
+        assert_eq!(state.running().map(|process| process.exit_requested), Some(false));
         let numbers = |after| state.events_after(after).map(|(number, _)| *number).collect::<Vec<_>>();
         assert_eq!(numbers(0), [1, 2, 3]);
         assert_eq!(numbers(2), [3]);

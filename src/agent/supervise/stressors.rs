@@ -40,11 +40,11 @@ impl Stressors {
     /// Kills removed or changed stressors and starts missing ones, without waiting.
     pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> io::Result<()> {
         self.running.retain(|fault, (stress, proc)| {
-            let stays = desired.get(fault) == Some(stress);
-            if !stays {
+            let is_kept = desired.get(fault) == Some(stress);
+            if !is_kept {
                 process_table::signal_group(proc.pid, Signal::SIGKILL);
             }
-            stays
+            is_kept
         });
         for (fault, stress) in desired {
             if !self.running.contains_key(fault) {

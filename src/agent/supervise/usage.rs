@@ -51,7 +51,7 @@ pub(super) fn check_writable(dir: &Path) -> io::Result<Writable> {
     let mount = nix::sys::statvfs::statvfs(dir)?;
     let name = dir.join(format!(".trialnet-probe-{}", std::process::id()));
     let refused = match fs_err::OpenOptions::new().write(true).create_new(true).open(&name) {
-        Ok(_made) => {
+        Ok(_created) => {
             fs_err::remove_file(&name)?;
             None
         }
@@ -60,7 +60,7 @@ pub(super) fn check_writable(dir: &Path) -> io::Result<Writable> {
     };
     Ok(Writable {
         read_only: mount.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY),
-        refused,
+        write_error: refused,
     })
 }
 

@@ -204,14 +204,14 @@ pub(super) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
         key: false,
     };
     match (kind, value) {
-        (Managed(why), _) => Err(ConfigProblem {
-            message: format!("`{key}` is set by trialnet: {why}"),
+        (Managed(reason), _) => Err(ConfigProblem {
+            message: format!("`{key}` is set by trialnet: {reason}"),
             help: Some("remove the key".into()),
             key: true,
         }),
         (True(_), Value::Bool(true)) => Ok(true.into()),
-        (True(why), _) => Err(ConfigProblem {
-            help: Some((*why).to_owned()),
+        (True(reason), _) => Err(ConfigProblem {
+            help: Some((*reason).to_owned()),
             ..wrong("`true`")
         }),
         (Text, Value::String(text)) => Ok(text.as_str().into()),

@@ -22,8 +22,11 @@ fn recognizes_supported_versions() {
     let known = Cometbft.version("0.38.17").unwrap();
     assert_eq!(known.binary.as_deref(), Some("cometbft-0.38.17"));
     assert_eq!(known.image.as_deref(), Some("cometbft/cometbft:v0.38.17"));
-    assert_eq!(known.reports.as_deref(), Some("0.38.17"));
-    assert_eq!(Cometbft.version("0.37.18").unwrap().reports.as_deref(), Some("0.37.16"));
+    assert_eq!(known.reported_version.as_deref(), Some("0.38.17"));
+    assert_eq!(
+        Cometbft.version("0.37.18").unwrap().reported_version.as_deref(),
+        Some("0.37.16")
+    );
     assert!(Cometbft.version("1.0.1").is_some());
     for unknown in ["0.34.29", "0.38", "v0.38.17", "0.38.x", "2.0.0", "", "0.38.17.1"] {
         assert_eq!(Cometbft.version(unknown), None, "{unknown}");
@@ -80,7 +83,7 @@ fn node_config_overrides_network_config_and_defaults() {
     assert_eq!(other["mempool"]["size"].as_integer(), Some(8));
     plan.network.config.insert("p2p.pex".into(), json!(true));
     let error = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap_err();
-    assert!(error.why.contains("p2p.pex"), "{error}");
+    assert!(error.reason.contains("p2p.pex"), "{error}");
 }
 
 #[test]
@@ -93,7 +96,7 @@ fn renders_keys_in_nested_sections() {
             "mine".into(),
             Version {
                 binary: Some("/opt/mine".into()),
-                reports: Some("1.0.9".into()),
+                reported_version: Some("1.0.9".into()),
                 ..Version::default()
             },
         );
@@ -109,7 +112,7 @@ fn renders_keys_in_nested_sections() {
     plan.versions.clear();
     let error = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap_err();
     assert!(
-        error.to_string().contains("storage.pruning.interval") || error.why.contains("[versions"),
+        error.to_string().contains("storage.pruning.interval") || error.reason.contains("[versions"),
         "{error}"
     );
 }

@@ -79,7 +79,7 @@ mod tests {
             let request = uri.to_string();
             assert!(request.contains("height=7"), "{request}");
             let holders = |page: &[u128]| {
-                let holder = |amount: &u128| Message::default().bytes(1, "somebody").bytes(2, coins(*amount));
+                let holder = |amount: &u128| Message::default().bytes(1, "holder").bytes(2, coins(*amount));
                 let all = page.iter().map(holder);
                 all.fold(Message::default(), |message, holder| message.bytes(1, holder))
             };
@@ -107,11 +107,11 @@ mod tests {
 
     #[test]
     fn malformed_page_is_rejected() {
-        let holder = Message::default().bytes(1, "somebody").bytes(2, coins(5));
+        let holder = Message::default().bytes(1, "holder").bytes(2, coins(5));
         let page = Message::default().bytes(1, holder);
         assert_eq!(parse_holders_page(page.as_ref()), Some((5, Vec::new())));
         assert_eq!(parse_holders_page(&page.as_ref()[..8]), None);
-        let without_balance = Message::default().bytes(1, Message::default().bytes(1, "somebody"));
+        let without_balance = Message::default().bytes(1, Message::default().bytes(1, "holder"));
         assert_eq!(parse_holders_page(without_balance.as_ref()), None);
     }
 }

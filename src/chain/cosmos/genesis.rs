@@ -19,8 +19,8 @@ const BALANCE: u128 = 1_000_000_000_000;
 /// Builds the `genesis.json` of a plan from the output of the binary's `init` command.
 pub(super) fn document(plan: &Plan, printed: &JobOutput) -> Result<Value, ChainError> {
     let mut state = app_state(&printed.stdout).ok_or_else(|| ChainError {
-        what: "the genesis".into(),
-        why: "the output of the binary's `init` command has no `app_message`".into(),
+        subject: "the genesis".into(),
+        reason: "the output of the binary's `init` command has no `app_message`".into(),
     })?;
     let placeholder = state == placeholder_state();
     add_accounts_and_validators(plan, &mut state)?;
@@ -155,8 +155,8 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     ] {
         let of_module = state.get_mut(module).and_then(Value::as_object_mut);
         let of_module = of_module.ok_or_else(|| ChainError {
-            what: "the genesis".into(),
-            why: format!("the chain has no module `{module}`, which is required for accounts and validators"),
+            subject: "the genesis".into(),
+            reason: format!("the chain has no module `{module}`, which is required for accounts and validators"),
         })?;
         of_module.insert(key.to_owned(), value);
     }

@@ -131,7 +131,7 @@ mod tests {
         };
         assert_eq!(of(2), ProposalStatus::Open);
         assert_eq!(of(3), ProposalStatus::Passed);
-        assert!(matches!(of(4), ProposalStatus::Failed(why) if why.contains("rejected")));
+        assert!(matches!(of(4), ProposalStatus::Failed(reason) if reason.contains("rejected")));
         assert!(matches!(parse_status(b""), ProposalStatus::Failed(_)));
     }
 

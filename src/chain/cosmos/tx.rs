@@ -165,7 +165,7 @@ impl Candidate<'_> {
             sequence: 0,
         };
         let (_, _, signature) = parts(&self.message(account), "", account, &signer_data);
-        let [rate, most, change] = Self::RATES;
+        let [rate, max_rate, change] = Self::RATES;
         json!({
             "body": {
                 "messages": [{
@@ -173,7 +173,7 @@ impl Candidate<'_> {
                     "description": {
                         "moniker": self.moniker, "identity": "", "website": "", "security_contact": "", "details": "",
                     },
-                    "commission": { "rate": rate, "max_rate": most, "max_change_rate": change },
+                    "commission": { "rate": rate, "max_rate": max_rate, "max_change_rate": change },
                     "min_self_delegation": "1",
                     "delegator_address": account.address(),
                     "validator_address": account.operator(),

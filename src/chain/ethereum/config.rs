@@ -102,8 +102,8 @@ pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProbl
         key: false,
     };
     match *kind {
-        Managed(why) => Err(ConfigProblem {
-            message: format!("`{key}` is set by trialnet: {why}"),
+        Managed(reason) => Err(ConfigProblem {
+            message: format!("`{key}` is set by trialnet: {reason}"),
             help: Some("remove the key".into()),
             key: true,
         }),
@@ -111,13 +111,13 @@ pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProbl
             let flag = value.as_bool().ok_or_else(|| wrong("true or false".into()))?;
             Ok(flag.into())
         }
-        Integer(least, most) => {
-            let number = value.as_i64().filter(|number| (least..=most).contains(number));
+        Integer(min, max) => {
+            let number = value.as_i64().filter(|number| (min..=max).contains(number));
             let range = || {
-                if most == MAX_INTEGER {
-                    format!("{least} or more")
+                if max == MAX_INTEGER {
+                    format!("{min} or more")
                 } else {
-                    format!("{least} to {most}")
+                    format!("{min} to {max}")
                 }
             };
             Ok(number.ok_or_else(|| wrong(format!("an integer, {}", range())))?.into())

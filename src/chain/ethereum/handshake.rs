@@ -19,7 +19,7 @@ const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 pub(super) fn auth(seed: u64, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
     let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
-    let (initiator, session, ephemeral) = (own("knocks"), own("session"), own("cover"));
+    let (initiator, session, ephemeral) = (own("initiator"), own("session"), own("cover"));
     let nonce = keccak(&session.point());
     let mut secret = initiator.shared_secret(&target);
     secret.iter_mut().zip(nonce).for_each(|(byte, other)| *byte ^= other);

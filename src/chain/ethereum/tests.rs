@@ -40,7 +40,7 @@ fn versions_with_clique_are_known() {
     let known = Ethereum.version("1.13.15").unwrap();
     assert_eq!(known.binary.as_deref(), Some("geth-1.13.15"));
     assert_eq!(known.image.as_deref(), Some("ethereum/client-go:v1.13.15"));
-    assert_eq!(known.reports.as_deref(), Some("1.13.15"));
+    assert_eq!(known.reported_version.as_deref(), Some("1.13.15"));
     assert!(Ethereum.version("1.12.2").is_some());
     for other in ["1.14.0", "1.13.", "1.13", "1.13.x", "latest"] {
         assert_eq!(Ethereum.version(other), None, "{other}");
@@ -133,7 +133,7 @@ fn senders_are_funded_in_the_genesis() {
         Action::Load(Load {
             id: "many".into(),
             rate: 10.0,
-            lasts: Some(Ms::secs(5)),
+            duration: Some(Ms::secs(5)),
             size: 64,
             call: None,
             nodes: vec!["validator-0".into()],
@@ -147,7 +147,7 @@ fn senders_are_funded_in_the_genesis() {
             id: None,
             name: None,
             when: None,
-            go_on: false,
+            continue_on_failure: false,
             background: false,
             line: 1,
             action,

@@ -164,7 +164,7 @@ impl Details {
             let middle = low.midpoint(high);
             match self.rpc.headers(middle, middle).await {
                 Ok(headers) if !headers.is_empty() => high = middle,
-                Err(error) if error.to_failure().0 != RpcFailure::Garbage => return Ok(None),
+                Err(error) if error.to_failure().0 != RpcFailure::InvalidResponse => return Ok(None),
                 Ok(_) | Err(_) => low = middle + 1,
             }
         }
@@ -176,7 +176,7 @@ impl Details {
     async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
         match response.as_ref().err().map(RpcError::to_failure) {
             None => drop(self.failing.remove(&query)),
-            Some((RpcFailure::Garbage, detail)) if self.failing.insert(query) => {
+            Some((RpcFailure::InvalidResponse, detail)) if self.failing.insert(query) => {
                 let node = self.node.clone();
                 self.output
                     .write(Record::InvalidResponse { node, query, detail })

@@ -1,8 +1,8 @@
 //! The in-cluster observer: `trialnet observe-pod`, in its own pod.
 //!
 //! It runs the same code as the in-process observer, and spools numbered records on disk until they are fetched. The
-//! client is [`super::line`]; the protocol is newline-delimited JSON over a TCP connection that only a port-forward can
-//! reach. Timestamps come from the cluster node's monotonic clock, which continues across container restarts.
+//! client is [`super::stream`]; the protocol is newline-delimited JSON over a TCP connection that only a port-forward
+//! can reach. Timestamps come from the cluster node's monotonic clock, which continues across container restarts.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -31,7 +31,7 @@ use crate::Dialect;
 use crate::clock::Clock;
 
 /// The version of the settings and the protocol.
-pub const PROTOCOL: u32 = 2;
+pub const PROTOCOL: u32 = 3;
 /// The interval between watermarks when there are no new records.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of bytes of records per write.
@@ -45,7 +45,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The capacity of the queue of records waiting for the spool.
 const QUEUE_CAPACITY: usize = 1024;
 /// The file that holds the observer ID.
-const ID_FILE: &str = "who";
+const ID_FILE: &str = "observer-id";
 
 /// Arguments of the hidden subcommand `observe-pod`.
 #[derive(Clone, Debug, clap::Args)]
@@ -55,7 +55,7 @@ pub struct ObservePodArgs {
     pub config: PathBuf,
 }
 
-/// The observer's settings: [`trialnet_engine::backend_table::Observer::settings`].
+/// The observer's settings: [`ObserverFile::settings`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// [`PROTOCOL`].
@@ -109,7 +109,7 @@ pub enum ObserverMessage {
         /// [`PROTOCOL`].
         protocol: u32,
         /// The observer ID. A different ID means different records and a different clock.
-        who: String,
+        observer_id: String,
     },
     /// A clock reading.
     Clock {
@@ -151,12 +151,12 @@ impl PodObserver {
         dir: &Path,
         cancel: CancellationToken,
     ) -> io::Result<(Arc<Self>, JoinHandle<io::Result<()>>)> {
-        let who = load_or_create_id(dir)?;
+        let observer_id = load_or_create_id(dir)?;
         // The origin is the host's clock, so that times continue after a restart. From there on the runtime's clock
         // counts, which also times the samples and which a test can pause.
         let (origin, clock) = (monotonic(), Clock::start());
         let spool = Spool::open(dir, move || origin + clock.now())?;
-        let pod = Arc::new(Self { spool, id: who });
+        let pod = Arc::new(Self { spool, id: observer_id });
         let (out, mut records) = mpsc::channel(QUEUE_CAPACITY);
         drop(observe(config, clock, out, cancel));
         let observer = Arc::clone(&pod);
@@ -224,8 +224,8 @@ impl PodObserver {
                 request = requests.recv() => match request {
                     None => return Ok(()),
                     Some(ObserverRequest::Hello { .. }) => {
-                        let who = self.id.clone();
-                        send_message(&mut write, &ObserverMessage::Hello { protocol: PROTOCOL, who }).await?;
+                        let observer_id = self.id.clone();
+                        send_message(&mut write, &ObserverMessage::Hello { protocol: PROTOCOL, observer_id }).await?;
                     }
                     Some(ObserverRequest::Clock { id }) => send_message(&mut write, &ObserverMessage::Clock { id, now: self.spool.mark().at }).await?,
                     Some(ObserverRequest::Follow { after }) => reader = Some(self.spool.reader(after)?),
@@ -266,14 +266,14 @@ fn load_or_create_id(dir: &Path) -> io::Result<String> {
     let boot = boot.trim();
     let path = dir.join(ID_FILE);
     match std::fs::read_to_string(&path) {
-        Ok(who) if who.ends_with(boot) && !who.is_empty() => return Ok(who),
+        Ok(observer_id) if observer_id.ends_with(boot) && !observer_id.is_empty() => return Ok(observer_id),
         Ok(_) => std::fs::remove_dir_all(dir)?,
         Err(_) => {}
     }
     std::fs::create_dir_all(dir)?;
-    let who = format!("{:016x}-{boot}", rand::random::<u64>());
-    std::fs::write(path, &who)?;
-    Ok(who)
+    let observer_id = format!("{:016x}-{boot}", rand::random::<u64>());
+    std::fs::write(path, &observer_id)?;
+    Ok(observer_id)
 }
 
 /// Runs the in-cluster observer until SIGTERM.

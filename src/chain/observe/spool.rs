@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     fn record(by: u64) -> Record {
-        Record::Late {
+        Record::PollDelay {
             by: Ms(by),
             interval: Ms(1),
         }
@@ -265,7 +265,7 @@ mod tests {
             .map(|line| match serde_json::from_slice(line).unwrap() {
                 ObserverMessage::Record {
                     number,
-                    record: Record::Late { by, .. },
+                    record: Record::PollDelay { by, .. },
                     ..
                 } => {
                     assert_eq!(by.0, number, "the number belongs to the record");

@@ -173,7 +173,7 @@ impl ObserverStream {
         W: AsyncWrite + Unpin,
     {
         send_request(write, &ObserverRequest::Hello { protocol: PROTOCOL }).await?;
-        let ObserverMessage::Hello { protocol, who } = parse_message(lines.next_line().await)? else {
+        let ObserverMessage::Hello { protocol, observer_id } = parse_message(lines.next_line().await)? else {
             return Err(Disconnect::Broken(
                 "the observer's first message is not a hello".to_owned(),
             ));
@@ -182,12 +182,12 @@ impl ObserverStream {
             let reason = format!("the observer uses protocol version {protocol}, but this trialnet uses {PROTOCOL}");
             return Err(Disconnect::Lost(reason));
         }
-        if self.observer_id.as_ref().is_some_and(|known| *known != who) {
+        if self.observer_id.as_ref().is_some_and(|known| *known != observer_id) {
             let reason = "another observer replaced it and has none of its records: its pod was deleted or its \
                           cluster node rebooted";
             return Err(Disconnect::Lost(reason.to_owned()));
         }
-        self.observer_id = Some(who);
+        self.observer_id = Some(observer_id);
         for id in 1..=INITIAL_CLOCK_QUERIES {
             let sent_at = self.clock.now();
             send_request(write, &ObserverRequest::Clock { id }).await?;
@@ -260,14 +260,14 @@ impl ClockOffset {
     /// Bounds the offset from one clock reading, taken between a request and its response. All times are rounded down
     /// to milliseconds.
     fn between(sent_at: Ms, remote_time: Ms, received_at: Ms) -> Self {
-        let (least, most) = (
+        let (min, max) = (
             signed(sent_at) - signed(remote_time) - 1,
             signed(received_at) - signed(remote_time) + 1,
         );
         Self {
-            min: least,
-            max: most,
-            estimate: least + (most - least) / 2,
+            min,
+            max,
+            estimate: min + (max - min) / 2,
             at: received_at,
         }
     }
@@ -275,15 +275,15 @@ impl ClockOffset {
     /// Intersects the bounds with those of a newer reading, allowing for drift.
     fn intersect(self, sample: Self) -> Self {
         let drift = 1 + signed(sample.at.since(self.at)) / DRIFT;
-        let (least, most) = (sample.min.max(self.min - drift), sample.max.min(self.max + drift));
-        if least > most {
+        let (min, max) = (sample.min.max(self.min - drift), sample.max.min(self.max + drift));
+        if min > max {
             // One of the clocks jumped, so discard the old bounds.
             return sample;
         }
         Self {
-            min: least,
-            max: most,
-            estimate: self.estimate.clamp(least, most),
+            min,
+            max,
+            estimate: self.estimate.clamp(min, max),
             at: sample.at,
         }
     }
@@ -439,7 +439,7 @@ mod tests {
         /// Stores a record as if it had been observed.
         async fn observe(&self, number: u64) {
             let (by, interval) = (Ms(number), Ms(1));
-            self.pod.store(Record::Late { by, interval }).await;
+            self.pod.store(Record::PollDelay { by, interval }).await;
         }
 
         async fn shut_down(&self) {
@@ -461,10 +461,10 @@ mod tests {
         let deadline = Instant::now() + LIMIT;
         while all.last().is_none_or(|(_, number)| *number < until) {
             match tokio::time::timeout_at(deadline, events.recv()).await.unwrap().unwrap() {
-                StreamEvent::Record(at, Record::Late { by, interval: Ms(1) }) => all.push((at, by.0)),
+                StreamEvent::Record(at, Record::PollDelay { by, interval: Ms(1) }) => all.push((at, by.0)),
                 // Records from the observer's own polling.
-                StreamEvent::Record(_, Record::Late { .. }) => {}
-                StreamEvent::Record(_, Record::Silent { cause, .. }) => assert_eq!(cause, RpcFailure::Refused),
+                StreamEvent::Record(_, Record::PollDelay { .. }) => {}
+                StreamEvent::Record(_, Record::RpcFailure { cause, .. }) => assert_eq!(cause, RpcFailure::Refused),
                 StreamEvent::Watermark(at) if all.iter().all(|(before, _)| *before <= at) => {}
                 other => others.push(other),
             }
@@ -498,7 +498,7 @@ mod tests {
                 // Data already in flight still arrives.
                 if let Ok(Some(one)) = timeout(Duration::from_millis(10), events.recv()).await {
                     match one {
-                        StreamEvent::Record(at, Record::Late { by, interval: Ms(1) }) => all.push((at, by.0)),
+                        StreamEvent::Record(at, Record::PollDelay { by, interval: Ms(1) }) => all.push((at, by.0)),
                         StreamEvent::Record(..) | StreamEvent::Watermark(_) => {}
                         other => others.push(other),
                     }

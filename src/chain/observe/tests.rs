@@ -138,12 +138,12 @@ impl Node {
 }
 
 async fn handle(State(node): State<Node>, uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> Response {
-    let (mode, answer) = node.change(|fake| {
+    let (mode, result) = node.change(|fake| {
         *fake.requests.entry(uri.path().to_owned()).or_default() += 1;
         (fake.mode, fake.respond(uri.path(), &query))
     });
     match mode {
-        Mode::Healthy => axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": answer })).into_response(),
+        Mode::Healthy => axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": result })).into_response(),
         Mode::Hang => std::future::pending().await,
         Mode::Garbage => "<html>".into_response(),
         Mode::Redirect => axum::response::Redirect::temporary("/status").into_response(),
@@ -271,7 +271,7 @@ fn samples(records: &[Record], of: &str) -> Vec<Sample> {
 
 fn rpc_failures(records: &[Record], of: &str) -> Vec<(Ms, RpcFailure)> {
     let failure = |record: &Record| match record {
-        Record::Silent { node, sent, cause, .. } if node == of => Some((*sent, *cause)),
+        Record::RpcFailure { node, sent, cause, .. } if node == of => Some((*sent, *cause)),
         _ => None,
     };
     records.iter().filter_map(failure).collect()
@@ -393,7 +393,7 @@ async fn rpc_failure_is_recorded_with_its_cause() {
         net.wait_until("an RPC failure", |records| !rpc_failures(records, &node).is_empty())
             .await;
         let (_, cause) = rpc_failures(&net.recorded, &node)[0];
-        assert_eq!(cause, RpcFailure::Garbage, "{mode:?}");
+        assert_eq!(cause, RpcFailure::InvalidResponse, "{mode:?}");
     }
 }
 
@@ -468,7 +468,7 @@ async fn node_may_start_late_and_stop_again() {
         .await;
     running.shutdown_background();
     net.wait_until("another RPC failure", |records| {
-        matches!(records.last(), Some(Record::Silent { .. }))
+        matches!(records.last(), Some(Record::RpcFailure { .. }))
     })
     .await;
     assert_eq!(net.addresses, [address]);
@@ -621,7 +621,7 @@ async fn poll_delay_is_recorded() {
     tokio::time::advance(Duration::from_millis(300)).await;
     net.wait_until("lateness", |records| {
         let late =
-            |record: &Record| matches!(record, Record::Late { by, interval } if by.0 >= 100 && *interval == Ms(100));
+            |record: &Record| matches!(record, Record::PollDelay { by, interval } if by.0 >= 100 && *interval == Ms(100));
         records.iter().any(late)
     })
     .await;
@@ -704,8 +704,8 @@ fn a_hundred_nodes_at_five_hertz() {
         let (begin, before) = begin.unwrap();
         let share = (cpu() - before).as_secs_f64() / begin.elapsed().as_secs_f64();
         // A debug build uses about three times as much CPU.
-        let most = if cfg!(debug_assertions) { 0.5 } else { 0.15 };
-        assert!(share < most, "{count} records, {:.1} % of a core", 100.0 * share);
+        let max = if cfg!(debug_assertions) { 0.5 } else { 0.15 };
+        assert!(share < max, "{count} records, {:.1} % of a core", 100.0 * share);
         assert!(count > 10 * NODES, "{count} records");
     });
     servers.shutdown_background();

@@ -48,7 +48,7 @@ pub(super) async fn headers(rpc: &Rpc, queries: &RpcQueries, from: u64, to: u64)
     };
     let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
     let fetch = |height| {
-        request(rpc, queries, &block.ask, Some(height), move |response| {
+        request(rpc, queries, &block.request, Some(height), move |response| {
             (!response.is_null())
                 .then(|| header(block, height, response))
                 .transpose()
@@ -82,7 +82,9 @@ fn header(block: &BlockQuery, height: u64, response: &Value) -> Result<Header, R
 /// Returns the state hash after a block, or `None` if the scenario defines no query for it.
 pub(super) async fn app_state(rpc: &Rpc, queries: &RpcQueries, height: u64) -> Result<Option<String>, RpcError> {
     let Some(BlockQuery {
-        ask, state: Some(at), ..
+        request: template,
+        state: Some(at),
+        ..
     }) = &queries.block
     else {
         return Ok(None);
@@ -94,7 +96,7 @@ pub(super) async fn app_state(rpc: &Rpc, queries: &RpcQueries, height: u64) -> R
         }),
         _ => hash(find(response, at)?).map(Some),
     };
-    request(rpc, queries, ask, Some(height), state).await
+    request(rpc, queries, template, Some(height), state).await
 }
 
 pub(super) async fn peers(rpc: &Rpc, queries: &RpcQueries) -> Result<Peers, RpcError> {
@@ -118,7 +120,7 @@ async fn run_query<T>(
     query: &RpcQuery,
     decode: impl FnOnce(&Value) -> Result<T, RpcError>,
 ) -> Result<T, RpcError> {
-    request(rpc, queries, &query.ask, None, |response| {
+    request(rpc, queries, &query.request, None, |response| {
         decode(find(response, &query.at)?)
     })
     .await
@@ -128,12 +130,12 @@ async fn run_query<T>(
 async fn request<T>(
     rpc: &Rpc,
     queries: &RpcQueries,
-    ask: &RpcRequest,
+    template: &RpcRequest,
     height: Option<u64>,
     decode: impl FnOnce(&Value) -> Result<T, RpcError>,
 ) -> Result<T, RpcError> {
     let numbers = queries.numbers;
-    let request = match ask {
+    let request = match template {
         RpcRequest::Get(path) => {
             let path = fill(path, |placeholder| height_placeholder(placeholder, height, numbers));
             let url = rpc.base.join(&path);
@@ -148,7 +150,7 @@ async fn request<T>(
     };
     let headers = queries.headers.iter();
     let request = headers.fold(request, |request, (name, value)| request.header(name, value));
-    let decode_body = |body: &[u8]| match ask {
+    let decode_body = |body: &[u8]| match template {
         RpcRequest::Get(_) => decode(&from_json(body)?),
         RpcRequest::Call { .. } => {
             let JsonRpcResponse { result, error } = from_json(body)?;
@@ -166,7 +168,7 @@ struct JsonRpcResponse {
     error: Option<NodeError>,
 }
 
-/// Returns the formatted height if `word` is the `height` placeholder.
+/// Returns the formatted height if `placeholder` is `height`.
 fn height_placeholder(placeholder: &str, height: Option<u64>, numbers: HeightFormat) -> Option<String> {
     let height = height.filter(|_| placeholder == "height")?;
     Some(match numbers {
@@ -268,7 +270,7 @@ mod tests {
 
     fn query(text: &str, at: &str) -> RpcQuery {
         RpcQuery {
-            ask: RpcRequest::of(text, json!([])),
+            request: RpcRequest::of(text, json!([])),
             at: at.to_owned(),
         }
     }
@@ -295,7 +297,7 @@ mod tests {
     async fn queries_by_json_rpc_method() {
         let all = RpcQueries {
             block: Some(BlockQuery {
-                ask: RpcRequest::of("getblockhash", json!(["{height}"])),
+                request: RpcRequest::of("getblockhash", json!(["{height}"])),
                 hash: String::new(),
                 parent: None,
                 state: None,
@@ -323,7 +325,7 @@ mod tests {
     async fn queries_by_http_path() {
         let all = RpcQueries {
             block: Some(BlockQuery {
-                ask: RpcRequest::of("/block/{height}", Value::Null),
+                request: RpcRequest::of("/block/{height}", Value::Null),
                 hash: "/id".into(),
                 parent: Some("/before".into()),
                 state: Some("/id".into()),
@@ -346,13 +348,13 @@ mod tests {
 
     #[tokio::test]
     async fn unusable_responses_are_errors() {
-        for (ask, at) in [
+        for (template, at) in [
             ("/tip", "/nothing"),
             ("/tip", "/peers"),
             ("/tip", "/chain"),
             ("unheard-of", ""),
         ] {
-            let error = rpc(height_only(query(ask, at))).await.status().await.unwrap_err();
+            let error = rpc(height_only(query(template, at))).await.status().await.unwrap_err();
             assert!(
                 error
                     .to_string()

@@ -23,7 +23,7 @@ pub(super) fn checks(plans: &[Plan], host_binaries: bool) -> Vec<Check> {
                 Ok(programs) => (programs.iter())
                     .filter_map(|(name, program)| check(name, program, plan.backend, host_binaries))
                     .collect(),
-                Err(error) => vec![failed(&format!("version {}", node.version), "no binary", error.why)],
+                Err(error) => vec![failed(&format!("version {}", node.version), "no binary", error.reason)],
             };
             for check in node_checks {
                 if !checks.contains(&check) {

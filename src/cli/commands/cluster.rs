@@ -108,13 +108,16 @@ fn optional(check: Check) -> Check {
 
 fn failed(name: &str, error: &InfraError) -> Check {
     let InfraError {
-        code, expected, seen, ..
+        code,
+        expected,
+        observed,
+        ..
     } = error;
     check(
         name,
         false,
         format!("expected: {expected}"),
-        &format!("{seen} ({code})"),
+        &format!("{observed} ({code})"),
     )
 }
 

@@ -1,4 +1,4 @@
-//! Output of `trialnet doctor`. The checks themselves are in `machine`, `cluster` and `binaries`.
+//! Output of `trialnet doctor`. The checks themselves are in `host`, `cluster` and `binaries`.
 
 use trialnet_report::describe::{count, wrap};
 use trialnet_report::ui::paint;

@@ -35,13 +35,13 @@ enum ClusterFeature {
 }
 
 impl ClusterFeature {
-    fn support_in(self, offers: &ClusterCapabilities) -> Option<&Result<String, String>> {
+    fn support_in(self, supported: &ClusterCapabilities) -> Option<&Result<String, String>> {
         match self {
             Self::Nothing => None,
-            Self::Agents => Some(&offers.agents),
-            Self::Drains => Some(&offers.drains),
-            Self::Outages => Some(&offers.outages),
-            Self::ApiOutages => Some(&offers.api_outages),
+            Self::Agents => Some(&supported.agents),
+            Self::Drains => Some(&supported.drains),
+            Self::Outages => Some(&supported.outages),
+            Self::ApiOutages => Some(&supported.api_outages),
         }
     }
 }
@@ -73,7 +73,7 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "the process is gone and RPC connections are refused",
     },
     FaultEntry {
-        step: "kill, how = \"delete\", \"force-delete\", \"evict\"",
+        step: "kill, method = \"delete\", \"force-delete\", \"evict\"",
         capability: Some("pods"),
         requires: ClusterFeature::Nothing,
         mechanism: ["", "the API server; the StatefulSet creates a new pod"],
@@ -115,7 +115,7 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "time to first byte on new connections, compared with connections that bypass the link",
     },
     FaultEntry {
-        step: "loss",
+        step: "packet_loss",
         capability: Some("loss"),
         requires: ClusterFeature::Agents,
         mechanism: AGENTS,
@@ -140,7 +140,7 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "the stressor's thread states, CPU time and memory use",
     },
     FaultEntry {
-        step: "fill",
+        step: "disk_fill",
         capability: Some("fill"),
         requires: ClusterFeature::Nothing,
         mechanism: [
@@ -151,7 +151,7 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "file system usage, read by a separate process",
     },
     FaultEntry {
-        step: "read_only",
+        step: "disk_read_only",
         capability: Some("read-only"),
         requires: ClusterFeature::Agents,
         mechanism: [
@@ -169,7 +169,7 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "each repetition's effect and revert are verified separately",
     },
     FaultEntry {
-        step: "corrupt",
+        step: "corrupt_files",
         capability: None,
         requires: ClusterFeature::Nothing,
         mechanism: [
@@ -210,7 +210,7 @@ const CATALOG: [FaultEntry; 22] = [
     },
     FaultEntry {
         step: "drain",
-        capability: Some("machines"),
+        capability: Some("kube-nodes"),
         requires: ClusterFeature::Drains,
         mechanism: [
             "",
@@ -222,7 +222,7 @@ const CATALOG: [FaultEntry; 22] = [
     },
     FaultEntry {
         step: "cordon",
-        capability: Some("machines"),
+        capability: Some("kube-nodes"),
         requires: ClusterFeature::Drains,
         mechanism: [
             "",
@@ -231,8 +231,8 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "the cluster node is unschedulable, and schedulable again after the revert",
     },
     FaultEntry {
-        step: "machine, how = \"stop\", \"pause\"",
-        capability: Some("machines"),
+        step: "node_failure, method = \"stop\", \"pause\"",
+        capability: Some("kube-nodes"),
         requires: ClusterFeature::Outages,
         mechanism: [
             "",
@@ -242,7 +242,7 @@ const CATALOG: [FaultEntry; 22] = [
         verification: "the container's state, and RPC does not respond",
     },
     FaultEntry {
-        step: "kill, how = \"evict\", or drain, with refused = true",
+        step: "kill, method = \"evict\", or drain, with expect_blocked = true",
         capability: Some("pods"),
         requires: ClusterFeature::Nothing,
         mechanism: ["", "the API server enforces the disruption budget; no pod is evicted"],
@@ -250,7 +250,7 @@ const CATALOG: [FaultEntry; 22] = [
     },
     FaultEntry {
         step: "api_outage",
-        capability: Some("machines"),
+        capability: Some("kube-nodes"),
         requires: ClusterFeature::ApiOutages,
         mechanism: [
             "",
@@ -266,21 +266,21 @@ const CATALOG: [FaultEntry; 22] = [
 struct FaultSupport {
     step: &'static str,
     #[serde(flatten)]
-    how: Support,
+    support: Support,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum Support {
-    Offered {
-        by: &'static str,
-        seen: &'static str,
+    Supported {
+        mechanism: &'static str,
+        verification: &'static str,
         /// Details about this cluster's support.
         #[serde(skip_serializing_if = "Option::is_none")]
-        here: Option<String>,
+        cluster: Option<String>,
     },
-    Refused {
-        refused: String,
+    Unsupported {
+        unsupported: String,
     },
 }
 
@@ -316,31 +316,36 @@ pub async fn run(args: &FaultsArgs, ui: &Ui) -> u8 {
 fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> impl Iterator<Item = FaultSupport> {
     let capabilities = run::capabilities(backend);
     CATALOG.iter().map(move |entry| {
-        let refused = entry.capability.and_then(|lacks| capabilities.unsupported.get(lacks));
-        let here = cluster
+        let unsupported = entry
+            .capability
+            .and_then(|capability| capabilities.unsupported.get(capability));
+        let details = cluster
             .and_then(|cluster| entry.requires.support_in(cluster))
             .cloned()
             .transpose();
-        let how = match (refused, here) {
-            (Some(why), _) => Support::Refused {
-                refused: (*why).to_owned(),
+        let support = match (unsupported, details) {
+            (Some(reason), _) => Support::Unsupported {
+                unsupported: (*reason).to_owned(),
             },
-            (None, Err(refused)) => Support::Refused { refused },
-            (None, Ok(here)) => Support::Offered {
-                by: entry.mechanism[usize::from(backend == BackendKind::Kubernetes)],
-                seen: entry.verification,
-                here,
+            (None, Err(unsupported)) => Support::Unsupported { unsupported },
+            (None, Ok(details)) => Support::Supported {
+                mechanism: entry.mechanism[usize::from(backend == BackendKind::Kubernetes)],
+                verification: entry.verification,
+                cluster: details,
             },
         };
-        FaultSupport { step: entry.step, how }
+        FaultSupport {
+            step: entry.step,
+            support,
+        }
     })
 }
 
 /// Renders the catalog as JSON.
 #[must_use]
 pub fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
-    let offers: Vec<FaultSupport> = fault_support(backend, cluster).collect();
-    serde_json::to_string_pretty(&offers).expect("the catalog contains only strings")
+    let supported: Vec<FaultSupport> = fault_support(backend, cluster).collect();
+    serde_json::to_string_pretty(&supported).expect("the catalog contains only strings")
 }
 
 /// Renders the catalog as colored text.
@@ -354,13 +359,19 @@ pub fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> St
         _ => String::new(),
     };
     let mut text = format!("on the {} backend{location}\n", run::capabilities(backend).backend);
-    for FaultSupport { step, how } in fault_support(backend, cluster) {
+    for FaultSupport { step, support } in fault_support(backend, cluster) {
         let step = paint::bold(step);
-        let entry = match how {
-            Support::Refused { refused } => format!("\n{step}\n    {} {refused}\n", paint::warn("unsupported:")),
-            Support::Offered { by, seen, here } => {
-                let here = here.map_or_else(String::new, |here| format!("    cluster    {here}\n"));
-                format!("\n{step}\n    mechanism  {by}\n    check      {seen}\n{here}")
+        let entry = match support {
+            Support::Unsupported { unsupported } => {
+                format!("\n{step}\n    {} {unsupported}\n", paint::warn("unsupported:"))
+            }
+            Support::Supported {
+                mechanism,
+                verification,
+                cluster: details,
+            } => {
+                let details = details.map_or_else(String::new, |details| format!("    cluster    {details}\n"));
+                format!("\n{step}\n    mechanism  {mechanism}\n    check      {verification}\n{details}")
             }
         };
         text.push_str(&entry);
@@ -389,16 +400,18 @@ mod tests {
     #[test]
     fn json_matches_text() {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
-            let (text, offers) = (render(backend, None), json(backend, None));
-            let offers: Vec<serde_json::Value> = serde_json::from_str(&offers).unwrap();
-            assert_eq!(offers.len(), CATALOG.len());
-            for offer in &offers {
-                let word = |key: &str| offer[key].as_str();
-                assert!(text.contains(word("step").unwrap()), "{offer}");
-                match (word("by"), word("seen"), word("refused")) {
-                    (Some(by), Some(seen), None) => assert!(text.contains(by) && text.contains(seen), "{offer}"),
-                    (None, None, Some(refused)) => assert!(text.contains(refused), "{offer}"),
-                    _ => panic!("{offer}"),
+            let (text, supported) = (render(backend, None), json(backend, None));
+            let supported: Vec<serde_json::Value> = serde_json::from_str(&supported).unwrap();
+            assert_eq!(supported.len(), CATALOG.len());
+            for entry in &supported {
+                let field = |key: &str| entry[key].as_str();
+                assert!(text.contains(field("step").unwrap()), "{entry}");
+                match (field("mechanism"), field("verification"), field("unsupported")) {
+                    (Some(mechanism), Some(verification), None) => {
+                        assert!(text.contains(mechanism) && text.contains(verification), "{entry}")
+                    }
+                    (None, None, Some(unsupported)) => assert!(text.contains(unsupported), "{entry}"),
+                    _ => panic!("{entry}"),
                 }
             }
         }
@@ -406,10 +419,10 @@ mod tests {
 
     #[test]
     fn reachable_cluster_refines_support() {
-        let few = Err("one machine is too few".to_owned());
+        let few = Err("too few cluster nodes".to_owned());
         let cluster = ClusterCapabilities {
             context: "kind-small".to_owned(),
-            agents: Ok("the agents may be made".to_owned()),
+            agents: Ok("node agents can be created".to_owned()),
             drains: few.clone(),
             outages: few,
             api_outages: Ok("docker has the-plane".to_owned()),
@@ -418,21 +431,21 @@ mod tests {
         ui.out(&render(BackendKind::Kubernetes, Some(&cluster)));
         let text = captured.out();
         assert!(text.contains("in the cluster kind-small"), "{text}");
-        let offers = json(BackendKind::Kubernetes, Some(&cluster));
-        let offers: Vec<serde_json::Value> = serde_json::from_str(&offers).unwrap();
+        let supported = json(BackendKind::Kubernetes, Some(&cluster));
+        let supported: Vec<serde_json::Value> = serde_json::from_str(&supported).unwrap();
         let of = |step: &str| {
-            offers
+            supported
                 .iter()
-                .find(|offer| offer["step"].as_str().unwrap().starts_with(step))
+                .find(|entry| entry["step"].as_str().unwrap().starts_with(step))
                 .unwrap()
         };
-        assert_eq!(of("loss")["here"], "the agents may be made");
-        assert_eq!(of("api_outage")["here"], "docker has the-plane");
-        for fault in ["drain", "cordon", "machine"] {
-            assert_eq!(of(fault)["refused"], "one machine is too few");
-            assert!(of(fault)["by"].is_null());
+        assert_eq!(of("packet_loss")["cluster"], "node agents can be created");
+        assert_eq!(of("api_outage")["cluster"], "docker has the-plane");
+        for fault in ["drain", "cordon", "node_failure"] {
+            assert_eq!(of(fault)["unsupported"], "too few cluster nodes");
+            assert!(of(fault)["mechanism"].is_null());
         }
-        assert!(of("kill")["here"].is_null());
+        assert!(of("kill")["cluster"].is_null());
     }
 
     /// Step keys that are not faults.
@@ -460,29 +473,29 @@ mod tests {
         let schema: serde_json::Value =
             serde_json::from_str(include_str!("../../../fixtures/scenario.schema.json")).unwrap();
         let steps = schema["$defs"]["Step"]["properties"].as_object().unwrap();
-        let is_fault = |word: &&String| !NON_FAULT_KEYS.contains(&word.as_str());
-        for word in steps.keys().filter(is_fault) {
+        let is_fault = |key: &&String| !NON_FAULT_KEYS.contains(&key.as_str());
+        for key in steps.keys().filter(is_fault) {
             let listed = CATALOG
                 .iter()
-                .any(|entry| entry.step.split([',', ' ']).any(|part| part == word));
-            assert!(listed, "{word}");
+                .any(|entry| entry.step.split([',', ' ']).any(|part| part == key));
+            assert!(listed, "{key}");
         }
     }
 
     #[test]
     fn supported_faults_have_a_mechanism() {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
-            let offers = run::capabilities(backend);
+            let supported = run::capabilities(backend);
             for FaultEntry {
                 step,
-                capability: lacks,
-                mechanism: by,
+                capability,
+                mechanism,
                 ..
             } in &CATALOG
             {
-                let refused = lacks.is_some_and(|lacks| offers.unsupported.contains_key(lacks));
-                let by = by[usize::from(backend == BackendKind::Kubernetes)];
-                assert_eq!(refused, by.is_empty(), "{step} on {}", offers.backend);
+                let unsupported = capability.is_some_and(|capability| supported.unsupported.contains_key(capability));
+                let mechanism = mechanism[usize::from(backend == BackendKind::Kubernetes)];
+                assert_eq!(unsupported, mechanism.is_empty(), "{step} on {}", supported.backend);
             }
         }
     }

@@ -14,7 +14,7 @@ use trialnet_report::ui::Ui;
 
 use super::doctor::{self, Check};
 use super::ps::{self, ClusterRuns, HostRow, State};
-use super::{Backend, DoctorArgs, GcArgs, OnlyArgs, PsArgs, ReadClusterArgs, binaries, cluster, runs};
+use super::{Backend, DoctorArgs, GcArgs, LoadArgs, PsArgs, ReadClusterArgs, binaries, cluster, runs};
 use crate::exit;
 
 /// Chain binaries that `doctor` looks for.
@@ -45,7 +45,7 @@ pub async fn ps(args: &PsArgs, ui: &Ui) -> u8 {
             State::Up
         },
         pid: entry.owner.pid,
-        age: Some(Ms::since(since, Ms(entry.began))),
+        age: Some(Ms::since(since, Ms(entry.started_at))),
         run: entry.run,
         scenario: entry.scenario,
         run_dir: entry.run_dir,
@@ -94,7 +94,7 @@ pub async fn gc(args: &GcArgs, ui: &Ui) -> u8 {
     }
     let flags = if *dry_run {
         // A dry run is read-only.
-        (&cluster.look).into()
+        (&cluster.options).into()
     } else {
         cluster.into()
     };
@@ -150,7 +150,7 @@ pub async fn doctor(args: &DoctorArgs, ui: &Ui) -> u8 {
     let DoctorArgs { file, backend, cluster } = args;
     let loaded = file.as_ref().map(|file| {
         let files = std::slice::from_ref(file);
-        runs::load(files, (*backend).into(), None, &OnlyArgs::default(), ui)
+        runs::load(files, (*backend).into(), None, &LoadArgs::default(), ui)
     });
     let plans: Vec<_> = match loaded {
         None => Vec::new(),
@@ -176,7 +176,7 @@ pub async fn doctor(args: &DoctorArgs, ui: &Ui) -> u8 {
     }
     match plan {
         Some(_) => checks.extend(binaries::checks(&plans, host_binaries)),
-        None => checks.extend(CHAIN_BINARIES.iter().map(|program| check_chain_binary(program))),
+        None => checks.extend(CHAIN_BINARIES.iter().map(|binary| check_chain_binary(binary))),
     }
     ui.out(&doctor::render(&checks));
     doctor::exit_code(&checks)
@@ -242,24 +242,24 @@ fn check_leftovers() -> Check {
     }
 }
 
-fn check_chain_binary(program: &str) -> Check {
+fn check_chain_binary(binary: &str) -> Check {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
-        .map(|dir| dir.join(program))
+        .map(|dir| dir.join(binary))
         .find(|path| path.is_file());
     let result = found
         .map(|path| path.display().to_string())
         .ok_or_else(|| "not on PATH".to_owned());
-    let (name, version) = program.split_once('-').unwrap_or((program, ""));
+    let (name, version) = binary.split_once('-').unwrap_or((binary, ""));
     let install = match name {
         "geth" => format!("go install github.com/ethereum/go-ethereum/cmd/geth@v{version}"),
         // Its go.mod has `replace` directives, which `go install` rejects.
         "simd" => format!("go build ./simapp/simd in github.com/cosmos/cosmos-sdk at v{version}"),
         _ => format!("go install github.com/cometbft/cometbft/cmd/cometbft@v{version}"),
     };
-    let help = format!("{install}, and name the binary {program}; only scenarios with this version need it");
+    let help = format!("{install}, and name the binary {binary}; only scenarios with this version need it");
     Check {
         optional: true,
-        ..check(program, result, &help)
+        ..check(binary, result, &help)
     }
 }

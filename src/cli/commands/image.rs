@@ -36,13 +36,13 @@ pub fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> u8 {
 
 fn build_image(args: &ImageArgs, exe: &Path) -> Result<BuiltImage, InfraError> {
     let ImageArgs {
-        program,
+        binary,
         called,
         name,
         output: _,
     } = args;
-    let built = match program {
-        Some(program) => image::from_binary_named(program, called.as_deref())?,
+    let built = match binary {
+        Some(binary) => image::from_binary_named(binary, called.as_deref())?,
         None => image::from_trialnet(exe)?.image,
     };
     Ok(match name {
@@ -71,10 +71,10 @@ fn write_archive(built: &BuiltImage, path: &Path) -> io::Result<()> {
 
 fn usage_hint(args: &ImageArgs, built: &BuiltImage) -> String {
     let (file, name) = (args.output.display(), &built.tag);
-    let setting = if args.program.is_some() {
+    let setting = if args.binary.is_some() {
         format!("[versions.\"…\"] image = \"{name}\"")
     } else {
-        format!("[backend.kubernetes] own_image = \"{name}\"")
+        format!("[backend.kubernetes] agent_image = \"{name}\"")
     };
     format!(
         "wrote {file}: image {name}, containing {}\ndocker load --input {file} && docker push {name}    or: skopeo \
@@ -133,12 +133,12 @@ mod tests {
 
     #[test]
     fn writes_archive_or_reports_write_error() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let args = ImageArgs {
-            program: Some("/bin/sh".into()),
+            binary: Some("/bin/sh".into()),
             called: Some("shell".into()),
             name: Some("here/shell:1".into()),
-            output: folder.path().join("shell.tar"),
+            output: dir.path().join("shell.tar"),
         };
         let (ui, captured) = Ui::memory();
         assert_eq!(
@@ -153,9 +153,9 @@ mod tests {
             captured.out()
         );
         assert!(captured.out().contains("/usr/local/bin/shell"), "{}", captured.out());
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         let args = ImageArgs {
-            output: folder.path().join("no/such/shell.tar"),
+            output: dir.path().join("no/such/shell.tar"),
             ..args
         };
         let (ui, captured) = Ui::memory();

@@ -15,7 +15,7 @@ use crate::exit;
 /// verdict differs or is missing.
 #[must_use]
 pub fn run(args: &JudgeArgs, ui: &Ui) -> u8 {
-    match load_reports(&args.folder) {
+    match load_reports(&args.run_dir) {
         Ok((report, stored)) => {
             show(args, ui, &report);
             if let Some(note) = mismatch_note(&report, stored.as_ref()) {
@@ -39,15 +39,15 @@ fn show(args: &JudgeArgs, ui: &Ui, report: &Report) {
         let text = serde_json::to_string_pretty(report).expect("a report has only text keys and finite numbers");
         return ui.out(&text);
     }
-    let plan = run_dir::read(&args.folder).ok().map(|(plan, _)| plan);
-    let logs = summary::logs(report, &args.folder);
+    let plan = run_dir::read(&args.run_dir).ok().map(|(plan, _)| plan);
+    let logs = summary::logs(report, &args.run_dir);
     ui.out(&summary::summary(
         report,
         &Context {
             plan: plan.as_ref(),
-            run_dir: Some(&args.folder),
+            run_dir: Some(&args.run_dir),
             reproduce: Some(summary::reproduce_command(
-                &args.folder.join(run_dir::SCENARIO),
+                &args.run_dir.join(run_dir::SCENARIO),
                 report,
                 plan.as_ref(),
             )),
@@ -91,10 +91,10 @@ mod tests {
             steps: Vec::new(),
             faults: Vec::new(),
             upgrades: Vec::new(),
-            mixed: Vec::new(),
+            mixed_versions: Vec::new(),
             versions: std::collections::BTreeMap::new(),
             timings: std::collections::BTreeMap::new(),
-            off: Vec::new(),
+            disabled_invariants: Vec::new(),
         }
     }
 
@@ -114,7 +114,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let (ui, captured) = Ui::memory();
         let args = JudgeArgs {
-            folder: temp.path().to_owned(),
+            run_dir: temp.path().to_owned(),
             json: false,
         };
         assert_eq!(run(&args, &ui), exit::USAGE);

@@ -23,8 +23,8 @@ pub struct ListedScenario {
     pub name: Result<String, String>,
     /// Its `network.chain`.
     pub chain: Option<String>,
-    /// Its `about`.
-    pub about: Option<String>,
+    /// Its `description`.
+    pub description: Option<String>,
     /// The names of its runs, if its `[matrix]` gives it several.
     pub runs: Vec<String>,
 }
@@ -71,7 +71,7 @@ fn parse_entry(path: PathBuf, text: &str) -> Option<ListedScenario> {
                 path,
                 name: Err(format!("not valid TOML: {}", error.message())),
                 chain: None,
-                about: None,
+                description: None,
                 runs: Vec::new(),
             });
         }
@@ -83,7 +83,7 @@ fn parse_entry(path: PathBuf, text: &str) -> Option<ListedScenario> {
         path,
         name: as_string(table.get("name")).ok_or_else(|| "unnamed".to_owned()),
         chain: as_string(network.get("chain")),
-        about: as_string(table.get("about")),
+        description: as_string(table.get("description")),
         runs: run_names(text),
     })
 }
@@ -96,7 +96,7 @@ pub fn render(found: &[ListedScenario]) -> String {
         path,
         name,
         chain,
-        about,
+        description,
         runs,
     } in found
     {
@@ -107,9 +107,9 @@ pub fn render(found: &[ListedScenario]) -> String {
         let chain = chain.as_ref().map(|chain| format!("  {chain}")).unwrap_or_default();
         lines.push(format!("{name}{chain}  {}", paint::dim(&path.display().to_string())));
         lines.extend(
-            about
+            description
                 .as_ref()
-                .map(|about| format!("    {}", ellipsize(about, DESCRIPTION_WIDTH))),
+                .map(|description| format!("    {}", ellipsize(description, DESCRIPTION_WIDTH))),
         );
         lines.extend(runs.iter().map(|run| format!("    - {run}")));
     }
@@ -133,17 +133,17 @@ mod tests {
         let files = [
             (
                 "a.toml",
-                "format = 1\nname = \"one\"\nabout = \"What it shows.\"\n[network]\nchain = \"devnode\"\n",
+                "format = 2\nname = \"one\"\ndescription = \"What it shows.\"\n[network]\nchain = \"devnode\"\n",
             ),
             (
                 "sizes.toml",
-                "format = 1\nname = \"sizes\"\n[network]\nchain = \"devnode\"\n[matrix]\nseed = [1, 2]\nversion = \
+                "format = 2\nname = \"sizes\"\n[network]\nchain = \"devnode\"\n[matrix]\nseed = [1, 2]\nversion = \
                  [\"a\", \"b\"]\n",
             ),
             ("Cargo.toml", "[package]\nname = \"x\"\n"),
             ("broken.toml", "format = \n[network]\n"),
-            ("nameless.toml", "format = 1\n[network]\n"),
-            ("other.toml", "= nonsense"),
+            ("nameless.toml", "format = 2\n[network]\n"),
+            ("other.toml", "= invalid"),
         ];
         for (name, text) in files {
             fs::write(temp.path().join(name), text).unwrap();

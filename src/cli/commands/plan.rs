@@ -13,8 +13,8 @@ const WIDTH: usize = 100;
 #[must_use]
 pub fn render_plan(plan: &Plan) -> String {
     let mut text = vec![paint::bold(&plan.scenario)];
-    if let Some(about) = &plan.about {
-        text.extend(indented(about));
+    if let Some(description) = &plan.description {
+        text.extend(indented(description));
     }
     text.push(String::new());
     text.push(table("  ", &overview_rows(plan)));
@@ -45,7 +45,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         Persistence::Memory => "data is lost with the pod",
         Persistence::Ephemeral => "data is lost with the process",
     };
-    let limits = &plan.limits;
+    let limits = &plan.timeouts;
     let invariants = &plan.invariants;
     let mut facts: Vec<[String; 2]> = format_settings(&plan.matrix)
         .map(|values| overview_row("matrix", values))
@@ -76,15 +76,15 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
             ),
         ),
     ]);
-    if !invariants.off.is_empty() {
-        let off: Vec<&str> = invariants.off.iter().copied().map(invariant_keyword).collect();
-        facts.push(overview_row("disabled", off.join(", ")));
+    if !invariants.disabled.is_empty() {
+        let disabled: Vec<&str> = invariants.disabled.iter().copied().map(invariant_keyword).collect();
+        facts.push(overview_row("disabled", disabled.join(", ")));
     }
     for (name, version) in &plan.versions {
         let is = [
             ("binary", &version.binary),
             ("image", &version.image),
-            ("reports", &version.reports),
+            ("reported version", &version.reported_version),
         ];
         let is: Vec<String> = is
             .into_iter()
@@ -153,7 +153,7 @@ fn blocks(number: u64) -> String {
 /// Returns a value's keyword in the scenario language.
 fn keyword(value: impl serde::Serialize) -> String {
     match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(word)) => word,
+        Ok(serde_json::Value::String(name)) => name,
         other => format!("{other:?}"),
     }
 }
@@ -208,34 +208,34 @@ fn step_lines(plan: &Plan) -> Vec<String> {
         lines.push(format!("  {:>2}. {}", step.index + 1, title(step)));
         let details = step_details(plan, step);
         lines.extend(details.into_iter().flat_map(|detail| detail_lines(&detail)));
-        let sum = plan
-            .sums
+        let quorum = plan
+            .quorum
             .iter()
-            .find(|sum| sum.step == step.index)
-            .map(|sum| (sum.forecast, sum.why.as_str()));
+            .find(|quorum| quorum.step == step.index)
+            .map(|quorum| (quorum.liveness, quorum.reason.as_str()));
         // Show the quorum analysis only where it changes.
-        if let Some((forecast, why)) = sum.filter(|sum| previous != Some(*sum)) {
-            let painted = match forecast {
-                ExpectedLiveness::MustGoOn => paint::good,
+        if let Some((liveness, reason)) = quorum.filter(|quorum| previous != Some(*quorum)) {
+            let painted = match liveness {
+                ExpectedLiveness::MustProgress => paint::good,
                 ExpectedLiveness::MustHalt | ExpectedLiveness::Undetermined => paint::warn,
             };
-            let mut sum = detail_lines(&format!("{forecast}: {why}"));
-            if let Some(first) = sum.first_mut() {
-                *first = first.replacen(&forecast.to_string(), &painted(&forecast.to_string()), 1);
+            let mut quorum = detail_lines(&format!("{liveness}: {reason}"));
+            if let Some(first) = quorum.first_mut() {
+                *first = first.replacen(&liveness.to_string(), &painted(&liveness.to_string()), 1);
             }
-            lines.extend(sum);
+            lines.extend(quorum);
         }
-        previous = sum.or(previous);
+        previous = quorum.or(previous);
     }
     lines
 }
 
 /// Renders the chaos schedule.
 fn chaos_lines(chaos: &Chaos) -> Vec<String> {
-    let budget = match (chaos.most, chaos.halts) {
+    let budget = match (chaos.max_targets, chaos.allow_halt) {
         (None, _) => "as many nodes as the chain tolerates".to_owned(),
-        (Some(most), true) => format!("{}, and the chain may halt", count(most, "node")),
-        (Some(most), false) => format!("{}, within what the chain tolerates", count(most, "node")),
+        (Some(max), true) => format!("{}, and the chain may halt", count(max, "node")),
+        (Some(max), false) => format!("{}, within what the chain tolerates", count(max, "node")),
     };
     let mut lines = vec![paint::bold(&format!(
         "chaos schedule ({})",
@@ -283,7 +283,7 @@ fn step_details(plan: &Plan, step: &Step) -> Vec<String> {
     if step.background {
         details.push("in the background".to_owned());
     }
-    if step.go_on {
+    if step.continue_on_failure {
         details.push("continues on failure".to_owned());
     }
     details
@@ -301,17 +301,17 @@ fn format_outcome(outcome: &Outcome) -> String {
         .map(|node| format!(" on {node}"))
         .unwrap_or_default();
     let verdict: Verdict = outcome.verdict;
-    let says = outcome
-        .says
+    let message_contains = outcome
+        .message_contains
         .as_ref()
-        .map(|says| format!(", message containing \"{says}\""));
-    let says = says.unwrap_or_default();
-    let also = match outcome.also.as_deref() {
+        .map(|message_contains| format!(", message containing \"{message_contains}\""));
+    let message_contains = message_contains.unwrap_or_default();
+    let allowed_codes = match outcome.allowed_codes.as_deref() {
         None => String::new(),
         Some([]) => ", and no other findings".to_owned(),
         Some(codes) => format!(", and no other findings except {}", codes.join(", ")),
     };
-    format!("Test runners expect: {verdict}{code}{node}{says}{also}.")
+    format!("Test runners expect: {verdict}{code}{node}{message_contains}{allowed_codes}.")
 }
 
 fn indented(text: &str) -> Vec<String> {

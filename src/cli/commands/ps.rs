@@ -1,4 +1,4 @@
-//! Output of `trialnet ps` and `trialnet gc`. The commands themselves are in `machine`.
+//! Output of `trialnet ps` and `trialnet gc`. The commands themselves are in `host`.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -66,7 +66,7 @@ impl ClusterRow {
             orphaned: rows
                 .iter()
                 .any(|row| row.run == info.run && row.state == State::LeftOver),
-            age: info.created.map(|made| time_until(made, now).0),
+            age: info.created.map(|created| time_until(created, now).0),
             expires: info.expires.map(|expires| time_until(expires, now)),
             info,
         }
@@ -146,7 +146,7 @@ fn render_host(rows: &[HostRow]) -> String {
              state,
              pid,
              age,
-             run_dir: folder,
+             run_dir,
          }| {
             let state = match state {
                 State::Up => "up",
@@ -158,7 +158,7 @@ fn render_host(rows: &[HostRow]) -> String {
                 state.to_owned(),
                 pid.to_string(),
                 age.map_or_else(|| "?".to_owned(), |age| format_seconds(age.0)),
-                folder.display().to_string(),
+                run_dir.display().to_string(),
             ]
         },
     ));

@@ -16,8 +16,8 @@ pub fn run(args: &RbacArgs, ui: &Ui) -> u8 {
         user,
         group,
         service_account,
-        packets,
-        machines,
+        node_agent,
+        nodes,
         attach,
         pull_secrets,
     } = args;
@@ -29,14 +29,14 @@ pub fn run(args: &RbacArgs, ui: &Ui) -> u8 {
             RoleSubject::ServiceAccount(namespace.clone(), name.clone())
         }
     };
-    let attached_agents = *packets && attach.is_some();
+    let attached_agents = *node_agent && attach.is_some();
     let more = [
-        (*packets, access::NODE_AGENTS),
+        (*node_agent, access::NODE_AGENTS),
         (attached_agents, access::ATTACH_AGENTS),
-        (*machines, access::KUBE_NODES),
+        (*nodes, access::KUBE_NODES),
     ];
     let more: Vec<&[Permission]> = (more.into_iter())
-        .filter_map(|(wanted, needs)| wanted.then_some(needs))
+        .filter_map(|(enabled, needs)| enabled.then_some(needs))
         .collect();
     let runs = RoleOptions {
         attach: attach.as_deref(),
@@ -87,8 +87,8 @@ mod tests {
             user: None,
             group: None,
             service_account: ("ci".into(), "trialnet".into()),
-            packets: false,
-            machines: false,
+            node_agent: false,
+            nodes: false,
             attach: None,
             pull_secrets: Vec::new(),
         };
@@ -107,7 +107,7 @@ mod tests {
         insta::assert_snapshot!(printed(|args| args.attach = Some("chain".into())));
         let text = printed(|args| {
             args.attach = Some("chain".into());
-            args.machines = true;
+            args.nodes = true;
         });
         assert!(
             text.contains("kind: ClusterRole\n") && text.contains("kind: Role\n"),
@@ -116,7 +116,7 @@ mod tests {
         assert!(!text.contains("statefulsets"), "{text}");
         let text = printed(|args| {
             args.attach = Some("chain".into());
-            args.packets = true;
+            args.node_agent = true;
         });
         assert!(text.contains("namespaces") && text.contains("daemonsets"), "{text}");
     }

@@ -18,18 +18,18 @@ pub fn schema(ui: &Ui) -> u8 {
 /// Explains a code, or lists all codes.
 #[must_use]
 pub fn explain(args: &ExplainArgs, ui: &Ui) -> u8 {
-    let Some(wanted) = &args.code else {
+    let Some(requested) = &args.code else {
         for (code, title, _) in codes::all() {
             ui.out(&format!("{code:<32} {title}"));
         }
         return exit::PASSED;
     };
-    let Some((code, title, text)) = codes::find(wanted) else {
+    let Some((code, title, text)) = codes::find(requested) else {
         let near = codes::all()
             .map(|(code, _, _)| *code)
-            .max_by(|a, b| strsim::jaro_winkler(a, wanted).total_cmp(&strsim::jaro_winkler(b, wanted)));
+            .max_by(|a, b| strsim::jaro_winkler(a, requested).total_cmp(&strsim::jaro_winkler(b, requested)));
         let near = near.map(|code| format!("; did you mean {code}?")).unwrap_or_default();
-        ui.err(&format!("{} unknown code {wanted}{near}", paint::bad("error:")));
+        ui.err(&format!("{} unknown code {requested}{near}", paint::bad("error:")));
         ui.err(&format!("{} `trialnet explain` lists all codes", paint::good(" help:")));
         return exit::USAGE;
     };

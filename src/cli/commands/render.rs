@@ -21,7 +21,7 @@ use crate::{exit, run};
 /// Prints the objects of a scenario's network in the order they are applied. `exe` is the trialnet binary.
 #[must_use]
 pub fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> u8 {
-    let plan = match runs::load_one(&args.file, BackendKind::Kubernetes, args.seed, &args.only, ui) {
+    let plan = match runs::load_one(&args.file, BackendKind::Kubernetes, args.seed, &args.load, ui) {
         Ok(LoadedScenario { plan, .. }) => plan,
         Err(code) => return code,
     };

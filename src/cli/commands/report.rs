@@ -37,11 +37,11 @@ pub fn run(args: &ReportArgs, ui: &Ui) -> u8 {
 
 /// Returns the report and the file to write it to; `None` means stdout.
 fn build_report(args: &ReportArgs) -> Result<(String, Option<std::path::PathBuf>), RunDirError> {
-    if let [folder] = args.folders.as_slice() {
-        let file = args.out.clone().unwrap_or_else(|| folder.join(page::FILE));
-        return Ok((page::page(folder)?, Some(file)));
+    if let [run_dir] = args.run_dirs.as_slice() {
+        let file = args.out.clone().unwrap_or_else(|| run_dir.join(page::FILE));
+        return Ok((page::page(run_dir)?, Some(file)));
     }
-    let runs = compare::read(&args.folders)?;
+    let runs = compare::read(&args.run_dirs)?;
     let is_page = |file: &Path| file.extension().is_some_and(|extension| extension == "html");
     let text = match &args.out {
         Some(file) if is_page(file) => compare::html(&runs),

@@ -25,13 +25,13 @@ use crate::run::{self, RunOptions};
 /// Runs scenarios and returns the worst exit code. `exe` is the binary that implements the hidden subcommands.
 pub async fn run(args: &RunArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
-        let why = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
+        let reason = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
         let help = "use `trialnet up FILE --backend kubernetes` to keep a network for inspection";
-        ui.err(&format!("{} {why}; {help}", paint::bad("error:")));
+        ui.err(&format!("{} {reason}; {help}", paint::bad("error:")));
         return exit::USAGE;
     }
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
-    let first = match runs::load(&args.files, args.backend.into(), args.seed, &args.only, ui) {
+    let first = match runs::load(&args.files, args.backend.into(), args.seed, &args.load, ui) {
         Ok(runs) => runs,
         Err(code) => return code,
     };
@@ -159,14 +159,14 @@ async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, dis
     if let Some(time) = time {
         plan.scenario = format!("{} #{time}", plan.scenario);
     }
-    let watch = |folder: &Path, event: &trialnet_model::record::Event| {
+    let watch = |run_dir: &Path, event: &trialnet_model::record::Event| {
         if let Some(port) = serve {
-            live.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(folder.to_owned(), port, ui.clone())));
+            live.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));
         }
         let options = || Options {
             prefix_lines: several,
             file: file.clone(),
-            run_dir: Some(relative_path(folder)),
+            run_dir: Some(relative_path(run_dir)),
         };
         terminal
             .get_or_insert_with(|| Terminal::new(&ui, &plan, options()))
@@ -183,9 +183,9 @@ async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, dis
             if let Some(text) = format_leftovers(&done.leftovers) {
                 ui.err(&paint::bad(&text));
             }
-            let (code, folder) = (exit::for_report(&done.report), relative_path(&done.run_dir));
+            let (code, run_dir) = (exit::for_report(&done.report), relative_path(&done.run_dir));
             if time.is_none() {
-                let report = Some((folder, done.report));
+                let report = Some((run_dir, done.report));
                 return RunResult {
                     code,
                     report,
@@ -195,7 +195,7 @@ async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, dis
             RunResult {
                 code,
                 report: None,
-                metrics: read_metrics(folder).await,
+                metrics: read_metrics(run_dir).await,
             }
         }
         Err(error) => {
@@ -209,11 +209,11 @@ async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, dis
 }
 
 /// Reads a run's metrics on a blocking thread, so that concurrent runs are not delayed.
-async fn read_metrics(folder: PathBuf) -> Option<Repetition> {
+async fn read_metrics(run_dir: PathBuf) -> Option<Repetition> {
     let read = move || {
-        let figures = compare::read(&[&folder]).ok()?.pop()?;
+        let figures = compare::read(&[&run_dir]).ok()?.pop()?;
         Some(Repetition {
-            run_dir: folder,
+            run_dir,
             metrics: figures,
         })
     };

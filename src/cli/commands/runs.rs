@@ -1,13 +1,13 @@
 //! Loads the runs of the scenario files on the command line, filtered by `--only`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use trialnet_model::BackendKind;
 use trialnet_report::describe::count;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::LoadedScenario;
 
-use super::OnlyArgs;
+use super::LoadArgs;
 use super::files::expand;
 use super::validate::DIAGNOSTIC_STYLE;
 use crate::exit;
@@ -35,29 +35,51 @@ pub(super) fn files(paths: &[PathBuf], ui: &Ui) -> Result<Vec<PathBuf>, u8> {
     }
 }
 
+/// Loads the runs of one file and prints its diagnostics. Returns `None` if the file must not run.
+pub(super) fn load_file(
+    file: &Path,
+    backend: BackendKind,
+    seed: Option<u64>,
+    deny_warnings: bool,
+    ui: &Ui,
+) -> Option<Vec<LoadedScenario>> {
+    let runs = load_all(file, backend, seed);
+    let runs = runs
+        .inspect_err(|errors| ui.err(&errors.render(DIAGNOSTIC_STYLE)))
+        .ok()?;
+    if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
+        ui.err(&run.warnings.render(DIAGNOSTIC_STYLE));
+        if deny_warnings {
+            ui.err(&format!(
+                "{} warnings are treated as errors (--deny-warnings); nothing was started",
+                paint::bad("error:")
+            ));
+            return None;
+        }
+    }
+    Some(runs)
+}
+
 /// Loads the selected runs. If any file is invalid, prints the diagnostics of all files and returns the exit code.
 pub(super) fn load(
     paths: &[PathBuf],
     backend: BackendKind,
     seed: Option<u64>,
-    only: &OnlyArgs,
+    args: &LoadArgs,
     ui: &Ui,
 ) -> Result<Vec<FileRun>, u8> {
     let mut runs = Vec::new();
     let mut invalid = false;
     for file in files(paths, ui)? {
-        match load_all(&file, backend, seed) {
-            Ok(loaded) => runs.extend(loaded.into_iter().map(|loaded| (file.clone(), loaded))),
-            Err(diagnostics) => {
-                invalid = true;
-                ui.err(&diagnostics.render(DIAGNOSTIC_STYLE));
-            }
+        match load_file(&file, backend, seed, args.deny_warnings, ui) {
+            Some(loaded) => runs.extend(loaded.into_iter().map(|loaded| (file.clone(), loaded))),
+            None => invalid = true,
         }
     }
     if invalid {
         return Err(exit::SCENARIO_INVALID);
     }
-    match &only.only {
+    match &args.only {
         Some(name) => select_runs(runs, name, ui),
         None => Ok(runs),
     }
@@ -68,10 +90,10 @@ pub(super) fn load_one(
     file: &PathBuf,
     backend: BackendKind,
     seed: Option<u64>,
-    only: &OnlyArgs,
+    args: &LoadArgs,
     ui: &Ui,
 ) -> Result<LoadedScenario, u8> {
-    let mut runs = load(std::slice::from_ref(file), backend, seed, only, ui)?;
+    let mut runs = load(std::slice::from_ref(file), backend, seed, args, ui)?;
     match (runs.pop(), runs.is_empty()) {
         (Some((_, loaded)), true) => Ok(loaded),
         (last, _) => {
@@ -122,7 +144,7 @@ fn list_names(runs: &[FileRun]) -> String {
 mod tests {
     use super::*;
 
-    const FILE: &str = "format = 1\nname = \"sized\"\n[network]\nchain = \"devnode\"\ngroups.v.role = \"validator\"\n\
+    const FILE: &str = "format = 2\nname = \"sized\"\n[network]\nchain = \"devnode\"\ngroups.v.role = \"validator\"\n\
         [matrix]\n\"groups.v.count\" = [1, 10]\n[[steps]]\nwait = \"1s\"\n";
 
     fn names_of(only: Option<&str>) -> (Result<Vec<String>, u8>, String) {
@@ -130,7 +152,8 @@ mod tests {
         let file = temp.path().join("sized.toml");
         std::fs::write(&file, FILE).unwrap();
         let (ui, captured) = Ui::memory();
-        let only = OnlyArgs {
+        let only = LoadArgs {
+            deny_warnings: false,
             only: only.map(str::to_owned),
         };
         let runs = load(&[file], BackendKind::Local, Some(1), &only, &ui);
@@ -156,7 +179,7 @@ mod tests {
     fn missing_path_is_a_usage_error() {
         let (ui, captured) = Ui::memory();
         let paths = [PathBuf::from("no/such.toml")];
-        let none = load(&paths, BackendKind::Local, None, &OnlyArgs::default(), &ui);
+        let none = load(&paths, BackendKind::Local, None, &LoadArgs::default(), &ui);
         assert_eq!(none.map(|_| ()), Err(exit::USAGE));
         assert!(captured.err().contains("no such file or directory: no/such.toml"));
     }

@@ -17,7 +17,7 @@ use trialnet_report::summary::format_leftovers;
 use trialnet_report::terminal::{Options, Terminal};
 use trialnet_report::ui::{Ui, paint};
 
-use super::{Backend, ClusterArgs, OnlyArgs, ReadClusterArgs, WriteClusterArgs, runs};
+use super::{Backend, ClusterArgs, LoadArgs, ReadClusterArgs, WriteClusterArgs, runs};
 use crate::exit;
 use crate::run::RunOptions;
 use crate::session::{self, Session, SessionError, Status, UpError, UpOptions, UpOutcome};
@@ -34,9 +34,9 @@ pub struct UpArgs {
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Run selection.
+    /// Options for loading the scenario.
     #[command(flatten)]
-    pub only: OnlyArgs,
+    pub load: LoadArgs,
 
     /// Where the network runs.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
@@ -97,7 +97,7 @@ pub enum Output {
 pub struct LogsArgs {
     /// The network (if several are running), then a node or one of its components: `validator-0`, `validator-0.app`.
     #[arg(value_name = "[NAME] NODE[.COMPONENT]", required = true, num_args = 1..=2)]
-    pub what: Vec<String>,
+    pub args: Vec<String>,
 
     /// Keep printing new lines until Ctrl-C.
     #[arg(long, short)]
@@ -117,7 +117,7 @@ pub struct LogsArgs {
 pub struct InjectArgs {
     /// The network (if several are running), then one step in scenario syntax: `kill = { nodes = ["validator-0"] }`.
     #[arg(value_name = "[NAME] STEP", required = true, num_args = 1..=2)]
-    pub what: Vec<String>,
+    pub args: Vec<String>,
 
     /// The fault's ID, for use with `heal` [default: the fault kind and a number].
     #[arg(long)]
@@ -133,7 +133,7 @@ pub struct InjectArgs {
 pub struct HealArgs {
     /// The network (if several are running), then fault IDs.
     #[arg(value_name = "[NAME] [ID]")]
-    pub what: Vec<String>,
+    pub args: Vec<String>,
 
     /// Heal all active faults.
     #[arg(long)]
@@ -161,12 +161,12 @@ pub struct DownArgs {
 
 /// Starts a network and leaves it running.
 pub async fn up(args: &UpArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
-    let loaded = match runs::load_one(&args.file, args.backend.into(), args.seed, &args.only, ui) {
+    let loaded = match runs::load_one(&args.file, args.backend.into(), args.seed, &args.load, ui) {
         Ok(loaded) => loaded,
         Err(code) => return code,
     };
-    if let Err(why) = session::check_supported(&loaded.plan) {
-        ui.err(&format!("{} {why}", paint::bad("error:")));
+    if let Err(reason) = session::check_supported(&loaded.plan) {
+        ui.err(&format!("{} {reason}", paint::bad("error:")));
         return exit::USAGE;
     }
     let options = UpOptions {
@@ -181,11 +181,11 @@ pub async fn up(args: &UpArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     };
     let shown = loaded.plan.clone();
     let mut terminal = None;
-    let watch = |folder: &Path, event: &Event| {
+    let watch = |run_dir: &Path, event: &Event| {
         let options = || Options {
             prefix_lines: false,
             file: args.file.clone(),
-            run_dir: Some(super::run::relative_path(folder)),
+            run_dir: Some(super::run::relative_path(run_dir)),
         };
         let terminal = terminal.get_or_insert_with(|| Terminal::new(ui, &shown, options()));
         // The records end here, but the network keeps running.
@@ -243,7 +243,7 @@ fn report_error(ui: &Ui, error: &InfraError) -> u8 {
     let help = format!("run `trialnet explain {}` for details", error.code);
     ui.error(error, Some(&help));
     match error.code.as_str() {
-        "infra/desk-none" | "infra/desk-ambiguous" | "infra/desk-fault" => exit::USAGE,
+        "infra/session-not-found" | "infra/session-ambiguous" | "infra/session-fault" => exit::USAGE,
         _ => exit::INFRASTRUCTURE,
     }
 }
@@ -289,11 +289,11 @@ fn render(status: &Status) -> String {
         ]);
     }
     let mut lines = vec![
-        format!("{} (run {}), {}", status.scenario, status.run, status.place),
+        format!("{} (run {}), {}", status.scenario, status.run, status.location),
         table("", &rows),
     ];
-    let why = |node: &session::NodeStatus| node.why.as_ref().map(|why| format!("  {}: {why}", node.name));
-    lines.extend(status.nodes.iter().filter_map(why));
+    let reason = |node: &session::NodeStatus| node.reason.as_ref().map(|reason| format!("  {}: {reason}", node.name));
+    lines.extend(status.nodes.iter().filter_map(reason));
     if status.faults.is_empty() {
         lines.push("no active faults".to_owned());
     }
@@ -303,7 +303,7 @@ fn render(status: &Status) -> String {
             (false, Some(left)) => format!(", ends in {}", format_seconds(left.0)),
             (false, None) => String::new(),
         };
-        let (id, what, since) = (&fault.id, &fault.what, format_seconds(fault.since.0));
+        let (id, what, since) = (&fault.id, &fault.description, format_seconds(fault.since.0));
         lines.push(format!("fault {id}: {what}, active for {since}{end}"));
     }
     lines.join("\n")
@@ -332,7 +332,7 @@ fn split_session_arg<'a>(
 /// Prints a node's logs.
 pub async fn logs(args: &LogsArgs, ui: &Ui, cancel: &Cancel) -> u8 {
     let lookup = async {
-        let (session, rest) = split_session_arg(&load_sessions(&args.cluster).await?, &args.what, 1)?;
+        let (session, rest) = split_session_arg(&load_sessions(&args.cluster).await?, &args.args, 1)?;
         let target = rest.first().map(String::as_str).unwrap_or_default();
         let (node, component) = match target.split_once('.') {
             Some((node, component)) => (node, Some(component)),
@@ -459,7 +459,7 @@ fn print_new_lines(
 pub async fn inject(args: &InjectArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     let (session, text) = match load_sessions(&args.cluster)
         .await
-        .and_then(|all| split_session_arg(&all, &args.what, 1))
+        .and_then(|all| split_session_arg(&all, &args.args, 1))
     {
         Ok((session, rest)) => (session, rest.first().cloned().unwrap_or_default()),
         Err(error) => return report_error(ui, &error),
@@ -503,7 +503,7 @@ pub async fn inject(args: &InjectArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> 
         .await;
     let reverted = revert_faults(&session, ui, exe, Some(std::slice::from_ref(id))).await;
     match (ended, reverted) {
-        (_, Err(error)) if error.code == "infra/desk-fault" => {
+        (_, Err(error)) if error.code == "infra/session-fault" => {
             ui.err(&format!("{id} was already healed"));
             exit::PASSED
         }
@@ -520,7 +520,7 @@ pub async fn inject(args: &InjectArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> 
 pub async fn heal(args: &HealArgs, ui: &Ui, exe: &Path) -> u8 {
     let (session, ids) = match load_sessions(&args.cluster)
         .await
-        .and_then(|all| split_session_arg(&all, &args.what, 0))
+        .and_then(|all| split_session_arg(&all, &args.args, 0))
     {
         Ok(found) => found,
         Err(error) => return report_error(ui, &error),
@@ -618,14 +618,14 @@ fn format_record(record: &Record) -> Option<String> {
         } => {
             let state = match state {
                 FaultState::Planned
-                | FaultState::ByHand
+                | FaultState::ManualHeal
                 | FaultState::AlreadyEnded
                 | FaultState::Skipped
                 | FaultState::Dropped => return None,
                 FaultState::Injected => "injected",
                 FaultState::Verified => "verified",
                 FaultState::NoEffect => "NO EFFECT",
-                FaultState::Stronger => "EXCEEDED SCOPE",
+                FaultState::ExceededScope => "EXCEEDED SCOPE",
                 FaultState::Reverted => "reverted",
                 FaultState::RevertVerified => "revert verified",
                 FaultState::RevertFailed => "REVERT FAILED",
@@ -642,12 +642,15 @@ fn format_record(record: &Record) -> Option<String> {
             TxEvent::Committed { node, height, code } => Some(format!(
                 "committed at height {height} with code {code}, reported by {node}"
             )),
-            TxEvent::Refused { node, why } => Some(format!("rejected by {node}: {why}")),
+            TxEvent::Refused { node, reason } => Some(format!("rejected by {node}: {reason}")),
             TxEvent::Lost { .. } => None,
         },
-        Record::Trouble {
-            code, expected, seen, ..
-        } => Some(format!("{code}: {expected}: {seen}")),
+        Record::InfraError {
+            code,
+            expected,
+            observed,
+            ..
+        } => Some(format!("{code}: {expected}: {observed}")),
         _ => None,
     }
 }

@@ -15,7 +15,7 @@ use crate::shrink::{self, Failure, ShrinkError, ShrinkOptions, ShrinkResult};
 
 /// Shrinks a failed run. Exit code 0 means that the written scenario reproduced the failure.
 pub async fn run(args: &ShrinkArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
-    let failure = match shrink::read_failure(&args.folder, args.code.as_deref()) {
+    let failure = match shrink::read_failure(&args.run_dir, args.code.as_deref()) {
         Ok(failure) => failure,
         Err(error) => return report_error(ui, &error),
     };

@@ -6,7 +6,7 @@ use trialnet_report::ui::Ui;
 use trialnet_scenario::{LoadedScenario, RenderStyle};
 
 use super::{PlanArgs, ValidateArgs, plan, runs};
-use crate::{exit, run};
+use crate::exit;
 
 /// Checks scenario files.
 #[must_use]
@@ -17,12 +17,9 @@ pub fn run(args: &ValidateArgs, ui: &Ui) -> u8 {
     };
     let mut code = exit::PASSED;
     for file in files {
-        match run::load_all(&file, args.backend.into(), None) {
-            Ok(runs) => ui.out(&format!("{}: {}", file.display(), format_valid(&runs))),
-            Err(diagnostics) => {
-                ui.err(&diagnostics.render(DIAGNOSTIC_STYLE));
-                code = exit::SCENARIO_INVALID;
-            }
+        match runs::load_file(&file, args.backend.into(), None, args.deny_warnings, ui) {
+            Some(runs) => ui.out(&format!("{}: {}", file.display(), format_valid(&runs))),
+            None => code = exit::SCENARIO_INVALID,
         }
     }
     code
@@ -49,7 +46,7 @@ fn format_valid(runs: &[LoadedScenario]) -> String {
 #[must_use]
 pub fn plan(args: &PlanArgs, ui: &Ui) -> u8 {
     let files = std::slice::from_ref(&args.file);
-    let runs = match runs::load(files, args.backend.into(), args.seed, &args.only, ui) {
+    let runs = match runs::load(files, args.backend.into(), args.seed, &args.load, ui) {
         Ok(runs) => runs,
         Err(code) => return code,
     };

@@ -14,7 +14,7 @@ use crate::exit;
 /// Serves a run's live report until the run ends or the command is interrupted. Prints the verdict, but does not use it
 /// as the exit code.
 pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
-    match ended_message(&args.folder) {
+    match ended_message(&args.run_dir) {
         Ok(None) => {}
         Ok(Some(message)) => {
             ui.err(&message);
@@ -25,7 +25,7 @@ pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
             return exit::USAGE;
         }
     }
-    let live = match live::serve(&args.folder, args.port).await {
+    let live = match live::serve(&args.run_dir, args.port).await {
         Ok(live) => live,
         Err(error) => {
             ui.error(&error, Some(error.help()));
@@ -37,7 +37,7 @@ pub async fn run(args: &WatchArgs, ui: &Ui, cancel: &Cancel) -> u8 {
     let Some(finished) = cancel.stop.run_until_cancelled(finished).await else {
         return exit::PASSED;
     };
-    match finished.and_then(|()| ended_message(&args.folder)) {
+    match finished.and_then(|()| ended_message(&args.run_dir)) {
         Ok(message) => {
             ui.err(&message.unwrap_or_default());
             exit::PASSED

@@ -58,18 +58,15 @@ pub async fn up(
     options: UpOptions,
     mut watch: impl FnMut(&Path, &Event) + Send,
 ) -> Result<UpOutcome, UpError> {
-    let UpOptions {
-        run: options,
-        lifetime: time,
-    } = options;
-    let LoadedScenario { plan, text } = loaded;
+    let (options, lifetime) = (options.run, options.lifetime);
+    let LoadedScenario { plan, text, .. } = loaded;
     let plan = without_steps(plan);
     let run = crate::run::run_id();
     let path = match options.run_dir {
         Some(path) => path,
         None => default_path(Path::new("."), &plan.scenario, SystemTime::now(), &run)?,
     };
-    let mut folder = RunDir::create(&path, &plan, &text)?;
+    let mut run_dir = RunDir::create(&path, &plan, &text)?;
     let path = std::path::absolute(&path).unwrap_or(path);
     let (records, events) = mpsc::unbounded_channel();
     let backend = match plan.backend {
@@ -84,8 +81,8 @@ pub async fn up(
                 flags: options.cluster,
                 persistence: plan.network.persistence,
                 // No process renews the lease between commands.
-                lease: time,
-                start: plan.limits.start,
+                lease: lifetime,
+                start: plan.timeouts.start,
                 voting: voting.unwrap_or_default(),
                 min_available,
                 agent_requirements: AgentRequirements::default(),
@@ -109,7 +106,7 @@ pub async fn up(
             last = Some(event);
             return;
         }
-        if let Err(error) = folder.event(&event) {
+        if let Err(error) = run_dir.event(&event) {
             write_error.get_or_insert(error);
         }
         watch(&path, &event);
@@ -128,14 +125,14 @@ pub async fn up(
         sink: &mut sink,
         keep: options.keep,
     };
-    let (finished, made) = Box::pin(trialnet_engine::up(setup)).await;
+    let (finished, resources) = Box::pin(trialnet_engine::up(setup)).await;
     if let Some(error) = write_error {
         drop(backend.deployer().destroy(IMMEDIATE_TEARDOWN).await);
         return Err(error.into());
     }
-    let Some(made) = made else {
+    let Some(resources) = resources else {
         if let Some(event) = last {
-            folder.event(&event)?;
+            run_dir.event(&event)?;
             watch(&path, &event);
         }
         return Ok(UpOutcome::Failed(Box::new(RunOutcome {
@@ -149,13 +146,13 @@ pub async fn up(
         format: FORMAT,
         run: run.clone(),
         plan: (*plan).clone(),
-        made,
+        resources,
         faults: Vec::new(),
         present: held.present,
-        until: unix_now() + time.0,
+        until: unix_now() + lifetime.0,
     };
-    match Box::pin(backend.detach(&state, &path, time)).await {
-        Ok(place) => Ok(UpOutcome::Running(place, Box::new(state))),
+    match Box::pin(backend.detach(&state, &path, lifetime)).await {
+        Ok(session) => Ok(UpOutcome::Running(session, Box::new(state))),
         Err(error) => {
             drop(backend.deployer().destroy(IMMEDIATE_TEARDOWN).await);
             Err(error.into())
@@ -168,7 +165,7 @@ fn without_steps(plan: Plan) -> Plan {
     Plan {
         steps: Vec::new(),
         repeats: Vec::new(),
-        sums: Vec::new(),
+        quorum: Vec::new(),
         chaos: None,
         outcome: None,
         ..plan
@@ -198,13 +195,13 @@ impl Backend {
                 let entry = entries.find(|entry| entry.run == state.run);
                 let missing = || {
                     let detail = format!("no entry for run {}", state.run);
-                    infra_error("infra/desk-state", "cannot find the session in the registry", detail)
+                    infra_error("infra/session-state", "cannot find the session in the registry", detail)
                 };
                 Ok(Session::Local(Box::new(entry.ok_or_else(missing)?)))
             }
             Self::Kubernetes(kubernetes) => {
-                let place = kubernetes.detach(&super::state_json(state)?, time).await?;
-                Ok(Session::Cluster(Box::new(place)))
+                let session = kubernetes.detach(&super::state_json(state)?, time).await?;
+                Ok(Session::Cluster(Box::new(session)))
             }
         }
     }

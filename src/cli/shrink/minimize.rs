@@ -151,14 +151,14 @@ async fn remove_targets(
 
 /// Returns the fault with half its duration; `None` if it cannot be shortened.
 fn halved(timed: &ScheduledFault) -> Option<ScheduledFault> {
-    let FaultDuration::For(lasts) = timed.fault.lasts else {
+    let FaultDuration::For(duration) = timed.fault.duration else {
         return None;
     };
     // Round to 10 ms for readability.
-    let half = Ms(lasts.0 / 2 / 10 * 10);
+    let half = Ms(duration.0 / 2 / 10 * 10);
     (half >= MIN_DURATION).then(|| {
         let mut timed = timed.clone();
-        timed.fault.lasts = FaultDuration::For(half);
+        timed.fault.duration = FaultDuration::For(half);
         timed
     })
 }
@@ -208,7 +208,7 @@ fn without_target(plan: &Plan, timed: &ScheduledFault, node: usize) -> Option<Sc
             let ends = ends.into_iter().map(|node| plan.network.nodes[node].name.clone());
             timed.fault.targets = Targets::Nodes(ends.collect());
         }
-        FaultKind::Delay { links, .. } | FaultKind::Loss { links, .. } | FaultKind::Bandwidth { links, .. } => {
+        FaultKind::Delay { links, .. } | FaultKind::PacketLoss { links, .. } | FaultKind::Bandwidth { links, .. } => {
             links.retain(|(a, b)| names.contains(a) || names.contains(b));
             timed.fault.targets = Targets::Nodes(names);
         }
@@ -231,7 +231,7 @@ mod tests {
                 id: format!("chaos-{at}"),
                 kind: FaultKind::Kill,
                 targets: Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
-                lasts: FaultDuration::For(Ms(1_600)),
+                duration: FaultDuration::For(Ms(1_600)),
                 component: None,
                 wipe: false,
                 on_restart: trialnet_model::OnRestart::Reapply,
@@ -275,7 +275,7 @@ mod tests {
         assert!(
             case.schedule
                 .iter()
-                .all(|timed| timed.fault.lasts == FaultDuration::For(MIN_DURATION))
+                .all(|timed| timed.fault.duration == FaultDuration::For(MIN_DURATION))
         );
         assert_eq!(case.schedule[0].at, EARLIEST_START);
         assert!(runs < 100, "{runs} runs");

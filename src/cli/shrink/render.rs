@@ -11,7 +11,7 @@ use trialnet_model::{
 #[derive(Clone, Debug)]
 pub(super) struct ScenarioHeader<'a> {
     pub(super) name: String,
-    pub(super) about: String,
+    pub(super) description: String,
     pub(super) seed: u64,
     pub(super) class: Class,
     pub(super) code: &'a str,
@@ -46,8 +46,8 @@ pub(super) fn as_steps(
         if fault.kind != FaultKind::Restart {
             now = now + verified.get(&fault.id).copied().unwrap_or_default();
         }
-        if let FaultDuration::For(lasts) = fault.lasts {
-            end = end.max(now + lasts);
+        if let FaultDuration::For(length) = fault.duration {
+            end = end.max(now + length);
         }
     }
     // All faults are reverted after the last step, so wait until the last one has expired.
@@ -69,10 +69,10 @@ pub(super) fn as_schedule(
 ) -> Result<String, String> {
     let chaos = plan.chaos.as_ref().ok_or("the scenario has no [chaos]")?;
     let mut lines = vec!["[chaos]".to_owned(), format!("recovery = {}", duration(chaos.recovery))];
-    if chaos.halts {
-        lines.push("halts = true".to_owned());
-        if let Some(most) = chaos.most {
-            lines.push(format!("budget = \"{most}\""));
+    if chaos.allow_halt {
+        lines.push("allow_halt = true".to_owned());
+        if let Some(budget) = chaos.max_targets {
+            lines.push(format!("budget = \"{budget}\""));
         }
     }
     let mut parts = vec![lines.join("\n")];
@@ -95,21 +95,21 @@ pub(super) fn as_schedule(
 fn preamble(head: &ScenarioHeader<'_>, original: &str) -> Result<String, String> {
     let ScenarioHeader {
         name,
-        about,
+        description,
         seed,
         class,
         code,
     } = head;
     let mut table = parse_toml(original)?;
-    for key in ["format", "name", "about", "seed", "outcome", "chaos", "steps"] {
+    for key in ["format", "name", "description", "seed", "outcome", "chaos", "steps"] {
         table.remove(key);
     }
     let rest = toml::to_string(&table).map_err(|error| error.to_string())?;
     let verdict = class.to_string().replace(' ', "-");
     Ok(format!(
-        "format = 1\nname = {}\nabout = {}\nseed = {seed}\noutcome = {{ verdict = {}, code = {} }}\n\n{rest}",
+        "format = 2\nname = {}\ndescription = {}\nseed = {seed}\noutcome = {{ verdict = {}, code = {} }}\n\n{rest}",
         quoted(name),
-        quoted(about),
+        quoted(description),
         quoted(&verdict),
         quoted(code)
     ))
@@ -126,8 +126,8 @@ fn action(plan: &Plan, fault: &Fault) -> Option<String> {
         OnRestart::Reapply => "",
         OnRestart::Drop => ", on_restart = \"drop\"",
     };
-    let lasts = |key: &str| match fault.lasts {
-        FaultDuration::For(lasts) => format!(", {key} = {}{dropped}", duration(lasts)),
+    let duration_field = |key: &str| match fault.duration {
+        FaultDuration::For(time) => format!(", {key} = {}{dropped}", duration(time)),
         _ => dropped.to_owned(),
     };
     let mut wipe = String::new();
@@ -139,31 +139,43 @@ fn action(plan: &Plan, fault: &Fault) -> Option<String> {
             let component = fault.component.as_ref();
             let component = component.map(|name| format!(", component = {}", quoted(name)));
             let component = component.unwrap_or_default();
-            format!("kill = {{ nodes = {nodes}{}{component}{wipe} }}", lasts("down"))
+            format!(
+                "kill = {{ nodes = {nodes}{}{component}{wipe} }}",
+                duration_field("down")
+            )
         }
-        FaultKind::Pause => format!("pause = {{ nodes = {nodes}{} }}", lasts("for")),
-        FaultKind::Stop => format!("stop = {{ nodes = {nodes}{}{wipe} }}", lasts("for")),
+        FaultKind::Pause => format!("pause = {{ nodes = {nodes}{} }}", duration_field("for")),
+        FaultKind::Stop => format!("stop = {{ nodes = {nodes}{}{wipe} }}", duration_field("for")),
         FaultKind::Restart => format!("restart = {{ nodes = {nodes}{wipe} }}"),
-        FaultKind::Isolate => format!("isolate = {{ nodes = {nodes}{} }}", lasts("for")),
+        FaultKind::Isolate => format!("isolate = {{ nodes = {nodes}{} }}", duration_field("for")),
         FaultKind::Partition { sides, one_way } => {
             let sides: Vec<String> = sides.iter().map(|side| list(side)).collect();
             let sides = sides.join(", ");
             let direction = if *one_way { ", direction = \"one-way\"" } else { "" };
-            format!("partition = {{ sides = [{sides}]{}{direction} }}", lasts("for"))
+            format!(
+                "partition = {{ sides = [{sides}]{}{direction} }}",
+                duration_field("for")
+            )
         }
-        FaultKind::Loss { links, percent } => {
+        FaultKind::PacketLoss { links, percent } => {
             let selection = link_selection(plan, fault.targets.nodes(), links)?;
-            format!("loss = {{ {selection}, percent = {percent}{} }}", lasts("for"))
+            format!(
+                "packet_loss = {{ {selection}, percent = {percent}{} }}",
+                duration_field("for")
+            )
         }
         FaultKind::Bandwidth { links, rate } => {
             let (selection, rate) = (link_selection(plan, fault.targets.nodes(), links)?, format_rate(*rate));
-            format!("bandwidth = {{ {selection}, rate = \"{rate}\"{} }}", lasts("for"))
+            format!(
+                "bandwidth = {{ {selection}, rate = \"{rate}\"{} }}",
+                duration_field("for")
+            )
         }
-        FaultKind::ReadOnly => format!("read_only = {{ nodes = {nodes}{} }}", lasts("for")),
-        FaultKind::Fill(fill) => format!(
-            "fill = {{ nodes = {nodes}, percent = {}{} }}",
+        FaultKind::DiskReadOnly => format!("disk_read_only = {{ nodes = {nodes}{} }}", duration_field("for")),
+        FaultKind::DiskFill(fill) => format!(
+            "disk_fill = {{ nodes = {nodes}, percent = {}{} }}",
             fill.percent,
-            lasts("for")
+            duration_field("for")
         ),
         FaultKind::Stress(Stress { cpu, memory, .. }) => {
             let field = |name: &str, value: u64, quote: &str| match value {
@@ -171,7 +183,7 @@ fn action(plan: &Plan, fault: &Fault) -> Option<String> {
                 _ => format!(", {name} = {quote}{value}{quote}"),
             };
             let (cpu, memory) = (field("cpu", u64::from(*cpu), ""), field("memory", *memory, "\""));
-            format!("stress = {{ nodes = {nodes}{cpu}{memory}{} }}", lasts("for"))
+            format!("stress = {{ nodes = {nodes}{cpu}{memory}{} }}", duration_field("for"))
         }
         // A schedule has no regions.
         FaultKind::Delay {
@@ -189,13 +201,13 @@ fn action(plan: &Plan, fault: &Fault) -> Option<String> {
             format!(
                 "delay = {{ {selection}, latency = {}{jitter}{} }}",
                 duration(*latency),
-                lasts("for")
+                duration_field("for")
             )
         }
         FaultKind::Remove(_)
         | FaultKind::Drain
         | FaultKind::Cordon
-        | FaultKind::Machine(_)
+        | FaultKind::NodeFailure(_)
         | FaultKind::Upgrade
         | FaultKind::Halt(_)
         | FaultKind::Misbehave { .. } => return None,

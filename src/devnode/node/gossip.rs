@@ -33,9 +33,9 @@ impl Host {
             tracing::warn!(peer = %connected.peer.name, "too many links");
             return;
         }
-        self.links_made += 1;
+        self.links_created += 1;
         let name = connected.peer.name.clone();
-        let link = Link::start(connected, self.links_made, &self.events);
+        let link = Link::start(connected, self.links_created, &self.events);
         let tip = Height(0);
         let before = self.peers.insert(address, Peer { link, tip });
         if before.is_none() {
@@ -77,10 +77,10 @@ impl Host {
         }
     }
 
-    pub(super) fn drop_link(&mut self, address: &Address, why: &str) {
+    pub(super) fn drop_link(&mut self, address: &Address, reason: &str) {
         if let Some(peer) = self.peers.remove(address) {
             let (name, links) = (&peer.link.peer.name, self.peers.len());
-            tracing::info!(peer = %name, links, why, "link closed");
+            tracing::info!(peer = %name, links, reason, "link closed");
             if let Some(link_watch) = self.link_watches.get(address) {
                 link_watch.send_replace(false);
             }

@@ -67,7 +67,7 @@ impl Host {
         let own = set.get(&self.identity.address).cloned();
         let active = own.is_some();
         let set = match own {
-            Some(own) if self.misbehaves(Misbehaviour::Alone) => ValidatorSet::new(vec![own]),
+            Some(own) if self.misbehaves(Misbehaviour::CommitAlone) => ValidatorSet::new(vec![own]),
             _ => set,
         };
         if active != self.is_validator {
@@ -217,7 +217,7 @@ impl Host {
     pub(super) fn feed(&mut self, gossip: Gossip) {
         let height = gossip.height();
         let ready = height == self.current_height && height > self.ledger.height();
-        if !self.is_validator || !ready || self.misbehaves(Misbehaviour::Alone) {
+        if !self.is_validator || !ready || self.misbehaves(Misbehaviour::CommitAlone) {
             return;
         }
         match gossip {

@@ -34,7 +34,7 @@ impl Host {
             self.sync.next_check = None;
             return;
         }
-        if self.is_suspended() || !self.sync.blocks.is_empty() || self.misbehaves(Misbehaviour::Alone) {
+        if self.is_suspended() || !self.sync.blocks.is_empty() || self.misbehaves(Misbehaviour::CommitAlone) {
             return;
         }
         if let Some(paused_until) = self.sync.paused_until.filter(|paused_until| now < *paused_until) {

@@ -39,7 +39,7 @@ impl DesiredState {
     pub(super) async fn drop_target(&self, kind: &FaultKind, node: &NodeName) -> Result<(), InfraError> {
         let ops = &self.prober.ops;
         match kind {
-            FaultKind::ReadOnly if !is_read_only(&self.active, node) => ops.lock_volume(node, false).await,
+            FaultKind::DiskReadOnly if !is_read_only(&self.active, node) => ops.lock_volume(node, false).await,
             FaultKind::Pause if desired_run_state(&self.active, &self.present, node) != DesiredRunState::Paused => {
                 ops.resume(node).await
             }
@@ -72,16 +72,16 @@ impl DesiredState {
             FaultKind::Partition { .. }
             | FaultKind::Isolate
             | FaultKind::Delay { .. }
-            | FaultKind::Loss { .. }
+            | FaultKind::PacketLoss { .. }
             | FaultKind::Bandwidth { .. } => self.shape().await,
-            FaultKind::Stress(_) | FaultKind::Fill(_) => self.stress(&active.targets).await,
-            FaultKind::ReadOnly => {
+            FaultKind::Stress(_) | FaultKind::DiskFill(_) => self.stress(&active.targets).await,
+            FaultKind::DiskReadOnly => {
                 let free = active.targets.iter().filter(|node| !is_read_only(&self.active, node));
                 let open = free.map(|node| self.prober.ops.lock_volume(node, false));
                 try_join_all(open).await.map(drop)
             }
             _ if active.auto_restarts => Ok(()),
-            FaultKind::Drain | FaultKind::Cordon | FaultKind::Machine(_) => {
+            FaultKind::Drain | FaultKind::Cordon | FaultKind::NodeFailure(_) => {
                 self.prober.ops.restore_kube_nodes(&active.fault.id).await
             }
             FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {

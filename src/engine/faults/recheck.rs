@@ -67,7 +67,7 @@ impl Changes {
     }
 }
 
-/// A guard for a change in progress.
+/// Marks an injection or a revert as in progress until it is dropped.
 #[derive(Debug)]
 pub(super) struct Change(Changes);
 
@@ -182,7 +182,7 @@ impl FaultController {
             return None;
         }
         Some(match self.effect_check(active) {
-            EffectCheck::Gone(nodes, component) if active.fault.lasts != FaultDuration::Platform => {
+            EffectCheck::Gone(nodes, component) if active.fault.duration != FaultDuration::UntilKubeletRestart => {
                 let held = nodes.into_iter().filter(|node| !active.started.contains(node));
                 EffectCheck::Gone(held.collect(), component)
             }

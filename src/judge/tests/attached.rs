@@ -48,10 +48,10 @@ fn voting_powers_must_match_the_scenario() {
         let misfit = report
             .findings
             .iter()
-            .find(|finding| finding.code == "infra/found-powers");
+            .find(|finding| finding.code == "infra/attach-powers");
         assert_eq!(misfit.is_none(), fit, "{powers:?}: {:#?}", report.findings);
         if !fit {
-            let finding = assert_finding(&report, "infra/found-powers", Class::Infrastructure, Some(0));
+            let finding = assert_finding(&report, "infra/attach-powers", Class::Infrastructure, Some(0));
             assert!(finding.expected.ends_with("10, 10, 10, 10"), "{finding:?}");
         }
     }

@@ -13,21 +13,21 @@ fn an_exit_is_reported_with_its_cause_instead_of_the_stack_trace() {
         generation: 1,
         code: Some(2),
         signal: None,
-        asked: false,
+        requested: false,
         tail: vec!["\tserver/start.go:147 +0x76".to_owned()],
         cause: Some("panic: bad duration".to_owned()),
     };
     sim.node(1, event);
     let report = sim.tear_down();
     let finding = assert_only_finding(&report, "infra/exit-at-start", Class::Infrastructure, Some(1));
-    assert_eq!(finding.seen, "node exited with code 2; cause: panic: bad duration");
+    assert_eq!(finding.observed, "node exited with code 2; cause: panic: bad duration");
 }
 
 #[test]
 fn startup_failures_distinguish_invalid_from_missing_responses() {
     let mut sim = Sim::begin(&plan(4));
     sim.mode[0] = Mode::Unreachable(RpcFailure::Refused);
-    sim.mode[1..3].fill(Mode::Unreachable(RpcFailure::Garbage));
+    sim.mode[1..3].fill(Mode::Unreachable(RpcFailure::InvalidResponse));
     sim.run(2000);
     assert_eq!(
         sim.judge.startup_failures().unwrap(),
@@ -52,7 +52,9 @@ fn missing_evidence_quotes_the_invalid_response() {
     let report = sim.finish();
     let finding = assert_only_finding(&report, "evidence/app-state", Class::Inconclusive, None);
     assert!(
-        finding.seen.ends_with("; invalid response from validator-2: HTTP 404"),
+        finding
+            .observed
+            .ends_with("; invalid response from validator-2: HTTP 404"),
         "{finding:?}"
     );
 }

@@ -13,7 +13,7 @@ pub(super) fn chaos_plan(nodes: &[usize]) -> Plan {
             id: format!("chaos-{}", index + 1),
             kind: FaultKind::Kill,
             targets: Targets::Nodes(names(&[*node])),
-            lasts: FaultDuration::For(Ms::secs(1)),
+            duration: FaultDuration::For(Ms::secs(1)),
             component: None,
             wipe: false,
             on_restart: trialnet_model::OnRestart::Reapply,
@@ -22,8 +22,8 @@ pub(super) fn chaos_plan(nodes: &[usize]) -> Plan {
     plan.chaos = Some(Chaos {
         schedule: nodes.iter().enumerate().map(timed).collect(),
         recovery: Ms::secs(3),
-        halts: false,
-        most: None,
+        allow_halt: false,
+        max_targets: None,
         margin: Ms(0),
     });
     plan
@@ -113,8 +113,8 @@ fn a_step_fault_counts_against_the_budget() {
 fn the_node_limit_applies_even_if_halts_are_allowed() {
     let mut plan = chaos_plan(&[1, 2, 3]);
     let chaos = plan.chaos.as_mut().unwrap();
-    chaos.halts = true;
-    chaos.most = Some(2);
+    chaos.allow_halt = true;
+    chaos.max_targets = Some(2);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject_chaos("chaos-1", 1);
@@ -135,6 +135,6 @@ fn a_chaos_run_without_faults_does_not_pass() {
     sim.fault("chaos-1", FaultState::Skipped);
     sim.run(2000);
     let report = sim.finish();
-    assert_only_finding(&report, "evidence/nothing-rehearsed", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/no-faults-injected", Class::Inconclusive, None);
     assert_eq!(report.faults[0].skipped.as_deref(), Some("seen by a probe"));
 }

@@ -11,7 +11,7 @@ use super::*;
 /// Returns a network in which the nodes have reported these application states, in order.
 fn with_states(nodes: usize, states: &[(usize, u64, &str)]) -> Sim {
     let mut plan = plan(nodes);
-    plan.invariants.off.insert(Invariant::MaxStall);
+    plan.invariants.disabled.insert(Invariant::MaxStall);
     let mut sim = Sim::up(&plan);
     for (i, height, hash) in states {
         sim.state(*i, *height, hash);
@@ -118,8 +118,11 @@ fn conflicts_beyond_those_that_are_kept_are_counted() {
         sim.headers(i, 50, 115);
     }
     let report = sim.tear_down();
-    let seen = &assert_only_finding(&report, "safety/fork", Class::SafetyViolated, Some(3)).seen;
-    assert!(seen.ends_with("; repeated 65 times, last at height 113"), "{seen}");
+    let observed = &assert_only_finding(&report, "safety/fork", Class::SafetyViolated, Some(3)).observed;
+    assert!(
+        observed.ends_with("; repeated 65 times, last at height 113"),
+        "{observed}"
+    );
 }
 
 #[test]
@@ -170,7 +173,7 @@ fn two_nodes_are_enough_to_compare() {
 #[test]
 fn quorum_thresholds_depend_on_the_consensus_model() {
     let longest = ConsensusModel::LongestChain { depth: 2 };
-    for (engine, powers, nodes, can) in [
+    for (consensus, powers, nodes, can) in [
         // BFT needs more than two thirds of the voting power.
         (ConsensusModel::Bft, &[10, 10, 10, 0][..], &[0, 1][..], false),
         (ConsensusModel::Bft, &[10, 10, 11, 0], &[1, 2], true),
@@ -184,11 +187,11 @@ fn quorum_thresholds_depend_on_the_consensus_model() {
         (ConsensusModel::Unknown, &[9, 1, 0], &[], false),
     ] {
         let net = NetworkModel {
-            consensus: engine,
+            consensus,
             powers: powers.to_vec(),
             links: BTreeSet::new(),
         };
-        assert_eq!(holds_quorum(&net, nodes), can, "{engine:?}: {nodes:?} of {powers:?}");
+        assert_eq!(holds_quorum(&net, nodes), can, "{consensus:?}: {nodes:?} of {powers:?}");
     }
 }
 

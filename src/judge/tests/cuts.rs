@@ -31,14 +31,14 @@ fn link_delay_extends_the_grace_period_after_a_cut() {
 /// another.
 #[test]
 fn a_side_may_grow_once_its_cut_may_have_ended() {
-    for (lasts, healed, found) in [
+    for (duration, healed, found) in [
         (FaultDuration::For(Ms(2000)), "other", false),
         (FaultDuration::UntilHealed, "split", false),
         (FaultDuration::UntilHealed, "other", true),
     ] {
         let mut plan = plan(4);
         let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
-        plan.fault_mut(split).lasts = lasts;
+        plan.fault_mut(split).duration = duration;
         let other = plan.with_fault("other", FaultKind::Pause, &[3], FaultDuration::UntilHealed);
         let heal = plan.with_heal(healed);
         let mut sim = Sim::up(&plan);
@@ -52,7 +52,7 @@ fn a_side_may_grow_once_its_cut_may_have_ended() {
         assert_eq!(
             sim.codes(),
             if found { vec!["safety/minority-growth"] } else { vec![] },
-            "{lasts:?} {healed}"
+            "{duration:?} {healed}"
         );
     }
 }

@@ -20,11 +20,11 @@ impl Sim {
     }
 
     fn infra_error(&mut self, code: &str, node: Option<usize>) {
-        self.push(Record::Trouble {
+        self.push(Record::InfraError {
             code: code.to_owned(),
             node: node.map(|i| format!("validator-{i}")),
             expected: "it keeps running".to_owned(),
-            seen: "it did not".to_owned(),
+            observed: "it did not".to_owned(),
         });
     }
 
@@ -170,18 +170,18 @@ fn disabled_invariants_and_lost_infrastructure_suppress_findings() {
     for (happens, code, invariant) in cases {
         let played = |off: bool, gone: bool| {
             let mut plan = plan(4);
-            plan.invariants.off.extend(invariant.filter(|_| off));
+            plan.invariants.disabled.extend(invariant.filter(|_| off));
             let mut sim = Sim::up(&plan);
             sim.run(1000);
             if gone {
-                sim.infra_error("infra/guard-died", None);
+                sim.infra_error("infra/supervisor-exited", None);
             }
             happens(&mut sim);
             sim.run(4400);
             sim.codes().join(", ")
         };
         assert_eq!(played(false, false), code);
-        assert_eq!(played(false, true), "infra/guard-died", "{code}");
+        assert_eq!(played(false, true), "infra/supervisor-exited", "{code}");
         if invariant.is_some() {
             assert_eq!(played(true, false), "", "{code}");
         }
@@ -192,18 +192,18 @@ fn disabled_invariants_and_lost_infrastructure_suppress_findings() {
 #[test]
 fn a_node_with_an_infra_error_is_not_judged() {
     for mode in [Mode::Stalled, Mode::Unreachable(RpcFailure::Timeout)] {
-        for troubled in [1, 2] {
+        for errors in [1, 2] {
             let mut sim = Sim::up(&plan(4));
             sim.run(1000);
-            sim.infra_error("infra/io", Some(troubled));
+            sim.infra_error("infra/io", Some(errors));
             sim.mode[1] = mode;
             sim.run(4400);
-            assert_eq!(sim.codes().len(), troubled, "{:?}", sim.findings);
+            assert_eq!(sim.codes().len(), errors, "{:?}", sim.findings);
             sim.push(Record::Phase(Phase::Settling));
             sim.run(1000);
             assert_eq!(
                 sim.judge.check_settled().is_ok(),
-                troubled == 1,
+                errors == 1,
                 "{:?}",
                 sim.judge.check_settled()
             );
@@ -218,7 +218,7 @@ fn persistent_lag_is_reported_after_late_polls() {
     sim.run(1000);
     sim.mode[1] = Mode::Stalled;
     sim.run(2000);
-    sim.push(Record::Late {
+    sim.push(Record::PollDelay {
         by: Ms(700),
         interval: Ms(200),
     });
@@ -238,7 +238,7 @@ fn persistent_lag_is_reported_after_late_polls() {
 fn a_corrupted_node_must_restart() {
     for (damaged, height, found) in [(false, 7, false), (true, 0, true), (true, 1, false)] {
         let mut plan = plan(4);
-        let stop = plan.with_fault("s", FaultKind::ReadOnly, &[1], FaultDuration::UntilHealed);
+        let stop = plan.with_fault("s", FaultKind::DiskReadOnly, &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.kill(stop, 1);
@@ -306,7 +306,7 @@ fn an_expectation_checks_the_nodes_that_no_fault_excuses() {
         (Some(FaultKind::Pause), true, true),
     ] {
         let mut plan = plan(4);
-        plan.invariants.off.insert(Invariant::MaxLag);
+        plan.invariants.disabled.insert(Invariant::MaxLag);
         let kind = kind.map(|kind| plan.with_fault("f", kind, &[3], FaultDuration::UntilHealed));
         let slow = slow.then(|| plan.with_delay("slow", 10));
         let lag = plan.with_expect(Condition::Lag(at_most(3)), None, Window::Now);
@@ -316,11 +316,11 @@ fn an_expectation_checks_the_nodes_that_no_fault_excuses() {
         }
         sim.mode[3] = Mode::Stalled;
         sim.run(1000);
-        let answer = sim.expect(lag, 2000);
+        let outcome = sim.expect(lag, 2000);
         assert_eq!(
-            matches!(answer, StepOutcome::Met(_)),
+            matches!(outcome, StepOutcome::Met(_)),
             met,
-            "{kind:?} {slow:?}: {answer:?}"
+            "{kind:?} {slow:?}: {outcome:?}"
         );
     }
 }
@@ -415,12 +415,15 @@ fn an_aborted_run_need_not_recover() {
     };
     let cases: [(Happens, &str); 3] = [
         (|_| {}, "liveness/not-recovered"),
-        (|sim| sim.infra_error("infra/guard-died", None), "infra/guard-died"),
+        (
+            |sim| sim.infra_error("infra/supervisor-exited", None),
+            "infra/supervisor-exited",
+        ),
         (interrupted, "run/interrupted"),
     ];
     for (happens, found) in cases {
         let mut plan = plan(4);
-        plan.invariants.off.insert(Invariant::MaxLag);
+        plan.invariants.disabled.insert(Invariant::MaxLag);
         let mut sim = Sim::up(&plan);
         sim.push(Record::Phase(Phase::Settling));
         sim.mode[1] = Mode::Stalled;
@@ -434,12 +437,12 @@ fn an_aborted_run_need_not_recover() {
 #[test]
 fn an_inconclusive_recovery_is_reported_once() {
     let mut plan = plan(4);
-    plan.invariants.off.insert(Invariant::MaxLag);
+    plan.invariants.disabled.insert(Invariant::MaxLag);
     let mut sim = Sim::up(&plan);
     sim.push(Record::Phase(Phase::Settling));
     sim.mode[1] = Mode::Stalled;
     sim.run(3000);
-    sim.push(Record::Late {
+    sim.push(Record::PollDelay {
         by: Ms(1100),
         interval: Ms(200),
     });
@@ -476,10 +479,10 @@ fn settling_does_not_wait_for_headers_of_a_lost_node() {
 /// All missing evidence is reported at the end, unless the run failed for a known reason.
 #[test]
 fn a_known_failure_suppresses_missing_evidence() {
-    let missing = ["evidence/gap", "evidence/not-evaluated", "evidence/nothing-grew"];
+    let missing = ["evidence/gap", "evidence/not-evaluated", "evidence/no-progress"];
     for (known, found) in [(false, &missing[..]), (true, &["infra/io", "evidence/gap"])] {
         let mut plan = plan(4);
-        plan.invariants.off.insert(Invariant::MaxStall);
+        plan.invariants.disabled.insert(Invariant::MaxStall);
         let mut sim = Sim::up(&plan);
         if known {
             sim.infra_error("infra/io", None);
@@ -503,8 +506,8 @@ fn repeated_findings_are_counted() {
         sim.started(1, 2);
     }
     assert_eq!(sim.codes(), ["liveness/exit"]);
-    let seen = &sim.judge.report().findings[0].seen;
-    assert!(seen.ends_with("; repeated once, last at height 2"), "{seen}");
+    let observed = &sim.judge.report().findings[0].observed;
+    assert!(observed.ends_with("; repeated once, last at height 2"), "{observed}");
 }
 
 /// A node's first start may be recorded after a kill has begun. Only a later start ends that kill.
@@ -517,11 +520,11 @@ fn a_kill_explains_only_the_exit_of_the_first_process() {
         sim.inject(kill);
         sim.started(1, generation);
         sim.exited(1, false);
-        let told = sim.summaries();
+        let summaries = sim.summaries();
         assert_eq!(
-            told.iter().any(|(code, ..)| *code == "liveness/exit"),
+            summaries.iter().any(|(code, ..)| *code == "liveness/exit"),
             accused,
-            "{told:?}"
+            "{summaries:?}"
         );
     }
 }

@@ -6,8 +6,8 @@ use trialnet_model::record::{BalancesResult, TxEvent};
 use super::*;
 
 /// Returns the name of the outcome's variant.
-fn outcome_name(answer: &StepOutcome) -> &'static str {
-    match answer {
+fn outcome_name(outcome: &StepOutcome) -> &'static str {
+    match outcome {
         StepOutcome::Pending(_) => "pending",
         StepOutcome::Met(_) => "met",
         StepOutcome::Failed(_) => "failed",
@@ -22,10 +22,10 @@ fn tick(sim: &mut Sim) {
 }
 
 /// Returns a plan with this expectation and a long `max_stall`.
-fn plan_expecting(what: Condition, nodes: Option<&[usize]>, window: Window) -> Plan {
+fn plan_expecting(condition: Condition, nodes: Option<&[usize]>, window: Window) -> Plan {
     let mut plan = plan(4);
     plan.invariants.max_stall = Ms::secs(10);
-    plan.with_expect(what, nodes, window);
+    plan.with_expect(condition, nodes, window);
     plan
 }
 
@@ -51,7 +51,7 @@ fn expectations_are_decided_on_time_without_records() {
     let halt = || Condition::Halt { of: "f".to_owned() };
     let recovery = || Condition::Recovery { of: "f".to_owned() };
     let all: &[usize] = &[0, 1, 2, 3];
-    for (what, window, faulted, reverted, after, answer) in [
+    for (condition, window, faulted, reverted, after, outcome) in [
         (height(), Window::Within(Ms(2000)), &[][..], false, 2001, "inconclusive"),
         (height(), Window::Now, &[], false, 5001, "inconclusive"),
         // The judge waits this much longer for a final sample.
@@ -61,7 +61,7 @@ fn expectations_are_decided_on_time_without_records() {
         (halt(), Window::For(Ms(2000)), all, false, 2201, "met"),
         (recovery(), Window::Within(Ms(2000)), &[0], true, 2001, "inconclusive"),
     ] {
-        let mut plan = plan_expecting(what, None, window);
+        let mut plan = plan_expecting(condition, None, window);
         let fault = plan.with_fault("f", FaultKind::Kill, faulted, FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         if !faulted.is_empty() {
@@ -76,7 +76,7 @@ fn expectations_are_decided_on_time_without_records() {
             tick(&mut sim);
         }
         let observed = (sim.at - began, outcome_name(&sim.judge.step_outcome(0)));
-        assert_eq!(observed, (after, answer), "{:?}", plan.steps[0]);
+        assert_eq!(observed, (after, outcome), "{:?}", plan.steps[0]);
     }
 }
 
@@ -106,7 +106,7 @@ fn the_settle_timeout_expires_without_records() {
 #[test]
 fn the_recovery_timeout_expires_without_records() {
     let mut plan = plan(4);
-    plan.invariants.off.insert(Invariant::MaxStall);
+    plan.invariants.disabled.insert(Invariant::MaxStall);
     let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
@@ -119,12 +119,12 @@ fn the_recovery_timeout_expires_without_records() {
     }
     assert_eq!(due, [1, 5001]);
     assert_eq!(sim.judge.height("validator-1"), Some(2));
-    assert_eq!(sim.judge.height("nobody"), None);
+    assert_eq!(sim.judge.height("unknown"), None);
 }
 
 #[test]
 fn a_response_is_dated_by_its_request() {
-    for (sent, answer) in [(1000, "met"), (1001, "failed")] {
+    for (sent, outcome) in [(1000, "met"), (1001, "failed")] {
         let mut sim = Sim::up(&plan_expecting(
             Condition::Height(at_least(10)),
             Some(&[0]),
@@ -134,7 +134,7 @@ fn a_response_is_dated_by_its_request() {
         let began = sim.at;
         sim.at += 1100;
         sim.sample_at(0, 10, began + sent);
-        assert_eq!(outcome_name(&sim.judge.step_outcome(0)), answer);
+        assert_eq!(outcome_name(&sim.judge.step_outcome(0)), outcome);
     }
 }
 
@@ -146,7 +146,7 @@ type Case<'a> = (Plan, Events<'a>, u64, &'static str, &'a [&'a str]);
 
 #[track_caller]
 fn check_cases(cases: &[Case]) {
-    for (at, (plan, events, time, answer, found)) in cases.iter().enumerate() {
+    for (at, (plan, events, time, outcome, found)) in cases.iter().enumerate() {
         let mut sim = Sim::up(plan);
         sim.began(0);
         events(&mut sim);
@@ -154,7 +154,7 @@ fn check_cases(cases: &[Case]) {
         let observed = (outcome_name(&sim.judge.step_outcome(0)), summarize(&sim.findings));
         assert_eq!(
             observed,
-            (*answer, found.iter().map(|&found| found.to_owned()).collect()),
+            (*outcome, found.iter().map(|&found| found.to_owned()).collect()),
             "case {at}"
         );
     }
@@ -260,14 +260,14 @@ fn a_log_line_counts_across_an_earlier_expectation() {
 
 #[test]
 fn the_finding_names_the_failing_node() {
-    let says = |sim: &mut Sim, sums: &[u64]| {
+    let report_balances = |sim: &mut Sim, sums: &[u64]| {
         for (i, sum) in sums.iter().enumerate() {
             let sum = sum.to_string();
             sim.push(Record::Balances {
                 step: 0,
                 node: format!("validator-{i}"),
                 height: 2,
-                told: BalancesResult::Known {
+                result: BalancesResult::Known {
                     supply: sum.clone(),
                     sum,
                 },
@@ -279,8 +279,8 @@ fn the_finding_names_the_failing_node() {
     let mut five = plan(5);
     five.with_expect(Condition::Balances, None, Window::Within(Ms(1000)));
     // Slow links between two nodes, or between all.
-    let slowed = |what: Condition, window: Window, all: bool| {
-        let mut plan = plan_expecting(what, None, window);
+    let slowed = |condition: Condition, window: Window, all: bool| {
+        let mut plan = plan_expecting(condition, None, window);
         plan.with_delay("slow", 50);
         if let Action::Fault(fault) = &mut plan.steps[1].action
             && !all
@@ -296,10 +296,16 @@ fn the_finding_names_the_failing_node() {
     };
     check_cases(&[
         // Two of four nodes are not a majority, and a tie does not show whose sum is wrong.
-        (balances(), &|sim| says(sim, &[70, 70, 71]), 0, "pending", &[]),
         (
             balances(),
-            &|sim| says(sim, &[70, 70, 71, 71]),
+            &|sim| report_balances(sim, &[70, 70, 71]),
+            0,
+            "pending",
+            &[],
+        ),
+        (
+            balances(),
+            &|sim| report_balances(sim, &[70, 70, 71, 71]),
             0,
             "failed",
             &["ExpectationFailed expect/balances at 2 in step 0"],
@@ -307,7 +313,7 @@ fn the_finding_names_the_failing_node() {
         // Three of five are a majority, whatever the fifth reports.
         (
             five,
-            &|sim| says(sim, &[70, 70, 70, 71]),
+            &|sim| report_balances(sim, &[70, 70, 70, 71]),
             0,
             "failed",
             &["ExpectationFailed expect/balances of 3 at 2 in step 0"],
@@ -317,7 +323,7 @@ fn the_finding_names_the_failing_node() {
             tx(),
             &|sim| {
                 let (node, why) = ("validator-0".to_owned(), "code 2".to_owned());
-                let event = TxEvent::Refused { node, why };
+                let event = TxEvent::Refused { node, reason: why };
                 sim.push(Record::Tx {
                     id: "t".to_owned(),
                     event,
@@ -364,13 +370,13 @@ fn growth_is_detected_under_a_short_fault() {
     sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
     assert_eq!(outcome_name(&sim.expect(halt, 1000)), "failed");
     let found = [
-        "SafetyViolated safety/height-back of 0 at 1",
+        "SafetyViolated safety/height-regression of 0 at 1",
         "SafetyViolated safety/grew-without-quorum of 0 at 5 in step 0",
     ];
     assert_eq!(summarize(&sim.findings), found);
     let report = sim.tear_down();
     assert_eq!(summarize(&report.findings), found);
-    let observed = &report.findings[1].seen;
+    let observed = &report.findings[1].observed;
     assert!(observed.ends_with("; repeated 5 times, last at height 7"), "{observed}");
 }
 
@@ -402,14 +408,14 @@ fn each_step_that_fails_is_one_finding() {
     sim.run(1200);
     sim.began(1);
     // The first failure duplicates an existing finding.
-    for (step, code) in [(0, "expect/height"), (0, "run/limit"), (1, "run/limit")] {
+    for (step, code) in [(0, "expect/height"), (0, "run/timeout"), (1, "run/timeout")] {
         sim.push(Record::Step {
             step,
             state: StepState::Failed {
                 code: code.to_owned(),
                 class: Class::ExpectationFailed,
                 expected: "an end".to_owned(),
-                seen: "none".to_owned(),
+                observed: "none".to_owned(),
             },
         });
     }
@@ -417,8 +423,8 @@ fn each_step_that_fails_is_one_finding() {
         summarize(&sim.findings),
         [
             "ExpectationFailed expect/height of 1 at 2 in step 0",
-            "ExpectationFailed run/limit in step 0",
-            "ExpectationFailed run/limit in step 1",
+            "ExpectationFailed run/timeout in step 0",
+            "ExpectationFailed run/timeout in step 1",
         ]
     );
 }
@@ -428,11 +434,11 @@ fn a_load_that_sends_too_little_is_reported() {
     let mut plan = plan(4);
     let step = plan.with_load(100.0, &[0], 2000);
     let died = |sim: &mut Sim| {
-        sim.push(Record::Trouble {
-            code: "infra/guard-died".to_owned(),
+        sim.push(Record::InfraError {
+            code: "infra/supervisor-exited".to_owned(),
             node: None,
             expected: "a local supervisor".to_owned(),
-            seen: "it was killed".to_owned(),
+            observed: "it was killed".to_owned(),
         });
     };
     let removed = |sim: &mut Sim| sim.push(Record::Phase(Phase::TearingDown));
@@ -443,8 +449,8 @@ fn a_load_that_sends_too_little_is_reported() {
         (100, 1, &healthy, &[]),
         (1, 0, &healthy, &["ExpectationFailed expect/load in step 0"]),
         // The receiving nodes are gone.
-        (99, 0, &died, &["Infrastructure infra/guard-died"]),
-        (99, 99, &died, &["Infrastructure infra/guard-died"]),
+        (99, 0, &died, &["Infrastructure infra/supervisor-exited"]),
+        (99, 99, &died, &["Infrastructure infra/supervisor-exited"]),
         (99, 0, &removed, &[]),
     ];
     for (sent, accepted, events, found) in cases {
@@ -478,7 +484,7 @@ fn an_open_ended_load_ends_with_the_other_steps() {
         let slow = plan.with_delay("slow", 10);
         let step = plan.with_load(100.0, &[0], 2000);
         if let Action::Load(load) = &mut plan.steps[step].action {
-            load.lasts = None;
+            load.duration = None;
         }
         let mut sim = Sim::up(&plan);
         sim.began(step);
@@ -552,7 +558,7 @@ fn a_finding_quotes_the_fatal_log_line() {
     log_line(&mut sim, 1, "upgrade", "an upgrade is needed");
     sim.exited(1, false);
     assert_eq!(summarize(&sim.findings), ["LivenessFailed liveness/exit of 1 at 2"]);
-    assert_eq!(sim.findings[0].seen, "node exited with code 13; log: it is broken");
+    assert_eq!(sim.findings[0].observed, "node exited with code 13; log: it is broken");
 }
 
 /// Jailing invalidates the quorum analysis. It is reported if most nodes show it and no step removes that validator's

@@ -5,12 +5,12 @@ use super::*;
 #[test]
 fn a_run_in_which_nothing_grew_does_not_pass() {
     let mut plan = plan(4);
-    plan.invariants.off.insert(Invariant::MaxStall);
+    plan.invariants.disabled.insert(Invariant::MaxStall);
     let mut sim = Sim::up(&plan);
     sim.live = false;
     sim.run(1000);
     let report = sim.tear_down();
-    assert_only_finding(&report, "evidence/nothing-grew", Class::Inconclusive, None);
+    assert_only_finding(&report, "evidence/no-progress", Class::Inconclusive, None);
 }
 
 #[test]
@@ -56,8 +56,8 @@ fn heights_reported_by_one_node_are_not_covered() {
         let report = again.tear_down();
         let finding = assert_only_finding(&report, "evidence/coverage", Class::Inconclusive, None);
         assert_eq!(finding.height, Some(5));
-        assert_eq!(report.coverage.compared + 1, report.coverage.of);
-        plan.invariants.off.insert(Invariant::Coverage);
+        assert_eq!(report.coverage.compared + 1, report.coverage.total);
+        plan.invariants.disabled.insert(Invariant::Coverage);
         let mut off = Judge::new(&plan);
         for record in &again.records {
             off.feed(record);
@@ -103,7 +103,7 @@ fn a_network_is_caught_up_when_each_started_node_is_within_max_lag() {
     };
     assert!(together(&plan, 1, 1) && !together(&plan, 1, 0));
     assert!(together(&plan, 10, 7) && !together(&plan, 10, 6));
-    plan.invariants.off.insert(Invariant::MaxLag);
+    plan.invariants.disabled.insert(Invariant::MaxLag);
     assert!(together(&plan, 10, 0));
 }
 
@@ -195,7 +195,7 @@ fn a_run_that_ended_before_recovery_was_judged_does_not_pass() {
 fn a_cut_off_file_is_interrupted() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    assert_only_finding(&sim.report(), "run/cut-off", Class::Interrupted, None);
+    assert_only_finding(&sim.report(), "run/incomplete", Class::Interrupted, None);
 }
 
 #[test]
@@ -269,11 +269,11 @@ fn observations_during_the_teardown_are_not_judged() {
 fn an_infra_error_gives_an_infrastructure_verdict() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.push(Record::Trouble {
+    sim.push(Record::InfraError {
         code: "infra/io".to_owned(),
         node: Some("validator-2".to_owned()),
         expected: "a file".to_owned(),
-        seen: "no space left".to_owned(),
+        observed: "no space left".to_owned(),
     });
     assert_only_finding(&sim.tear_down(), "infra/io", Class::Infrastructure, Some(2));
 }
@@ -289,11 +289,11 @@ fn growth_after_a_lost_lease_is_not_a_violation() {
         sim.live = false;
         sim.run(3000);
         if lost {
-            sim.push(Record::Trouble {
+            sim.push(Record::InfraError {
                 code: "infra/lease-lost".to_owned(),
                 node: None,
                 expected: "a renewal".to_owned(),
-                seen: "none came".to_owned(),
+                observed: "none came".to_owned(),
             });
         }
         sim.live = true;
@@ -314,18 +314,18 @@ fn exits_after_the_local_supervisor_dies_are_not_reported() {
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.run(1000);
-    sim.push(Record::Trouble {
-        code: "infra/guard-died".to_owned(),
+    sim.push(Record::InfraError {
+        code: "infra/supervisor-exited".to_owned(),
         node: None,
         expected: "a local supervisor".to_owned(),
-        seen: "it was killed".to_owned(),
+        observed: "it was killed".to_owned(),
     });
     sim.exited(0, false);
     sim.live = false;
     sim.mode = vec![Mode::Unreachable(RpcFailure::Refused); 4];
     sim.run(6000);
     let report = sim.tear_down();
-    assert_only_finding(&report, "infra/guard-died", Class::Infrastructure, None);
+    assert_only_finding(&report, "infra/supervisor-exited", Class::Infrastructure, None);
     assert!(matches!(sim.judge.step_outcome(step), StepOutcome::Inconclusive(_)));
 }
 
@@ -339,15 +339,15 @@ fn a_failed_step_keeps_its_class() {
     sim.push(Record::Step {
         step: 0,
         state: StepState::Failed {
-            code: "run/limit".to_owned(),
+            code: "run/timeout".to_owned(),
             class: Class::ExpectationFailed,
             expected: "an end".to_owned(),
-            seen: "none".to_owned(),
+            observed: "none".to_owned(),
         },
     });
     let report = sim.tear_down();
     assert_eq!(
-        assert_only_finding(&report, "run/limit", Class::ExpectationFailed, None).step,
+        assert_only_finding(&report, "run/timeout", Class::ExpectationFailed, None).step,
         Some(0)
     );
     assert_eq!(report.steps[0].state, verdict::StepEnd::Failed);
@@ -427,7 +427,7 @@ fn an_unreverted_fault_is_inconclusive() {
     let pause = plan.with_fault(
         "k",
         FaultKind::Misbehave {
-            how: "h".to_owned(),
+            behavior: "h".to_owned(),
             byzantine: false,
         },
         &[0],
@@ -484,30 +484,30 @@ fn missing_application_states_are_reported() {
     // No finding if the run is too short, has one node, or disables the invariant.
     assert_passed(&played(&four, 400, false).finish());
     assert_eq!(played(&plan(1), 5000, false).finish().verdict, Verdict::Passed);
-    four.invariants.off.insert(Invariant::AppState);
+    four.invariants.disabled.insert(Invariant::AppState);
     assert_passed(&played(&four, 5000, false).finish());
 }
 
 #[test]
 fn errors_after_an_interruption_are_not_reported() {
-    for asked in [false, true] {
+    for requested in [false, true] {
         let mut sim = Sim::up(&plan(4));
         sim.run(1000);
-        if asked {
+        if requested {
             sim.push(Record::Interrupted {
                 signal: "SIGINT".to_owned(),
             });
         }
-        sim.push(Record::Trouble {
-            code: "infra/guard-died".to_owned(),
+        sim.push(Record::InfraError {
+            code: "infra/supervisor-exited".to_owned(),
             node: None,
             expected: "a local supervisor that lives as long as the run".to_owned(),
-            seen: "it is gone".to_owned(),
+            observed: "it is gone".to_owned(),
         });
         let report = sim.tear_down();
-        let (code, class) = match asked {
+        let (code, class) = match requested {
             true => ("run/interrupted", Class::Interrupted),
-            false => ("infra/guard-died", Class::Infrastructure),
+            false => ("infra/supervisor-exited", Class::Infrastructure),
         };
         assert_only_finding(&report, code, class, None);
     }

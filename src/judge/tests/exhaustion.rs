@@ -5,11 +5,11 @@ use super::*;
 const DISK_FULL: &str = "write wal: no space left on device";
 
 fn measure(sim: &mut Sim, code: &str) {
-    sim.push(Record::Trouble {
+    sim.push(Record::InfraError {
         code: code.to_owned(),
         node: None,
         expected: "enough of it".to_owned(),
-        seen: "none is left".to_owned(),
+        observed: "none is left".to_owned(),
     });
 }
 
@@ -55,7 +55,7 @@ fn an_error_in_a_log_counts_only_if_the_run_fails() {
         let report = sim.finish();
         if fails {
             let finding = assert_finding(&report, "infra/disk-full", Class::Infrastructure, Some(1));
-            assert!(finding.seen.contains(DISK_FULL) && *finding == report.findings[0]);
+            assert!(finding.observed.contains(DISK_FULL) && *finding == report.findings[0]);
         } else {
             assert_passed(&report);
         }
@@ -74,7 +74,7 @@ fn an_error_that_the_node_has_recovered_from_excuses_nothing() {
 #[test]
 fn a_disk_that_a_step_filled_excuses_nothing() {
     let mut plan = plan(4);
-    let fill = FaultKind::Fill(Fill { percent: 100, size: 1 });
+    let fill = FaultKind::DiskFill(Fill { percent: 100, size: 1 });
     let step = plan.with_fault("full", fill, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(step);

@@ -6,9 +6,9 @@ use trialnet_model::upgrade::Proposal;
 
 use super::*;
 
-fn plan_expecting(what: Condition, nodes: Option<&[usize]>, window: Window) -> Plan {
+fn plan_expecting(condition: Condition, nodes: Option<&[usize]>, window: Window) -> Plan {
     let mut plan = plan(4);
-    plan.with_expect(what, nodes, window);
+    plan.with_expect(condition, nodes, window);
     plan
 }
 
@@ -16,23 +16,23 @@ fn plan_expecting(what: Condition, nodes: Option<&[usize]>, window: Window) -> P
 fn run_expectation(plan: &Plan, time: u64, prepare: impl FnOnce(&mut Sim)) -> (StepOutcome, Report) {
     let mut sim = Sim::up(plan);
     prepare(&mut sim);
-    let answer = sim.expect(0, time);
-    let report = if matches!(answer, StepOutcome::Met(_)) {
+    let outcome = sim.expect(0, time);
+    let report = if matches!(outcome, StepOutcome::Met(_)) {
         sim.finish()
     } else {
         sim.tear_down()
     };
-    (answer, report)
+    (outcome, report)
 }
 
 #[test]
 fn a_height_must_be_reached_within_the_window() {
     let plan = plan_expecting(Condition::Height(at_least(10)), None, Window::Within(Ms(2000)));
-    let (answer, report) = run_expectation(&plan, 1800, |_| {});
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    let (outcome, report) = run_expectation(&plan, 1800, |_| {});
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     assert_passed(&report);
-    let (answer, report) = run_expectation(&plan, 2200, |sim| sim.live = false);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let (outcome, report) = run_expectation(&plan, 2200, |sim| sim.live = false);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     let finding = assert_only_finding(&report, "expect/height", Class::ExpectationFailed, None);
     assert_eq!((finding.step, finding.height, finding.since_ms), (Some(0), Some(2), 0));
 }
@@ -49,8 +49,8 @@ fn height_of_nodes_names_the_node() {
     assert_eq!(all.len(), 1);
     assert_eq!(all[0].node.as_deref(), Some("validator-2"));
     // Node 1 is not checked.
-    let (answer, _) = run_expectation(&plan, 2000, |sim| sim.mode[1] = Mode::Stalled);
-    assert!(matches!(answer, StepOutcome::Met(_)));
+    let (outcome, _) = run_expectation(&plan, 2000, |sim| sim.mode[1] = Mode::Stalled);
+    assert!(matches!(outcome, StepOutcome::Met(_)));
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn now_is_the_first_complete_observation() {
 #[test]
 fn a_for_window_fails_at_the_first_violation() {
     let plan = plan_expecting(Condition::Height(at_most(20)), None, Window::For(Ms(3000)));
-    let (answer, report) = run_expectation(&plan, 3400, |_| {});
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    let (outcome, report) = run_expectation(&plan, 3400, |_| {});
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     assert_passed(&report);
-    let (answer, _) = run_expectation(&plan, 1000, |sim| sim.run(3400));
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let (outcome, _) = run_expectation(&plan, 1000, |sim| sim.run(3400));
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
 }
 
 #[test]
@@ -124,9 +124,9 @@ fn a_for_window_needs_responses_throughout() {
     ] {
         let mut plan = plan(4);
         let nodes = [2];
-        let what = Condition::Height(at_least(1));
+        let condition = Condition::Height(at_least(1));
         let step = if named {
-            plan.with_expect(what, Some(&nodes), Window::For(Ms(10_000)))
+            plan.with_expect(condition, Some(&nodes), Window::For(Ms(10_000)))
         } else {
             plan.with_expect(Condition::Lag(at_most(60)), None, Window::For(Ms(10_000)))
         };
@@ -144,13 +144,13 @@ fn a_for_window_needs_responses_throughout() {
             sim.restart("k", 2);
         }
         sim.run(10_400 - silent);
-        let answer = sim.judge.step_outcome(step);
+        let outcome = sim.judge.step_outcome(step);
         let case = (named, killed, silent);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{case:?}: {answer:?}");
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{case:?}: {outcome:?}");
         assert_eq!(
-            matches!(answer, StepOutcome::Inconclusive(_)),
+            matches!(outcome, StepOutcome::Inconclusive(_)),
             !met,
-            "{case:?}: {answer:?}"
+            "{case:?}: {outcome:?}"
         );
     }
 }
@@ -179,19 +179,19 @@ fn never_is_judged_to_the_end() {
 #[test]
 fn progress_counts_from_the_start_of_the_step() {
     let plan = plan_expecting(Condition::Progress { blocks: 5 }, None, Window::Within(Ms(2000)));
-    let (answer, report) = run_expectation(&plan, 1000, |sim| sim.run(1000));
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    let (outcome, report) = run_expectation(&plan, 1000, |sim| sim.run(1000));
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     assert_passed(&report);
-    let (answer, report) = run_expectation(&plan, 2200, |sim| sim.live = false);
-    assert!(matches!(answer, StepOutcome::Failed(_)));
+    let (outcome, report) = run_expectation(&plan, 2200, |sim| sim.live = false);
+    assert!(matches!(outcome, StepOutcome::Failed(_)));
     assert_only_finding(&report, "expect/progress", Class::LivenessFailed, None);
 }
 
 #[test]
 fn progress_without_observation_is_not_evaluated() {
     let plan = plan_expecting(Condition::Progress { blocks: 5 }, None, Window::Within(Ms(2000)));
-    let (answer, report) = run_expectation(&plan, 2200, |sim| sim.mode = vec![Mode::Unpolled; 4]);
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
+    let (outcome, report) = run_expectation(&plan, 2200, |sim| sim.mode = vec![Mode::Unpolled; 4]);
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
     assert_finding(&report, "evidence/not-evaluated", Class::Inconclusive, None);
 }
 
@@ -201,7 +201,7 @@ fn progress_while_starved_is_inconclusive() {
     let mut sim = Sim::up(&plan);
     sim.live = false;
     sim.began(0);
-    sim.push(Record::Late {
+    sim.push(Record::PollDelay {
         by: Ms(900),
         interval: Ms(200),
     });
@@ -216,7 +216,7 @@ fn run_halt(grows: bool, state: Option<FaultState>) -> (StepOutcome, Report) {
     let split = plan.with_split("split", &[&[0, 1], &[2, 3]]);
     let halt = plan.with_expect(Condition::Halt { of: "split".to_owned() }, None, Window::For(Ms(3000)));
     let heal = plan.with_heal("split");
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "split".to_owned() },
         None,
         Window::Within(Ms(5000)),
@@ -226,27 +226,27 @@ fn run_halt(grows: bool, state: Option<FaultState>) -> (StepOutcome, Report) {
     sim.inject(split);
     sim.run(200);
     sim.live = grows;
-    let mut answer = sim.expect(halt, if grows { 1000 } else { 4600 });
+    let mut outcome = sim.expect(halt, if grows { 1000 } else { 4600 });
     if let Some(state) = state {
         sim.fault("split", state);
-        answer = sim.judge.step_outcome(halt);
+        outcome = sim.judge.step_outcome(halt);
     }
-    if !matches!(answer, StepOutcome::Met(_)) {
-        return (answer, sim.tear_down());
+    if !matches!(outcome, StepOutcome::Met(_)) {
+        return (outcome, sim.tear_down());
     }
     sim.began(heal);
     sim.live = true;
     sim.revert("split");
     sim.ended(heal);
-    let recovered = sim.expect(back, 2000);
+    let recovered = sim.expect(recovery, 2000);
     assert!(matches!(recovered, StepOutcome::Met(_)), "{recovered:?}");
-    (answer, sim.finish())
+    (outcome, sim.finish())
 }
 
 #[test]
 fn a_halt_is_no_growth_anywhere() {
-    let (answer, report) = run_halt(false, None);
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    let (outcome, report) = run_halt(false, None);
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     assert_passed(&report);
     assert!(report.faults[0].recovery_ms.is_some());
 }
@@ -260,7 +260,7 @@ fn a_node_that_was_dropped_recovers() {
         let alone = plan.with_fault("alone", isolate, &[3], FaultDuration::UntilHealed);
         let dead = plan.with_fault("dead", FaultKind::Kill, &[3], FaultDuration::For(Ms(1000)));
         let of = "dead".to_owned();
-        let back = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(4000)));
+        let recovery = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(4000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(alone);
@@ -275,21 +275,21 @@ fn a_node_that_was_dropped_recovers() {
         }
         sim.run(1000);
         sim.restart("dead", 3);
-        let answer = sim.expect(back, 3000);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), dropped, "{answer:?}");
+        let outcome = sim.expect(recovery, 3000);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), dropped, "{outcome:?}");
     }
 }
 
 /// No node responds, so the evidence for the halt is that every process is known to be down or paused.
 #[test]
 fn a_halt_of_all_nodes_is_shown_by_their_process_states() {
-    for (kind, lasts, met) in [
+    for (kind, duration, met) in [
         (FaultKind::Kill, FaultDuration::UntilHealed, true),
         (FaultKind::Pause, FaultDuration::For(Ms::secs(9)), true),
         // The nodes do not respond, and their state is unknown.
         (
             FaultKind::Misbehave {
-                how: "hang".to_owned(),
+                behavior: "hang".to_owned(),
                 byzantine: false,
             },
             FaultDuration::UntilHealed,
@@ -297,23 +297,23 @@ fn a_halt_of_all_nodes_is_shown_by_their_process_states() {
         ),
     ] {
         let mut plan = plan(4);
-        let all = plan.with_fault("all", kind, &[0, 1, 2, 3], lasts);
+        let all = plan.with_fault("all", kind, &[0, 1, 2, 3], duration);
         let halt = plan.with_expect(Condition::Halt { of: "all".to_owned() }, None, Window::For(Ms(3000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(all);
         sim.live = false;
         sim.mode = vec![Mode::Unreachable(RpcFailure::Timeout); 4];
-        let answer = sim.expect(halt, 7400);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
-        assert_eq!(matches!(answer, StepOutcome::Inconclusive(_)), !met, "{answer:?}");
+        let outcome = sim.expect(halt, 7400);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
+        assert_eq!(matches!(outcome, StepOutcome::Inconclusive(_)), !met, "{outcome:?}");
     }
 }
 
 #[test]
 fn growth_without_a_quorum_is_a_violation() {
-    let (answer, report) = run_halt(true, None);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let (outcome, report) = run_halt(true, None);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     let finding = assert_only_finding(&report, "safety/grew-without-quorum", Class::SafetyViolated, Some(0));
     assert_eq!(
         (finding.step, finding.faults.as_slice()),
@@ -324,12 +324,12 @@ fn growth_without_a_quorum_is_a_violation() {
 
 #[test]
 fn a_halt_under_a_fault_without_effect_is_inconclusive() {
-    let (answer, report) = run_halt(true, Some(FaultState::NoEffect));
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
+    let (outcome, report) = run_halt(true, Some(FaultState::NoEffect));
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
     assert_eq!(report.verdict, Verdict::Infrastructure, "{:#?}", report.findings);
     assert_eq!(report.steps[1].state, verdict::StepEnd::Inconclusive);
-    let (answer, report) = run_halt(false, Some(FaultState::NoEffect));
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
+    let (outcome, report) = run_halt(false, Some(FaultState::NoEffect));
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
     assert_finding(&report, "infra/fault-no-effect", Class::Infrastructure, None);
 }
 
@@ -342,8 +342,8 @@ fn a_halt_where_a_quorum_is_left_is_a_wrong_expectation() {
     sim.run(1000);
     sim.inject(split);
     sim.mode[3] = Mode::Stalled;
-    let answer = sim.expect(halt, 2000);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let outcome = sim.expect(halt, 2000);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&sim.tear_down(), "expect/halt", Class::ExpectationFailed, Some(0));
 }
 
@@ -357,8 +357,8 @@ fn a_fault_that_ends_too_early_leaves_a_halt_undecided() {
     sim.live = false;
     sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
-    let answer = sim.expect(halt, 2200);
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
+    let outcome = sim.expect(halt, 2200);
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn recovery_needs_all_targets_to_catch_up() {
     for (returns, within) in [(true, 4000), (false, 4000)] {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms(2000)));
-        let back = plan.with_expect(
+        let recovery = plan.with_expect(
             Condition::Recovery { of: "k".to_owned() },
             None,
             Window::Within(Ms(within)),
@@ -378,12 +378,12 @@ fn recovery_needs_all_targets_to_catch_up() {
         if !returns {
             sim.mode[0] = Mode::Stalled;
         }
-        let answer = sim.expect(back, 4200);
+        let outcome = sim.expect(recovery, 4200);
         if returns {
-            assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+            assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
             assert_passed(&sim.finish());
         } else {
-            assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+            assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
             let report = sim.tear_down();
             let finding = assert_finding(&report, "expect/recovery", Class::LivenessFailed, Some(0));
             assert_eq!(finding.height, Some(2));
@@ -395,15 +395,15 @@ fn recovery_needs_all_targets_to_catch_up() {
 fn recovery_times_out_if_nothing_reverts_the_fault() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
         Window::Within(Ms(2000)),
     );
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
-    let answer = sim.expect(back, 2200);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let outcome = sim.expect(recovery, 2200);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&sim.tear_down(), "expect/recovery", Class::LivenessFailed, Some(0));
 }
 
@@ -412,7 +412,7 @@ fn recovery_of_a_timed_fault_counts_from_its_end() {
     let mut plan = plan(4);
     let isolate = FaultKind::Isolate;
     let cut = plan.with_fault("c", isolate, &[0], FaultDuration::For(Ms(4000)));
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "c".to_owned() },
         None,
         Window::Within(Ms(2000)),
@@ -421,17 +421,17 @@ fn recovery_of_a_timed_fault_counts_from_its_end() {
     sim.inject(cut);
     sim.mode[0] = Mode::Stalled;
     // The step's timeout has passed, but the fault is still active as planned.
-    let answer = sim.expect(back, 3000);
-    assert!(matches!(answer, StepOutcome::Pending(_)), "{answer:?}");
+    let outcome = sim.expect(recovery, 3000);
+    assert!(matches!(outcome, StepOutcome::Pending(_)), "{outcome:?}");
     sim.run(1000);
     sim.fault("c", FaultState::Reverted);
     // Verifying that the links work again does not count against the chain.
     sim.run(3000);
-    assert!(matches!(sim.judge.step_outcome(back), StepOutcome::Pending(_)));
+    assert!(matches!(sim.judge.step_outcome(recovery), StepOutcome::Pending(_)));
     sim.fault("c", FaultState::RevertVerified);
     sim.run(2200);
-    let answer = sim.judge.step_outcome(back);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let outcome = sim.judge.step_outcome(recovery);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&sim.tear_down(), "expect/recovery", Class::LivenessFailed, Some(0));
 }
 
@@ -451,7 +451,7 @@ fn a_step_that_fails_for_its_fault_is_one_finding() {
             code: "infra/fault-failed".to_owned(),
             class: Class::Infrastructure,
             expected: "its effect is seen".to_owned(),
-            seen: "it is not".to_owned(),
+            observed: "it is not".to_owned(),
         },
     });
     assert_only_finding(
@@ -467,7 +467,7 @@ fn results_after_a_failed_revert_are_inconclusive() {
     let mut plan = plan(4);
     let cut = plan.with_fault("c", FaultKind::Isolate, &[0], FaultDuration::UntilHealed);
     let heal = plan.with_heal("c");
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "c".to_owned() },
         None,
         Window::Within(Ms(2000)),
@@ -480,8 +480,8 @@ fn results_after_a_failed_revert_are_inconclusive() {
     sim.fault("c", FaultState::Reverted);
     sim.fault("c", FaultState::RevertFailed);
     sim.ended(heal);
-    let answer = sim.expect(back, 2200);
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
+    let outcome = sim.expect(recovery, 2200);
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
     assert_finding(&sim.tear_down(), "infra/revert-failed", Class::Infrastructure, Some(0));
 }
 
@@ -506,15 +506,15 @@ fn lag_peers_version_and_restarts() {
         ),
     ];
     for (right, wrong, code) in cases {
-        for (what, holds) in [(right, true), (wrong, false)] {
+        for (condition, holds) in [(right, true), (wrong, false)] {
             for window in [Window::Now, Window::Within(Ms(2000)), Window::For(Ms(2000))] {
-                let mut plan = plan_expecting(what.clone(), None, window);
+                let mut plan = plan_expecting(condition.clone(), None, window);
                 let named = Version {
-                    reports: Some("1".to_owned()),
+                    reported_version: Some("1".to_owned()),
                     ..Version::default()
                 };
                 plan.versions.insert("named".to_owned(), named);
-                let (answer, report) = run_expectation(&plan, 3000, |sim| {
+                let (outcome, report) = run_expectation(&plan, 3000, |sim| {
                     for node in names(&[0, 1, 2, 3]) {
                         sim.push(Record::Peers {
                             node,
@@ -525,12 +525,15 @@ fn lag_peers_version_and_restarts() {
                     }
                 });
                 if holds {
-                    assert!(matches!(answer, StepOutcome::Met(_)), "{what:?} {window:?}: {answer:?}");
+                    assert!(
+                        matches!(outcome, StepOutcome::Met(_)),
+                        "{condition:?} {window:?}: {outcome:?}"
+                    );
                     assert_passed(&report);
                 } else {
                     assert!(
-                        matches!(answer, StepOutcome::Failed(_)),
-                        "{what:?} {window:?}: {answer:?}"
+                        matches!(outcome, StepOutcome::Failed(_)),
+                        "{condition:?} {window:?}: {outcome:?}"
                     );
                     assert_only_finding(&report, code, Class::ExpectationFailed, Some(0));
                 }
@@ -550,9 +553,9 @@ fn validators_as_the_nodes_report_them() {
         count: None,
         powers: [("validator-1".to_owned(), 11)].into(),
     };
-    for (what, holds) in [(right, true), (wrong, false)] {
-        let plan = plan_expecting(what, Some(&[0, 1]), Window::Within(Ms(2000)));
-        let (answer, report) = run_expectation(&plan, 2200, |sim| {
+    for (condition, holds) in [(right, true), (wrong, false)] {
+        let plan = plan_expecting(condition, Some(&[0, 1]), Window::Within(Ms(2000)));
+        let (outcome, report) = run_expectation(&plan, 2200, |sim| {
             for node in names(&[0, 1, 2, 3]) {
                 sim.push(Record::Validators {
                     node,
@@ -563,7 +566,7 @@ fn validators_as_the_nodes_report_them() {
             }
         });
         if holds {
-            assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+            assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
         } else {
             assert_only_finding(&report, "expect/validators", Class::ExpectationFailed, Some(0));
         }
@@ -611,12 +614,15 @@ fn a_validator_that_does_not_run_halts_the_chain() {
         });
         sim.ended(grow);
         sim.live = !halts;
-        let answer = sim.expect(halt, 3000);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), halts, "{answer:?}");
+        let outcome = sim.expect(halt, 3000);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), halts, "{outcome:?}");
         if !halts {
             let report = sim.tear_down();
             assert_only_finding(&report, "safety/grew-without-quorum", Class::SafetyViolated, Some(0));
-            assert_eq!(report.steps[0].seen, "validator-4=30 in the validator set at height 4");
+            assert_eq!(
+                report.steps[0].observed,
+                "validator-4=30 in the validator set at height 4"
+            );
         }
     }
 }
@@ -638,7 +644,7 @@ fn a_plan_halts_the_chain_at_its_height() {
         FaultDuration::UntilHealed,
     );
     let halt = plan.with_expect(Condition::Halt { of: "v2".to_owned() }, None, Window::For(Ms(2000)));
-    for stays in [true, false] {
+    for remains_halted in [true, false] {
         let mut sim = Sim::up(&plan);
         sim.began(stop);
         sim.push(Record::Proposal {
@@ -656,7 +662,7 @@ fn a_plan_halts_the_chain_at_its_height() {
             "the node may still advance"
         );
         assert!(
-            matches!(sim.judge.check_plan_halt("validator-0", 11), Some(Err(seen)) if seen.contains("continued to height 12"))
+            matches!(sim.judge.check_plan_halt("validator-0", 11), Some(Err(observed)) if observed.contains("continued to height 12"))
         );
         sim.live = false;
         // Longer than `max_stall`.
@@ -666,10 +672,10 @@ fn a_plan_halts_the_chain_at_its_height() {
             sim.fault("v2", state);
         }
         sim.ended(stop);
-        sim.live = !stays;
-        let answer = sim.expect(halt, 3000);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), stays, "{answer:?}");
-        if stays {
+        sim.live = !remains_halted;
+        let outcome = sim.expect(halt, 3000);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), remains_halted, "{outcome:?}");
+        if remains_halted {
             assert_passed(&sim.finish());
         } else {
             assert_only_finding(&sim.tear_down(), "expect/halt", Class::ExpectationFailed, Some(0));
@@ -678,18 +684,20 @@ fn a_plan_halts_the_chain_at_its_height() {
     let mut sim = Sim::up(&plan);
     sim.began(stop);
     sim.exited(1, false);
-    assert!(matches!(sim.judge.check_plan_halt("validator-1", 12), Some(Err(seen)) if seen.contains("code 13")));
+    assert!(
+        matches!(sim.judge.check_plan_halt("validator-1", 12), Some(Err(observed)) if observed.contains("code 13"))
+    );
 }
 
 #[test]
 fn a_log_line_counts_from_the_last_action_step() {
     let line = |sim: &mut Sim| log_line(sim, 1, "upgrade", "an upgrade is needed");
-    let what = || Condition::Log {
+    let condition = || Condition::Log {
         contains: "upgrade".to_owned(),
     };
     let mut plan = plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
-    let log = plan.with_expect(what(), None, Window::Within(Ms(2000)));
+    let log = plan.with_expect(condition(), None, Window::Within(Ms(2000)));
     for (before, after, met) in [(false, true, true), (true, false, false)] {
         let mut sim = Sim::up(&plan);
         if before {
@@ -702,13 +710,13 @@ fn a_log_line_counts_from_the_last_action_step() {
         }
         sim.run(200);
         sim.ended(wait);
-        let answer = sim.expect(log, 2200);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
+        let outcome = sim.expect(log, 2200);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
         if !met {
             assert_only_finding(&sim.tear_down(), "expect/log", Class::ExpectationFailed, Some(0));
         }
     }
-    let never = plan_expecting(what(), None, Window::Never);
+    let never = plan_expecting(condition(), None, Window::Never);
     let mut sim = Sim::up(&never);
     sim.began(0);
     sim.ended(0);
@@ -719,7 +727,7 @@ fn a_log_line_counts_from_the_last_action_step() {
     // A forbidden line also counts if it appeared before the last action step.
     let mut plan = super::plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
-    let never = plan.with_expect(what(), None, Window::Never);
+    let never = plan.with_expect(condition(), None, Window::Never);
     let mut sim = Sim::up(&plan);
     line(&mut sim);
     sim.run(200);
@@ -744,27 +752,27 @@ fn a_transaction_is_committed_once_and_everywhere() {
         });
     };
     let plan = plan_expecting(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
-    let (answer, report) = run_expectation(&plan, 1000, |sim| (0..4).for_each(|i| commit(sim, i, 3, 0)));
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    let (outcome, report) = run_expectation(&plan, 1000, |sim| (0..4).for_each(|i| commit(sim, i, 3, 0)));
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     assert_passed(&report);
     let (_, report) = run_expectation(&plan, 1200, |sim| (0..3).for_each(|i| commit(sim, i, 3, 0)));
     assert_only_finding(&report, "expect/tx", Class::ExpectationFailed, Some(3));
     // A rejection, a different height or an error code fails at once.
-    let (answer, _) = run_expectation(&plan, 200, |sim| commit(sim, 1, 3, 2));
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
-    let (answer, _) = run_expectation(&plan, 200, |sim| (0..4).for_each(|i| commit(sim, i, 3 + i as u64, 0)));
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
-    let (answer, report) = run_expectation(&plan, 200, |sim| {
+    let (outcome, _) = run_expectation(&plan, 200, |sim| commit(sim, 1, 3, 2));
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
+    let (outcome, _) = run_expectation(&plan, 200, |sim| (0..4).for_each(|i| commit(sim, i, 3 + i as u64, 0)));
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
+    let (outcome, report) = run_expectation(&plan, 200, |sim| {
         sim.push(Record::Tx {
             id: "t".to_owned(),
             event: TxEvent::Refused {
                 node: "validator-0".to_owned(),
-                why: "code 2".to_owned(),
+                reason: "code 2".to_owned(),
             },
         });
     });
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
-    assert!(report.findings[0].seen.contains("code 2"));
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
+    assert!(report.findings[0].observed.contains("code 2"));
 }
 
 #[test]
@@ -774,7 +782,7 @@ fn balances_add_up_on_every_node() {
             step: 0,
             node: format!("validator-{i}"),
             height: 2,
-            told: balances,
+            result: balances,
         });
     };
     let known = |sum: &str, supply: &str| BalancesResult::Known {
@@ -782,36 +790,40 @@ fn balances_add_up_on_every_node() {
         supply: supply.to_owned(),
     };
     let plan = plan_expecting(Condition::Balances, None, Window::Within(Ms(1000)));
-    let (answer, report) = run_expectation(&plan, 500, |sim| {
+    let (outcome, report) = run_expectation(&plan, 500, |sim| {
         (0..4).for_each(|i| balances(sim, i, known("70", "70")))
     });
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     assert_passed(&report);
     // The sum exceeds the supply, or one node reports a different sum and supply. Both fail at once.
     for (sum, supply) in [("71", "70"), ("71", "71")] {
-        let (answer, report) = run_expectation(&plan, 200, |sim| {
+        let (outcome, report) = run_expectation(&plan, 200, |sim| {
             (0..3).for_each(|i| balances(sim, i, known("70", "70")));
             balances(sim, 3, known(sum, supply));
         });
-        assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+        assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
         let finding = assert_only_finding(&report, "expect/balances", Class::ExpectationFailed, Some(3));
-        assert!(finding.seen.contains("validator-3: 71 at height 2"), "{}", finding.seen);
+        assert!(
+            finding.observed.contains("validator-3: 71 at height 2"),
+            "{}",
+            finding.observed
+        );
     }
     // With one against one, the other nodes decide which is right.
-    let (answer, _) = run_expectation(&plan, 500, |sim| {
+    let (outcome, _) = run_expectation(&plan, 500, |sim| {
         balances(sim, 0, known("70", "70"));
         balances(sim, 1, known("71", "71"));
     });
-    assert!(matches!(answer, StepOutcome::Pending(_)), "{answer:?}");
+    assert!(matches!(outcome, StepOutcome::Pending(_)), "{outcome:?}");
     // A missing report is not a failure of the node.
-    let (answer, report) = run_expectation(&plan, 1200, |sim| {
+    let (outcome, report) = run_expectation(&plan, 1200, |sim| {
         (0..3).for_each(|i| balances(sim, i, known("70", "70")));
         let why = "it has no block 2".to_owned();
-        balances(sim, 3, BalancesResult::Unknown { why });
+        balances(sim, 3, BalancesResult::Unknown { reason: why });
     });
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
     let finding = assert_only_finding(&report, "evidence/not-evaluated", Class::Inconclusive, None);
-    assert!(finding.seen.contains("it has no block 2"), "{}", finding.seen);
+    assert!(finding.observed.contains("it has no block 2"), "{}", finding.observed);
 }
 
 /// With a delay on all links, as between regions, every node is still checked and must recover from other faults.
@@ -821,7 +833,7 @@ fn nodes_that_are_only_slowed_are_checked() {
     let slow = plan.with_delay("world", 50);
     let tx = plan.with_expect(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
     let kill = plan.with_fault("k", FaultKind::Kill, &[3], FaultDuration::For(Ms(1000)));
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
         Window::Within(Ms(4000)),
@@ -839,18 +851,18 @@ fn nodes_that_are_only_slowed_are_checked() {
                 },
             });
         }
-        let answer = sim.expect(tx, 1200);
+        let outcome = sim.expect(tx, 1200);
         if committed < 4 {
-            assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+            assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
             assert_only_finding(&sim.tear_down(), "expect/tx", Class::ExpectationFailed, Some(3));
             continue;
         }
-        assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+        assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
         sim.kill(kill, 3);
         sim.run(1000);
         sim.restart("k", 3);
-        let answer = sim.expect(back, 2000);
-        assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+        let outcome = sim.expect(recovery, 2000);
+        assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
         sim.revert("world");
         assert_passed(&sim.finish());
     }
@@ -863,8 +875,8 @@ fn nodes_under_a_declared_fault_are_left_out_by_default() {
     let lag = plan.with_expect(Condition::Lag(at_most(2)), None, Window::For(Ms(3000)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
-    let answer = sim.expect(lag, 4200);
-    assert!(matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+    let outcome = sim.expect(lag, 4200);
+    assert!(matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
     let report = sim.finish();
     assert_passed(&report);
     assert_eq!(report.faults[0].revert_verified_ms, None);
@@ -874,33 +886,33 @@ fn nodes_under_a_declared_fault_are_left_out_by_default() {
 fn kill_and_recover_plan() -> (Plan, usize, usize) {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms(1000)));
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
         Window::Within(Ms(2000)),
     );
-    (plan, kill, back)
+    (plan, kill, recovery)
 }
 
 #[test]
 fn recovery_is_counted_from_the_verified_revert() {
     // The node takes four seconds to respond again; the two-second timeout starts then.
     for (returns, met) in [(true, true), (false, false)] {
-        let (plan, kill, back) = kill_and_recover_plan();
+        let (plan, kill, recovery) = kill_and_recover_plan();
         let mut sim = Sim::up(&plan);
         sim.kill(kill, 0);
-        sim.began(back);
+        sim.began(recovery);
         sim.run(4000);
-        let answer = sim.judge.step_outcome(back);
-        assert!(matches!(answer, StepOutcome::Pending(_)), "{answer:?}");
+        let outcome = sim.judge.step_outcome(recovery);
+        assert!(matches!(outcome, StepOutcome::Pending(_)), "{outcome:?}");
         sim.restart("k", 0);
         if !returns {
             sim.mode[0] = Mode::Stalled;
         }
         sim.run(2400);
-        let answer = sim.judge.step_outcome(back);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
-        sim.ended(back);
+        let outcome = sim.judge.step_outcome(recovery);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
+        sim.ended(recovery);
         if met {
             assert_passed(&sim.finish());
         } else {
@@ -911,21 +923,21 @@ fn recovery_is_counted_from_the_verified_revert() {
 
 #[test]
 fn a_revert_that_fails_late_is_not_the_chains_fault() {
-    let (plan, kill, back) = kill_and_recover_plan();
+    let (plan, kill, recovery) = kill_and_recover_plan();
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
-    sim.began(back);
+    sim.began(recovery);
     sim.run(1000);
     sim.fault("k", FaultState::Reverted);
     sim.run(3000);
     sim.fault("k", FaultState::RevertFailed);
-    let answer = sim.judge.step_outcome(back);
-    assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
-    sim.ended(back);
+    let outcome = sim.judge.step_outcome(recovery);
+    assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
+    sim.ended(recovery);
     sim.run(3000);
     let report = sim.tear_down();
     assert_only_finding(&report, "infra/revert-failed", Class::Infrastructure, Some(0));
-    assert_eq!(report.steps[back].state, verdict::StepEnd::Inconclusive);
+    assert_eq!(report.steps[recovery].state, verdict::StepEnd::Inconclusive);
 }
 
 #[test]
@@ -933,22 +945,22 @@ fn recovery_waits_while_a_step_ends_the_fault() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed);
     let heal = plan.with_heal("k");
-    let back = plan.with_expect(
+    let recovery = plan.with_expect(
         Condition::Recovery { of: "k".to_owned() },
         None,
         Window::Within(Ms(2000)),
     );
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
-    sim.began(back);
+    sim.began(recovery);
     sim.began(heal);
     sim.run(3000);
-    let answer = sim.judge.step_outcome(back);
-    assert!(matches!(answer, StepOutcome::Pending(_)), "{answer:?}");
+    let outcome = sim.judge.step_outcome(recovery);
+    assert!(matches!(outcome, StepOutcome::Pending(_)), "{outcome:?}");
     // The step has finished without reverting the fault.
     sim.ended(heal);
-    let answer = sim.judge.step_outcome(back);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let outcome = sim.judge.step_outcome(recovery);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
 }
 
 #[test]
@@ -969,11 +981,11 @@ fn a_load_of_which_nothing_was_accepted_is_a_failure() {
         }
         sim.ended(load);
         let report = sim.finish();
-        let seen = format!("sent 61, accepted {accepted}, rejected {}", 61 - accepted);
-        assert_eq!(report.steps[load].seen, seen);
+        let observed = format!("sent 61, accepted {accepted}, rejected {}", 61 - accepted);
+        assert_eq!(report.steps[load].observed, observed);
         if fails {
             let finding = assert_only_finding(&report, "expect/load", Class::ExpectationFailed, None);
-            assert_eq!((finding.step, &finding.seen), (Some(load), &seen));
+            assert_eq!((finding.step, &finding.observed), (Some(load), &observed));
             assert_eq!(report.steps[load].state, verdict::StepEnd::Failed);
         } else {
             assert_passed(&report);
@@ -1004,7 +1016,7 @@ fn a_load_reports_commit_latencies() {
     let report = sim.finish();
     assert_passed(&report);
     assert_eq!(
-        report.steps[load].seen,
+        report.steps[load].observed,
         "sent 100, accepted 100, rejected 0; 100 of 100 tracked were committed after 500ms (median), 950ms (p95), \
          990ms (p99)"
     );
@@ -1033,13 +1045,13 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
         let report = sim.finish();
         if committed {
             assert_passed(&report);
-            assert!(report.steps[load].seen.contains("1 of 3 tracked"));
+            assert!(report.steps[load].observed.contains("1 of 3 tracked"));
             continue;
         }
         let finding = assert_only_finding(&report, "expect/load", Class::ExpectationFailed, None);
         assert_eq!(finding.expected, "some of the load's transactions are committed");
         assert_eq!(
-            finding.seen,
+            finding.observed,
             "sent 20, accepted 20, rejected 0; 0 of 3 tracked were committed"
         );
         assert_eq!(finding.step, Some(load));
@@ -1082,11 +1094,11 @@ fn a_commit_reported_before_a_restart_does_not_count() {
             assert_passed(&report);
             continue;
         }
-        let seen = &assert_only_finding(&report, "expect/tx", Class::ExpectationFailed, Some(1)).seen;
-        assert!(seen.contains("validator-0: height 1"), "{seen}");
+        let observed = &assert_only_finding(&report, "expect/tx", Class::ExpectationFailed, Some(1)).observed;
+        assert!(observed.contains("validator-0: height 1"), "{observed}");
         assert!(
-            seen.contains("validator-1: not reported since its last start"),
-            "{seen}"
+            observed.contains("validator-1: not reported since its last start"),
+            "{observed}"
         );
     }
 }
@@ -1146,8 +1158,8 @@ fn run_with_rpc_failures(plan: &Plan, nodes: &[usize], cause: RpcFailure, live: 
         sim.mode[*i] = Mode::Unreachable(cause);
     }
     sim.run(2000);
-    let answer = sim.judge.step_outcome(0);
-    (answer, sim.tear_down())
+    let outcome = sim.judge.step_outcome(0);
+    (outcome, sim.tear_down())
 }
 
 #[test]
@@ -1161,13 +1173,16 @@ fn a_lost_port_forward_is_not_a_chain_failure() {
         (&height(None), vec![0, 1, 2, 3], 0),
         (&height(Some(&[2])), vec![2], 2),
     ] {
-        let (answer, report) = run_with_rpc_failures(plan, &silent, RpcFailure::Tunnel, true);
-        assert!(matches!(answer, StepOutcome::Inconclusive(_)), "{answer:?}");
-        assert_only_finding(&report, "infra/tunnel", Class::Infrastructure, Some(node));
-        let (answer, report) = run_with_rpc_failures(plan, &silent, RpcFailure::Refused, true);
-        assert!(!matches!(answer, StepOutcome::Met(_)), "{answer:?}");
+        let (outcome, report) = run_with_rpc_failures(plan, &silent, RpcFailure::Tunnel, true);
+        assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
+        assert_only_finding(&report, "infra/port-forward", Class::Infrastructure, Some(node));
+        let (outcome, report) = run_with_rpc_failures(plan, &silent, RpcFailure::Refused, true);
+        assert!(!matches!(outcome, StepOutcome::Met(_)), "{outcome:?}");
         assert!(
-            report.findings.iter().all(|finding| finding.code != "infra/tunnel"),
+            report
+                .findings
+                .iter()
+                .all(|finding| finding.code != "infra/port-forward"),
             "{report:?}"
         );
     }
@@ -1176,28 +1191,28 @@ fn a_lost_port_forward_is_not_a_chain_failure() {
 #[test]
 fn a_lost_port_forward_hides_no_failure_on_other_nodes() {
     let progress = plan_expecting(Condition::Progress { blocks: 3 }, None, Window::Within(Ms(3000)));
-    let (answer, report) = run_with_rpc_failures(&progress, &[3], RpcFailure::Tunnel, false);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let (outcome, report) = run_with_rpc_failures(&progress, &[3], RpcFailure::Tunnel, false);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&report, "expect/progress", Class::LivenessFailed, None);
     let height = plan_expecting(
         Condition::Height(at_least(500)),
         Some(&[1, 2]),
         Window::Within(Ms(3000)),
     );
-    let (answer, report) = run_with_rpc_failures(&height, &[2], RpcFailure::Tunnel, true);
-    assert!(matches!(answer, StepOutcome::Failed(_)), "{answer:?}");
+    let (outcome, report) = run_with_rpc_failures(&height, &[2], RpcFailure::Tunnel, true);
+    assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&report, "expect/height", Class::ExpectationFailed, Some(1));
 }
 
 #[test]
 fn an_unobservable_recovery_does_not_fail() {
     for (cause, code, class) in [
-        (RpcFailure::Tunnel, "infra/tunnel", Class::Infrastructure),
+        (RpcFailure::Tunnel, "infra/port-forward", Class::Infrastructure),
         (RpcFailure::Refused, "expect/recovery", Class::LivenessFailed),
     ] {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::For(Ms(2000)));
-        let back = plan.with_expect(
+        let recovery = plan.with_expect(
             Condition::Recovery { of: "k".to_owned() },
             None,
             Window::Within(Ms(2000)),
@@ -1207,11 +1222,11 @@ fn an_unobservable_recovery_does_not_fail() {
         sim.run(2000);
         sim.restart("k", 0);
         sim.mode[0] = Mode::Unreachable(cause);
-        let answer = sim.expect(back, 2600);
+        let outcome = sim.expect(recovery, 2600);
         assert_eq!(
-            matches!(answer, StepOutcome::Inconclusive(_)),
+            matches!(outcome, StepOutcome::Inconclusive(_)),
             cause == RpcFailure::Tunnel,
-            "{answer:?}"
+            "{outcome:?}"
         );
         assert_finding(&sim.tear_down(), code, class, Some(0));
     }
@@ -1238,8 +1253,8 @@ fn a_stale_peer_count_is_not_evidence() {
         assert!(matches!(sim.judge.step_outcome(0), StepOutcome::Pending(_)));
         tell(&mut sim, now);
         sim.run(3000);
-        let answer = sim.judge.step_outcome(0);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), holds, "{answer:?}");
+        let outcome = sim.judge.step_outcome(0);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), holds, "{outcome:?}");
     }
 }
 
@@ -1247,7 +1262,7 @@ fn a_stale_peer_count_is_not_evidence() {
 fn a_state_synced_node_need_not_have_earlier_transactions() {
     // Data is lost either under a fault that wipes its target, or under one that does not, in which case older data was
     // restored.
-    for (sync, start, lost, asked) in [
+    for (sync, start, lost, requested) in [
         (SyncMode::State, Start::Manual, None, false),
         (SyncMode::State, Start::Auto, None, true),
         (SyncMode::State, Start::Auto, Some((true, 4)), false),
@@ -1285,7 +1300,7 @@ fn a_state_synced_node_need_not_have_earlier_transactions() {
         sim.run(1000);
         sim.expect(step, 1200);
         let report = sim.finish();
-        if asked {
+        if requested {
             assert_only_finding(&report, "expect/tx", Class::ExpectationFailed, Some(4));
         } else {
             assert_passed(&report);

@@ -15,7 +15,7 @@ impl Sim {
 
     /// Returns the code, node, height and time of each finding.
     pub(super) fn summaries(&self) -> Vec<(&str, Option<&str>, Option<u64>, i64)> {
-        let told = self.findings.iter().map(|finding| {
+        let reported = self.findings.iter().map(|finding| {
             let Finding {
                 code,
                 node,
@@ -25,19 +25,19 @@ impl Sim {
             } = finding;
             (code.as_str(), node.as_deref(), *height, *since_ms)
         });
-        told.collect()
+        reported.collect()
     }
 }
 
-fn misbehaves(how: &str) -> FaultKind {
+fn misbehaves(behavior: &str) -> FaultKind {
     FaultKind::Misbehave {
-        how: how.to_owned(),
+        behavior: behavior.to_owned(),
         byzantine: false,
     }
 }
 
 const fn fill(percent: u8) -> FaultKind {
-    FaultKind::Fill(Fill { percent, size: 1 })
+    FaultKind::DiskFill(Fill { percent, size: 1 })
 }
 
 const fn stress(cpu: u32) -> FaultKind {
@@ -58,10 +58,10 @@ fn a_fault_explains_only_the_effects_of_its_kind() {
         (FaultKind::Restart, true, true, true),
         (FaultKind::Remove(Removal::Force), true, true, true),
         (FaultKind::Drain, true, true, true),
-        (FaultKind::Machine(Outage::Pause), true, true, true),
+        (FaultKind::NodeFailure(Outage::Pause), true, true, true),
         (FaultKind::Cordon, false, false, false),
         (FaultKind::Pause, true, false, false),
-        (FaultKind::ReadOnly, true, true, true),
+        (FaultKind::DiskReadOnly, true, true, true),
         (fill(100), true, true, true),
         (fill(99), false, false, false),
         (stress(1), true, false, false),
@@ -90,7 +90,7 @@ fn a_fault_explains_only_the_effects_of_its_kind() {
             "{kind:?}"
         );
         let ended = played(&|sim| sim.exited(1, true));
-        assert_eq!(ended, found(end, "infra/fault-stronger"), "{kind:?}");
+        assert_eq!(ended, found(end, "infra/fault-exceeded-scope"), "{kind:?}");
     }
 }
 
@@ -102,7 +102,7 @@ fn an_exit_after_a_restart_is_not_excused_by_the_kill() {
         (FaultKind::Stop, None, true),
         // Other components may exit because of the killed one.
         (FaultKind::Kill, Some("app"), false),
-        (FaultKind::ReadOnly, None, false),
+        (FaultKind::DiskReadOnly, None, false),
         (misbehaves("crash"), None, false),
     ] {
         let mut plan = plan(4);
@@ -145,14 +145,20 @@ fn a_second_kill_excuses_an_exit_again() {
 #[test]
 fn a_start_step_ends_the_fault_that_held_a_node_down() {
     use BackendKind::{Kubernetes, Memory};
-    for (kind, lasts, backend, before, over) in [
+    for (kind, duration, backend, before, over) in [
         (FaultKind::Kill, FaultDuration::UntilHealed, Memory, true, true),
         (FaultKind::Kill, FaultDuration::UntilHealed, Memory, false, false),
-        (FaultKind::Kill, FaultDuration::Platform, Memory, true, true),
-        (FaultKind::Kill, FaultDuration::Platform, Kubernetes, true, false),
-        (FaultKind::ReadOnly, FaultDuration::UntilHealed, Memory, true, false),
+        (FaultKind::Kill, FaultDuration::UntilKubeletRestart, Memory, true, true),
         (
-            FaultKind::Machine(Outage::Stop),
+            FaultKind::Kill,
+            FaultDuration::UntilKubeletRestart,
+            Kubernetes,
+            true,
+            false,
+        ),
+        (FaultKind::DiskReadOnly, FaultDuration::UntilHealed, Memory, true, false),
+        (
+            FaultKind::NodeFailure(Outage::Stop),
             FaultDuration::UntilHealed,
             Memory,
             true,
@@ -164,7 +170,7 @@ fn a_start_step_ends_the_fault_that_held_a_node_down() {
     ] {
         let mut plan = plan(4);
         plan.backend = backend;
-        let fault = plan.with_fault("f", kind.clone(), &[1], lasts);
+        let fault = plan.with_fault("f", kind.clone(), &[1], duration);
         let start = plan.step(None, Action::Start { nodes: names(&[1]) });
         let mut sim = Sim::up(&plan);
         if before {
@@ -182,7 +188,7 @@ fn a_start_step_ends_the_fault_that_held_a_node_down() {
         sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(4400);
         let found = if over { vec!["liveness/hang"] } else { vec![] };
-        assert_eq!(sim.codes(), found, "{kind:?} {lasts:?} {backend:?} {before}");
+        assert_eq!(sim.codes(), found, "{kind:?} {duration:?} {backend:?} {before}");
     }
 }
 
@@ -213,7 +219,7 @@ fn a_replaced_target_is_judged_after_the_recovery_timeout() {
     assert_eq!(report.faults[0].dropped, [("validator-6".to_owned(), 1800)].into());
 }
 
-/// A reverted fault excuses lag for the timeout of its `recovery` expectation, or else for `limits.settle`.
+/// A reverted fault excuses lag for the timeout of its `recovery` expectation, or else for `timeouts.settle`.
 #[test]
 fn a_fault_uses_the_timeout_of_its_own_recovery_expectation() {
     for (of, timeout) in [("f", 1000), ("other", SETTLE)] {
@@ -327,7 +333,7 @@ fn a_recovered_target_stays_recovered() {
 fn a_recovery_waits_for_a_pending_revert() {
     use FaultState::{NoEffect, Reverted};
     let timed = FaultDuration::For(Ms(1000));
-    for (kind, lasts, backend, state, waits) in [
+    for (kind, duration, backend, state, waits) in [
         (FaultKind::Isolate, timed, BackendKind::Memory, None, true),
         (
             FaultKind::Isolate,
@@ -367,14 +373,14 @@ fn a_recovery_waits_for_a_pending_revert() {
         ),
         (
             FaultKind::Kill,
-            FaultDuration::Platform,
+            FaultDuration::UntilKubeletRestart,
             BackendKind::Memory,
             None,
             false,
         ),
         (
             FaultKind::Kill,
-            FaultDuration::Platform,
+            FaultDuration::UntilKubeletRestart,
             BackendKind::Kubernetes,
             None,
             true,
@@ -382,7 +388,7 @@ fn a_recovery_waits_for_a_pending_revert() {
     ] {
         let mut plan = plan(4);
         plan.backend = backend;
-        let step = plan.with_fault("f", kind.clone(), &[1], lasts);
+        let step = plan.with_fault("f", kind.clone(), &[1], duration);
         let back = plan.with_expect(
             Condition::Recovery { of: "f".to_owned() },
             None,
@@ -398,7 +404,7 @@ fn a_recovery_waits_for_a_pending_revert() {
         }
         sim.run(2400);
         let decided = sim.findings.iter().any(|finding| finding.code == "expect/recovery");
-        assert_eq!(decided, !waits, "{kind:?} {lasts:?} {state:?}");
+        assert_eq!(decided, !waits, "{kind:?} {duration:?} {state:?}");
     }
 }
 
@@ -431,10 +437,20 @@ fn a_recovery_waits_for_the_start_of_its_target() {
 /// After the last step every fault must be reverted, except those that leave a process stopped.
 #[test]
 fn only_stopped_processes_may_persist_at_the_end() {
-    for (kind, lasts, backend, stays) in [
+    for (kind, duration, backend, settles) in [
         (FaultKind::Kill, FaultDuration::UntilHealed, BackendKind::Memory, true),
-        (FaultKind::Kill, FaultDuration::Platform, BackendKind::Memory, true),
-        (FaultKind::Kill, FaultDuration::Platform, BackendKind::Kubernetes, false),
+        (
+            FaultKind::Kill,
+            FaultDuration::UntilKubeletRestart,
+            BackendKind::Memory,
+            true,
+        ),
+        (
+            FaultKind::Kill,
+            FaultDuration::UntilKubeletRestart,
+            BackendKind::Kubernetes,
+            false,
+        ),
         (
             FaultKind::Kill,
             FaultDuration::For(Ms(1000)),
@@ -445,14 +461,14 @@ fn only_stopped_processes_may_persist_at_the_end() {
     ] {
         let mut plan = plan(4);
         plan.backend = backend;
-        let step = plan.with_fault("f", kind.clone(), &[1], lasts);
+        let step = plan.with_fault("f", kind.clone(), &[1], duration);
         let mut sim = Sim::up(&plan);
         sim.inject(step);
         sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
         let settled = sim.judge.check_settled();
-        assert_eq!(settled.is_ok(), stays, "{kind:?} {lasts:?} {backend:?}");
+        assert_eq!(settled.is_ok(), settles, "{kind:?} {duration:?} {backend:?}");
         assert!(
             settled
                 .err()
@@ -507,7 +523,7 @@ fn a_late_node_joins_once_it_is_within_max_lag() {
 /// A fault's effect vanished. Results from its window prove nothing, but earlier and later ones remain valid.
 #[test]
 fn an_ineffective_fault_invalidates_results_in_its_window() {
-    for (before, reverted, seen, spoilt) in [
+    for (before, reverted, observed, spoilt) in [
         (true, true, true, false),
         (true, false, true, true),
         (false, false, true, false),
@@ -517,12 +533,12 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
         let fault = plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
         let peers = plan.with_expect(Condition::Peers(at_least(1)), Some(&[0]), Window::Now);
         let mut sim = Sim::up(&plan);
-        let strike = |sim: &mut Sim| {
+        let inject = |sim: &mut Sim| {
             sim.inject(fault);
             sim.fault("f", FaultState::NoEffect);
         };
         if before {
-            strike(&mut sim);
+            inject(&mut sim);
         }
         if reverted {
             sim.revert("f");
@@ -530,7 +546,7 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
         sim.run(200);
         sim.began(peers);
         sim.run(200);
-        if seen {
+        if observed {
             sim.push(Record::Peers {
                 node: "validator-0".to_owned(),
                 sent: Ms(sim.at),
@@ -540,10 +556,10 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
         }
         sim.run(6000);
         if !before {
-            strike(&mut sim);
+            inject(&mut sim);
         }
-        let answer = sim.judge.step_outcome(peers);
-        assert_eq!(matches!(answer, StepOutcome::Inconclusive(_)), spoilt, "{answer:?}");
+        let outcome = sim.judge.step_outcome(peers);
+        assert_eq!(matches!(outcome, StepOutcome::Inconclusive(_)), spoilt, "{outcome:?}");
         // Missing observations then have a known cause, and take its class.
         let report = sim.judge.report();
         let unseen = report
@@ -552,7 +568,7 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
             .find(|finding| finding.code == "evidence/not-evaluated");
         assert_eq!(
             unseen.map(|finding| finding.class),
-            (!seen).then_some(Class::Infrastructure)
+            (!observed).then_some(Class::Infrastructure)
         );
     }
 }
@@ -560,7 +576,7 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
 #[test]
 fn a_fault_step_reports_its_verification() {
     use verdict::StepEnd;
-    for (state, end, seen) in [
+    for (state, end, observed) in [
         (None, StepEnd::Ok, "verified after 0s"),
         (
             Some(FaultState::NoEffect),
@@ -575,8 +591,8 @@ fn a_fault_step_reports_its_verification() {
         if let Some(state) = state {
             sim.fault("f", state);
         }
-        let told = &sim.judge.report().steps[step];
-        assert_eq!((told.state, told.seen.as_str()), (end, seen));
+        let reported = &sim.judge.report().steps[step];
+        assert_eq!((reported.state, reported.observed.as_str()), (end, observed));
     }
 }
 
@@ -660,17 +676,17 @@ fn a_step_failure_caused_by_an_infra_error_adds_no_finding() {
         plan.with_fault("f", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(0);
-        sim.push(Record::Trouble {
+        sim.push(Record::InfraError {
             code: "infra/image".to_owned(),
             node: Some(format!("validator-{node}")),
             expected: String::new(),
-            seen: String::new(),
+            observed: String::new(),
         });
         let state = StepState::Failed {
             code: "infra/fault-failed".to_owned(),
             class: Class::Infrastructure,
             expected: String::new(),
-            seen: String::new(),
+            observed: String::new(),
         };
         sim.push(Record::Step { step: 0, state });
         let mut found = sim.codes();
@@ -722,15 +738,15 @@ fn a_failed_step_is_reported_once() {
                 code: code.to_owned(),
                 class: Class::Infrastructure,
                 expected: "it is done".to_owned(),
-                seen: "it is not".to_owned(),
+                observed: "it is not".to_owned(),
             },
         });
-        let told: Vec<_> = sim
+        let reported: Vec<_> = sim
             .findings
             .iter()
             .map(|finding| (finding.code.as_str(), finding.step))
             .collect();
-        assert_eq!(told, found, "{step} {state:?}");
+        assert_eq!(reported, found, "{step} {state:?}");
     }
 }
 
@@ -738,7 +754,7 @@ fn a_failed_step_is_reported_once() {
 #[test]
 fn a_failed_revert_of_a_crashed_node_is_reported_once() {
     let (exit, revert) = ("liveness/exit", "infra/revert-failed");
-    for (kind, asked, off, state, found) in [
+    for (kind, requested, off, state, found) in [
         (FaultKind::Kill, false, false, FaultState::RevertFailed, &[exit][..]),
         (FaultKind::Kill, false, true, FaultState::RevertFailed, &[revert]),
         (
@@ -753,20 +769,20 @@ fn a_failed_revert_of_a_crashed_node_is_reported_once() {
             true,
             false,
             FaultState::RevertFailed,
-            &["infra/fault-stronger", revert],
+            &["infra/fault-exceeded-scope", revert],
         ),
     ] {
         let mut plan = plan(4);
         if off {
-            plan.invariants.off.insert(Invariant::Restarts);
+            plan.invariants.disabled.insert(Invariant::Restarts);
         }
         let step = plan.with_fault("f", kind, &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(step);
-        if !asked {
+        if !requested {
             sim.started(1, 2);
         }
-        sim.exited(1, asked);
+        sim.exited(1, requested);
         sim.fault("f", state);
         assert_eq!(sim.codes(), found);
     }
@@ -793,7 +809,11 @@ fn a_height_may_decrease_when_a_pod_loses_its_data() {
         }
         sim.at += 1;
         sim.sample(1, 3);
-        let found = if violated { vec!["safety/height-back"] } else { vec![] };
+        let found = if violated {
+            vec!["safety/height-regression"]
+        } else {
+            vec![]
+        };
         assert_eq!(sim.codes(), found, "{kind:?} {wipe} {reverted}");
     }
 }
@@ -808,7 +828,7 @@ fn a_pause_may_fail_an_attached_pods_liveness_probe() {
         (true, FaultKind::Isolate, 1, false),
         (false, FaultKind::Pause, 1, false),
     ] {
-        for asked in [true, false] {
+        for requested in [true, false] {
             let mut plan = plan(4);
             plan.network.attach = found.then(|| Attach {
                 namespace: "theirs".to_owned(),
@@ -819,8 +839,8 @@ fn a_pause_may_fail_an_attached_pods_liveness_probe() {
             let step = plan.with_fault("f", kind.clone(), &[target], FaultDuration::UntilHealed);
             let mut sim = Sim::up(&plan);
             sim.inject(step);
-            sim.exited(1, asked);
-            assert_eq!(sim.codes().is_empty(), explained, "{kind:?} {target} {asked}");
+            sim.exited(1, requested);
+            assert_eq!(sim.codes().is_empty(), explained, "{kind:?} {target} {requested}");
         }
     }
 }
@@ -843,10 +863,10 @@ fn an_eviction_explains_an_exit_unless_it_was_blocked() {
             sim.push(Record::Step {
                 step: evict,
                 state: StepState::Failed {
-                    code: "expect/not-refused".to_owned(),
+                    code: "expect/not-blocked".to_owned(),
                     class: Class::ExpectationFailed,
                     expected: "it is refused".to_owned(),
-                    seen: "it was not".to_owned(),
+                    observed: "it was not".to_owned(),
                 },
             });
         } else if ended {
@@ -863,7 +883,7 @@ fn an_eviction_explains_an_exit_unless_it_was_blocked() {
 #[test]
 fn a_restarted_node_frees_the_fault_budget() {
     let mut plan = chaos_plan(&[1, 2]);
-    plan.chaos.as_mut().expect("the plan has a chaos schedule").halts = true;
+    plan.chaos.as_mut().expect("the plan has a chaos schedule").allow_halt = true;
     let kill = plan.with_fault("k", FaultKind::Kill, &[1, 2], FaultDuration::UntilHealed);
     let start = plan.step(None, Action::Start { nodes: names(&[1]) });
     let mut sim = Sim::up(&plan);
@@ -874,11 +894,11 @@ fn a_restarted_node_frees_the_fault_budget() {
     sim.began(start);
     sim.started(1, 2);
     sim.ended(start);
-    let room = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.check_budget(id).is_ok());
-    assert_eq!(room(&sim), [false, false]);
+    let within_budget = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.check_budget(id).is_ok());
+    assert_eq!(within_budget(&sim), [false, false]);
     sim.mode[1] = Mode::Follows;
     sim.run(400);
-    assert_eq!(room(&sim), [true, false]);
+    assert_eq!(within_budget(&sim), [true, false]);
 }
 
 #[test]

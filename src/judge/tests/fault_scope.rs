@@ -6,10 +6,10 @@ const WITHIN: Window = Window::Within(Ms(30_000));
 
 /// Returns a four-node network in which validator-3 has just been killed for `down` milliseconds. Step 1 is the
 /// expectation.
-fn killed_for(down: u64, what: Condition, nodes: Option<&[usize]>) -> Sim {
+fn killed_for(down: u64, condition: Condition, nodes: Option<&[usize]>) -> Sim {
     let mut plan = plan(4);
     let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::For(Ms(down)));
-    plan.with_expect(what, nodes, WITHIN);
+    plan.with_expect(condition, nodes, WITHIN);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(kill, 3);
@@ -31,10 +31,10 @@ fn run_fragile(sim: &mut Sim, down: u64) -> Report {
 #[test]
 fn progress_under_the_fault_passes_and_is_reported() {
     let mut sim = killed_for(2000, Condition::Progress { blocks: 5 }, None);
-    let answer = sim.expect(1, 2000);
+    let outcome = sim.expect(1, 2000);
     assert!(
-        matches!(&answer, StepOutcome::Met(seen) if seen.starts_with("5 blocks were committed during \"victim\"")),
-        "{answer:?}"
+        matches!(&outcome, StepOutcome::Met(observed) if observed.starts_with("5 blocks were committed during \"victim\"")),
+        "{outcome:?}"
     );
     sim.restart("victim", 3);
     let report = sim.finish();
@@ -48,7 +48,7 @@ fn progress_after_a_short_fault_is_inconclusive() {
     let report = run_fragile(&mut sim, 2000);
     let finding = assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
     for text in ["no block was committed during \"victim\" (2s)", "30 of 40"] {
-        assert!(finding.seen.contains(text), "{}", finding.seen);
+        assert!(finding.observed.contains(text), "{}", finding.observed);
     }
     assert_eq!(report.faults[0].blocks, Some(0));
 }
@@ -64,7 +64,7 @@ fn progress_fails_if_the_stall_under_the_fault_exceeds_max_stall() {
 #[test]
 fn a_stall_is_not_blamed_on_the_chain_if_max_stall_is_disabled() {
     let mut plan = killed_for(6000, Condition::Progress { blocks: 5 }, None).plan;
-    plan.invariants.off.insert(Invariant::MaxStall);
+    plan.invariants.disabled.insert(Invariant::MaxStall);
     let mut sim = Sim::up(&plan);
     sim.kill(0, 3);
     let report = run_fragile(&mut sim, 6000);
@@ -81,7 +81,11 @@ fn a_healthy_chain_under_a_fault_that_is_too_short_is_not_blamed() {
     sim.ended(1);
     let report = sim.finish();
     let finding = assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
-    assert!(finding.seen.contains("4 blocks were committed"), "{}", finding.seen);
+    assert!(
+        finding.observed.contains("4 blocks were committed"),
+        "{}",
+        finding.observed
+    );
 }
 
 #[test]
@@ -143,7 +147,7 @@ fn an_expectation_that_starts_after_the_fault_is_not_limited() {
 fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
     let mut plan = plan(4);
     plan.backend = BackendKind::Kubernetes;
-    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::Platform);
+    let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::UntilKubeletRestart);
     let progress = plan.with_expect(Condition::Progress { blocks: 3 }, None, WITHIN);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
@@ -158,10 +162,10 @@ fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
 
 /// Returns a four-node network under the first of two one-second pauses of validator-3. Step 1, the expectation, has
 /// started.
-fn flapping(what: Condition) -> Sim {
+fn flapping(condition: Condition) -> Sim {
     let mut plan = plan(4);
     let step = plan.with_fault("flap", FaultKind::Pause, &[3], FaultDuration::For(Ms(1000)));
-    plan.with_expect(what, None, WITHIN);
+    plan.with_expect(condition, None, WITHIN);
     let mut fault = plan.fault("flap").unwrap().clone();
     fault.id = "flap-2".to_owned();
     plan.repeats.push(Repeat {
@@ -190,9 +194,9 @@ fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
         }
         sim.live = !fragile;
         sim.run(500);
-        let answer = sim.judge.step_outcome(1);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
-        assert_eq!(matches!(answer, StepOutcome::Inconclusive(_)), !met, "{answer:?}");
+        let outcome = sim.judge.step_outcome(1);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
+        assert_eq!(matches!(outcome, StepOutcome::Inconclusive(_)), !met, "{outcome:?}");
     }
 }
 
@@ -211,8 +215,8 @@ fn only_blocks_during_the_repetitions_of_a_fault_count() {
         }
         sim.live = !fragile;
         sim.run(1000);
-        let answer = sim.judge.step_outcome(progress);
-        assert_eq!(matches!(answer, StepOutcome::Met(_)), met, "{answer:?}");
-        assert!(!matches!(answer, StepOutcome::Pending(_)));
+        let outcome = sim.judge.step_outcome(progress);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
+        assert!(!matches!(outcome, StepOutcome::Pending(_)));
     }
 }

@@ -7,7 +7,7 @@ const SEALERS: usize = 3;
 
 fn clique() -> Plan {
     let mut plan = plan(SEALERS);
-    plan.network.engine = ConsensusModel::Clique;
+    plan.network.consensus = ConsensusModel::Clique;
     for node in &mut plan.network.nodes {
         node.power = 1;
     }
@@ -28,13 +28,13 @@ fn final_blocks_are_compared() {
     let report = sim.finish();
     assert_passed(&report);
     assert!(
-        report.coverage.of > 5 && report.coverage.app_states > 5,
+        report.coverage.total > 5 && report.coverage.app_states > 5,
         "{:?}",
         report.coverage
     );
     // The coverage goal derives from the quorum height at the end of the last step.
     let goal = sim.tip - 2000 / BLOCK;
-    assert_eq!(report.coverage.of, goal - 2);
+    assert_eq!(report.coverage.total, goal - 2);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_fork_is_reported_only_once_it_is_final() {
     let report = sim.finish();
     let finding = assert_only_finding(&report, "safety/fork", Class::SafetyViolated, Some(2));
     assert_eq!(finding.height, Some(tip + 1));
-    assert!(finding.seen.contains("OTHER"), "{finding:?}");
+    assert!(finding.observed.contains("OTHER"), "{finding:?}");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_height_may_decrease_by_less_than_the_finality_depth() {
         sim.run(2000);
         let report = sim.finish();
         if violated {
-            let finding = assert_only_finding(&report, "safety/height-back", Class::SafetyViolated, Some(2));
+            let finding = assert_only_finding(&report, "safety/height-regression", Class::SafetyViolated, Some(2));
             assert!(
                 finding.expected.contains(&format!("height of {} or more", tip - 1)),
                 "{finding:?}"

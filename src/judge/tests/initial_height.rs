@@ -22,7 +22,7 @@ fn coverage_starts_at_the_first_block() {
         sim.run(2000);
         let report = sim.finish();
         assert_passed(&report);
-        assert_eq!(report.coverage.of, 12);
+        assert_eq!(report.coverage.total, 12);
     }
 }
 
@@ -36,7 +36,7 @@ fn heights_that_were_not_compared_are_still_missing() {
         let report = sim.finish();
         let finding = assert_only_finding(&report, "evidence/coverage", Class::Inconclusive, None);
         assert_eq!(finding.height, Some(FIRST + 2));
-        assert_eq!((report.coverage.compared, report.coverage.of), (12, 15));
+        assert_eq!((report.coverage.compared, report.coverage.total), (12, 15));
     }
 }
 
@@ -51,7 +51,7 @@ fn a_node_without_a_block_lags_by_the_blocks_that_exist() {
             .iter()
             .find(|finding| finding.code == "liveness/lag")
             .unwrap();
-        let behind: u64 = lag.seen.split(' ').next().unwrap().parse().unwrap();
+        let behind: u64 = lag.observed.split(' ').next().unwrap().parse().unwrap();
         assert!(behind < 40, "{lag:?}");
     }
 }

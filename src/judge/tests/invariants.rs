@@ -12,7 +12,7 @@ fn a_healthy_run_passes() {
     sim.run(5000);
     let report = sim.finish();
     assert_passed(&report);
-    assert!(report.coverage.of > 20);
+    assert!(report.coverage.total > 20);
     assert_eq!(report.timings["run"], 5000);
 }
 
@@ -26,9 +26,9 @@ fn a_fork_names_the_node_in_the_smaller_group() {
         let finding = assert_only_finding(&report, "safety/fork", Class::SafetyViolated, Some(liar));
         assert_eq!(finding.height, Some(9));
         assert!(
-            finding.seen.starts_with("OTHER from") && finding.seen.contains("parent B8"),
+            finding.observed.starts_with("OTHER from") && finding.observed.contains("parent B8"),
             "{}",
-            finding.seen
+            finding.observed
         );
         assert!(finding.expected.contains("B9 from"), "{}", finding.expected);
         // No other node was named while only two had reported the height.
@@ -78,20 +78,24 @@ fn a_lasting_fork_is_one_finding_and_counted() {
     let report = sim.finish();
     let finding = assert_finding(&report, "safety/fork", Class::SafetyViolated, Some(2));
     assert_eq!(finding.height, Some(5));
-    assert!(finding.seen.contains("times, last at height"), "{}", finding.seen);
+    assert!(
+        finding.observed.contains("times, last at height"),
+        "{}",
+        finding.observed
+    );
     assert!(report.findings.len() < 4, "{:#?}", report.findings);
 }
 
 #[test]
 fn a_disabled_invariant_is_listed_and_not_checked() {
     let mut plan = plan(4);
-    plan.invariants.off.insert(Invariant::Fork);
+    plan.invariants.disabled.insert(Invariant::Fork);
     let mut sim = Sim::up(&plan);
     sim.wrong_hashes.insert((1, 9), "OTHER".to_owned());
     sim.run(3000);
     let report = sim.finish();
     assert_passed(&report);
-    assert_eq!(report.off, [Invariant::Fork]);
+    assert_eq!(report.disabled_invariants, [Invariant::Fork]);
 }
 
 #[test]
@@ -116,7 +120,7 @@ fn a_hash_never_changes_on_a_node() {
     let report = sim.finish();
     let finding = assert_only_finding(&report, "safety/hash-change", Class::SafetyViolated, Some(0));
     assert_eq!(finding.height, Some(3));
-    assert!(finding.expected.contains("B3") && finding.seen.contains("OTHER"));
+    assert!(finding.expected.contains("B3") && finding.observed.contains("OTHER"));
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn a_height_may_decrease_only_after_a_wipe() {
         sim.run(2000);
         let report = sim.finish();
         if violated {
-            let finding = assert_only_finding(&report, "safety/height-back", Class::SafetyViolated, Some(2));
+            let finding = assert_only_finding(&report, "safety/height-regression", Class::SafetyViolated, Some(2));
             assert!(finding.height < Some(12), "{finding:?}");
         } else {
             assert_passed(&report);
@@ -147,8 +151,8 @@ fn a_height_may_decrease_only_after_a_wipe() {
 /// A node keeps the blocks that it wrote before losing write access, but may lose those that it reported since.
 #[test]
 fn a_node_that_cannot_write_may_lose_only_later_blocks() {
-    let full = FaultKind::Fill(trialnet_model::Fill { percent: 100, size: 1 });
-    for kind in [full, FaultKind::ReadOnly] {
+    let full = FaultKind::DiskFill(trialnet_model::Fill { percent: 100, size: 1 });
+    for kind in [full, FaultKind::DiskReadOnly] {
         for (back, violated) in [(0, false), (1, true)] {
             let mut plan = plan(4);
             let step = plan.with_fault("s", kind.clone(), &[2], FaultDuration::For(Ms(1000)));
@@ -167,7 +171,7 @@ fn a_node_that_cannot_write_may_lose_only_later_blocks() {
             sim.run(3000);
             let report = sim.finish();
             if violated {
-                let finding = assert_only_finding(&report, "safety/height-back", Class::SafetyViolated, Some(2));
+                let finding = assert_only_finding(&report, "safety/height-regression", Class::SafetyViolated, Some(2));
                 assert_eq!(
                     finding.expected,
                     format!("a height of {before} or more, as this node reported before")
@@ -193,7 +197,13 @@ fn a_late_response_is_not_a_height_regression() {
     sim.sample(2, 3);
     sim.run(1000);
     assert_eq!(
-        assert_only_finding(&sim.finish(), "safety/height-back", Class::SafetyViolated, Some(2)).height,
+        assert_only_finding(
+            &sim.finish(),
+            "safety/height-regression",
+            Class::SafetyViolated,
+            Some(2)
+        )
+        .height,
         Some(3)
     );
 }
@@ -339,7 +349,10 @@ fn growth_under_a_cut_that_had_no_effect_proves_nothing() {
         .iter()
         .find(|finding| finding.code == "safety/minority-growth")
         .unwrap();
-    assert!(growth.seen.contains("the effect of \"split\" vanished"), "{growth:?}");
+    assert!(
+        growth.observed.contains("the effect of \"split\" vanished"),
+        "{growth:?}"
+    );
 }
 
 /// A cut exceeds its scope. The finding names the extra node, and the resulting stall is not attributed to the chain.
@@ -347,10 +360,10 @@ fn growth_under_a_cut_that_had_no_effect_proves_nothing() {
 fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
     let mut plan = plan(4);
     let cut = plan.with_fault("cut", FaultKind::Isolate, &[3], FaultDuration::UntilHealed);
-    for (state, stronger) in [
+    for (state, exceeded_scope) in [
         (None, false),
         (Some(FaultState::NoEffect), false),
-        (Some(FaultState::Stronger), true),
+        (Some(FaultState::ExceededScope), true),
     ] {
         let mut sim = Sim::up(&plan);
         sim.run(1000);
@@ -366,11 +379,11 @@ fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
             });
         }
         let report = sim.tear_down();
-        if stronger {
-            let finding = assert_finding(&report, "infra/fault-stronger", Class::Infrastructure, Some(1));
+        if exceeded_scope {
+            let finding = assert_finding(&report, "infra/fault-exceeded-scope", Class::Infrastructure, Some(1));
             assert_eq!(finding.height, Some(7));
             let stall = assert_finding(&report, "liveness/stall", Class::Infrastructure, None);
-            assert!(stall.seen.contains("exceeded its scope"), "{stall:?}");
+            assert!(stall.observed.contains("exceeded its scope"), "{stall:?}");
         } else {
             assert_finding(&report, "liveness/stall", Class::LivenessFailed, None);
         }
@@ -490,6 +503,30 @@ fn a_stall_under_a_tolerable_fault_is_reported() {
 }
 
 #[test]
+fn a_node_that_exits_while_its_rpc_hangs_proves_no_earlier_stall() {
+    for (down, stalls) in [(400, false), (8000, true)] {
+        let mut plan = plan(4);
+        let kill = plan.with_fault("victim", FaultKind::Kill, &[3], FaultDuration::UntilHealed);
+        let kind = FaultKind::Misbehave {
+            behavior: "hang".to_owned(),
+            byzantine: false,
+        };
+        let hang = plan.with_fault("hang", kind, &[2], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 3);
+        sim.inject(hang);
+        // The chain grows, but only half of the voting power reports it.
+        sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
+        sim.run(8000);
+        sim.exited(2, true);
+        sim.live = false;
+        sim.run(down);
+        let stalled = sim.findings.iter().any(|finding| finding.code == "liveness/stall");
+        assert_eq!(stalled, stalls, "{:?}", sim.findings);
+    }
+}
+
+#[test]
 fn an_unobserved_stall_is_a_gap() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
@@ -516,7 +553,7 @@ fn a_stall_while_trialnet_is_starved_is_inconclusive() {
         sim.run(1000);
         sim.live = false;
         sim.run(2000);
-        sim.push(Record::Late {
+        sim.push(Record::PollDelay {
             by: Ms(late),
             interval: Ms(200),
         });
@@ -534,7 +571,7 @@ fn a_failure_that_outlasts_late_polls_is_reported() {
         assert_eq!(report.verdict, Verdict::LivenessFailed);
     };
     let late = |sim: &mut Sim| {
-        sim.push(Record::Late {
+        sim.push(Record::PollDelay {
             by: Ms(700),
             interval: Ms(200),
         });
@@ -563,7 +600,7 @@ fn a_node_that_fell_behind_while_it_was_starved_has_time_to_catch_up() {
     stall_node(&mut sim, 1);
     // Before it exceeds `max_lag`.
     sim.run(600);
-    sim.push(Record::Late {
+    sim.push(Record::PollDelay {
         by: Ms(1000),
         interval: Ms(2000),
     });
@@ -622,10 +659,14 @@ fn a_partition_does_not_excuse_the_side_with_the_quorum() {
 #[test]
 fn an_rpc_failure_is_classified_by_its_cause() {
     for (cause, code, class) in [
-        (RpcFailure::Refused, "liveness/silent", Class::LivenessFailed),
-        (RpcFailure::Garbage, "liveness/silent", Class::LivenessFailed),
+        (RpcFailure::Refused, "liveness/unreachable", Class::LivenessFailed),
+        (
+            RpcFailure::InvalidResponse,
+            "liveness/unreachable",
+            Class::LivenessFailed,
+        ),
         (RpcFailure::Timeout, "liveness/hang", Class::LivenessFailed),
-        (RpcFailure::Tunnel, "infra/tunnel", Class::Infrastructure),
+        (RpcFailure::Tunnel, "infra/port-forward", Class::Infrastructure),
     ] {
         let mut sim = Sim::up(&plan(4));
         sim.run(1000);
@@ -636,9 +677,9 @@ fn an_rpc_failure_is_classified_by_its_cause() {
         let report = sim.finish();
         let finding = assert_only_finding(&report, code, class, Some(2));
         assert!(
-            cause == RpcFailure::Tunnel || finding.seen.contains("while its process is running"),
+            cause == RpcFailure::Tunnel || finding.observed.contains("while its process is running"),
             "{}",
-            finding.seen
+            finding.observed
         );
     }
     let mut sim = Sim::up(&plan(4));
@@ -691,7 +732,7 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
     sim.run(1000);
     sim.mode[2] = Mode::Unreachable(RpcFailure::Opening);
     sim.run(32_000);
-    assert_only_finding(&sim.tear_down(), "infra/tunnel", Class::Infrastructure, Some(2));
+    assert_only_finding(&sim.tear_down(), "infra/port-forward", Class::Infrastructure, Some(2));
     // All port-forwards are down. The chain may be healthy, so nothing else is reported.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
@@ -699,7 +740,10 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
     sim.run(17_000);
     let report = sim.tear_down();
     assert!(
-        report.findings.iter().all(|finding| finding.code == "infra/tunnel"),
+        report
+            .findings
+            .iter()
+            .all(|finding| finding.code == "infra/port-forward"),
         "{report:?}"
     );
     assert_eq!(report.findings.len(), 4);
@@ -731,9 +775,9 @@ fn a_crash_is_one_finding() {
     let report = sim.tear_down();
     let finding = assert_only_finding(&report, "liveness/exit", Class::LivenessFailed, Some(1));
     assert!(
-        finding.seen.contains("code 13") && finding.seen.contains("last words"),
+        finding.observed.contains("code 13") && finding.observed.contains("last words"),
         "{}",
-        finding.seen
+        finding.observed
     );
     assert_eq!(finding.height, Some(7));
 }
@@ -741,25 +785,25 @@ fn a_crash_is_one_finding() {
 #[test]
 fn an_external_deletion_is_the_only_finding_with_or_without_a_fault() {
     for code in ["infra/pod-deleted", "infra/pod-evicted", "infra/namespace-gone"] {
-        for (has_fault, asked) in [(false, true), (false, false), (true, true), (true, false)] {
+        for (has_fault, requested) in [(false, true), (false, false), (true, true), (true, false)] {
             let mut plan = plan(4);
             let kill = has_fault.then(|| plan.with_fault("k", FaultKind::Kill, &[0], FaultDuration::UntilHealed));
             let mut sim = Sim::up(&plan);
             if let Some(kill) = kill {
                 sim.kill(kill, 0);
             }
-            sim.push(Record::Trouble {
+            sim.push(Record::InfraError {
                 code: code.to_owned(),
                 node: names(&[1]).pop(),
                 expected: String::new(),
-                seen: "deleted externally".to_owned(),
+                observed: "deleted externally".to_owned(),
             });
-            sim.exited(1, asked);
+            sim.exited(1, requested);
             sim.live = false;
             sim.run(8000);
             let findings = sim.tear_down().findings;
             let codes: Vec<_> = findings.iter().map(|finding| finding.code.as_str()).collect();
-            assert_eq!(codes, [code], "fault: {has_fault}, requested exit: {asked}");
+            assert_eq!(codes, [code], "fault: {has_fault}, requested exit: {requested}");
         }
     }
 }
@@ -773,7 +817,7 @@ fn a_fault_that_affects_another_node_is_reported() {
     sim.exited(1, true);
     sim.run(400);
     let report = sim.tear_down();
-    assert_finding(&report, "infra/fault-stronger", Class::Infrastructure, Some(1));
+    assert_finding(&report, "infra/fault-exceeded-scope", Class::Infrastructure, Some(1));
 }
 
 #[test]
@@ -785,7 +829,7 @@ fn an_unexpected_restart_is_reported() {
     assert_only_finding(&sim.finish(), "liveness/restart", Class::LivenessFailed, Some(3));
 
     let mut plan = plan(4);
-    plan.invariants.off.insert(Invariant::Restarts);
+    plan.invariants.disabled.insert(Invariant::Restarts);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.started(3, 2);
@@ -914,7 +958,7 @@ fn settling_does_not_wait_for_a_crashed_node() {
     for found in [true, false] {
         let mut plan = plan(4);
         if !found {
-            plan.invariants.off.insert(Invariant::Restarts);
+            plan.invariants.disabled.insert(Invariant::Restarts);
         }
         let mut sim = Sim::up(&plan);
         sim.run(1000);
@@ -962,7 +1006,7 @@ fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
                 code: "infra/rpc".to_owned(),
                 class: Class::Infrastructure,
                 expected: "validator-1 accepts the transaction".to_owned(),
-                seen: "request timed out".to_owned(),
+                observed: "request timed out".to_owned(),
             },
         });
         let report = sim.tear_down();
@@ -1056,7 +1100,7 @@ fn an_earlier_minority_breaks_a_fork_tie() {
 #[test]
 fn a_declared_restart_is_no_finding() {
     let mut plan = plan(4);
-    let step = plan.with_fault("r", FaultKind::Restart, &[2], FaultDuration::Itself);
+    let step = plan.with_fault("r", FaultKind::Restart, &[2], FaultDuration::Immediate);
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.fault("r", FaultState::Planned);
@@ -1124,7 +1168,7 @@ fn rpc_failures_have_their_own_timeout() {
             let code = if cause == RpcFailure::Timeout {
                 "liveness/hang"
             } else {
-                "liveness/silent"
+                "liveness/unreachable"
             };
             if found {
                 assert_only_finding(&report, code, Class::LivenessFailed, Some(2));
@@ -1137,7 +1181,7 @@ fn rpc_failures_have_their_own_timeout() {
     sim.run(1000);
     sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(1000);
-    sim.push(Record::Late {
+    sim.push(Record::PollDelay {
         by: Ms(700),
         interval: Ms(200),
     });
@@ -1146,17 +1190,17 @@ fn rpc_failures_have_their_own_timeout() {
 }
 
 /// Runs a network in which node 1 misbehaves, one of its processes exits, and it restarts.
-fn run_misbehavior(how: &str, asked: bool) -> Report {
+fn run_misbehavior(behavior: &str, requested: bool) -> Report {
     let mut plan = plan(4);
     let kind = FaultKind::Misbehave {
-        how: how.to_owned(),
+        behavior: behavior.to_owned(),
         byzantine: false,
     };
     let step = plan.with_fault("m", kind, &[1], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.inject(step);
     sim.run(1000);
-    sim.exited(1, asked);
+    sim.exited(1, requested);
     sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
     sim.run(1000);
     sim.restart("m", 1);
@@ -1166,14 +1210,14 @@ fn run_misbehavior(how: &str, asked: bool) -> Report {
 
 #[test]
 fn only_a_crash_excuses_a_node_that_dies() {
-    for how in ["crash", "crash@12"] {
-        assert_passed(&run_misbehavior(how, false));
+    for behavior in ["crash", "crash@12"] {
+        assert_passed(&run_misbehavior(behavior, false));
     }
-    for how in ["wrong-hash", "hang@12", "go-back=3"] {
-        let report = run_misbehavior(how, false);
+    for behavior in ["wrong-hash", "hang@12", "height-regression=3"] {
+        let report = run_misbehavior(behavior, false);
         assert_only_finding(&report, "liveness/exit", Class::LivenessFailed, Some(1));
         // Trialnet may restart a node whose misbehavior cannot be cleared.
-        assert_passed(&run_misbehavior(how, true));
+        assert_passed(&run_misbehavior(behavior, true));
     }
 }
 
@@ -1217,8 +1261,8 @@ fn a_zero_power_validator_set_is_ignored_and_reported_if_it_persists() {
     for powers in [&[][..], &[("validator-0", 0), ("validator-1", 0)]] {
         let (behind, report) = validator_set(powers, 5000, false);
         assert_eq!(behind, 0, "the quorum height keeps growing");
-        let finding = assert_only_finding(&report, "liveness/garbage", Class::LivenessFailed, Some(2));
-        assert!(finding.seen.contains("without any voting power"), "{finding:?}");
+        let finding = assert_only_finding(&report, "liveness/invalid-response", Class::LivenessFailed, Some(2));
+        assert!(finding.observed.contains("without any voting power"), "{finding:?}");
         // There is no finding if it is brief or under a fault.
         for (time, killed) in [(1000, false), (5000, true)] {
             let (behind, report) = validator_set(powers, time, killed);
@@ -1229,7 +1273,10 @@ fn a_zero_power_validator_set_is_ignored_and_reported_if_it_persists() {
     // A set with any voting power, however small, is accepted.
     let (_, report) = validator_set(&[("validator-2", 1)], 5000, false);
     assert!(
-        report.findings.iter().all(|finding| finding.code != "liveness/garbage"),
+        report
+            .findings
+            .iter()
+            .all(|finding| finding.code != "liveness/invalid-response"),
         "{report:#?}"
     );
 }

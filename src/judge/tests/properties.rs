@@ -10,7 +10,7 @@ enum AnyEvent {
     Run(u64),
     Kill(usize, bool),
     Split(usize),
-    Late(u64),
+    PollDelay(u64),
     Lie(usize, u64),
     Back(usize),
     Exit(usize),
@@ -25,7 +25,7 @@ fn any_event() -> impl Strategy<Value = AnyEvent> {
         4 => (1u64..12).prop_map(|blocks| AnyEvent::Run(blocks * BLOCK)),
         1 => (0usize..6, any::<bool>()).prop_map(|(i, back)| AnyEvent::Kill(i, back)),
         1 => (0usize..6).prop_map(AnyEvent::Split),
-        1 => (0u64..5000).prop_map(AnyEvent::Late),
+        1 => (0u64..5000).prop_map(AnyEvent::PollDelay),
         1 => (0usize..6, 1u64..40).prop_map(|(i, height)| AnyEvent::Lie(i, height)),
         1 => (0usize..6).prop_map(AnyEvent::Back),
         1 => (0usize..6).prop_map(AnyEvent::Exit),
@@ -74,7 +74,7 @@ fn play(events: &[AnyEvent]) -> Sim {
                 sim.exited(i, true);
             }
             AnyEvent::Split(i) => sim.fault("p", states[i % states.len()]),
-            AnyEvent::Late(by) => sim.push(Record::Late {
+            AnyEvent::PollDelay(by) => sim.push(Record::PollDelay {
                 by: Ms(by),
                 interval: Ms(200),
             }),
@@ -104,7 +104,7 @@ enum BenignEvent {
     Kill(usize, u64),
     Split(usize, u64),
     TwoDown(u64),
-    LateAnswer(usize),
+    LateResponse(usize),
 }
 
 fn benign_event() -> impl Strategy<Value = BenignEvent> {
@@ -113,7 +113,7 @@ fn benign_event() -> impl Strategy<Value = BenignEvent> {
         1 => (0usize..4, 1u64..30).prop_map(|(i, blocks)| BenignEvent::Kill(i, blocks * BLOCK)),
         1 => (0usize..4, 1u64..30).prop_map(|(i, blocks)| BenignEvent::Split(i, blocks * BLOCK)),
         1 => (1u64..40).prop_map(|blocks| BenignEvent::TwoDown(blocks * BLOCK)),
-        1 => (0usize..4).prop_map(BenignEvent::LateAnswer),
+        1 => (0usize..4).prop_map(BenignEvent::LateResponse),
     ]
 }
 
@@ -133,7 +133,7 @@ fn healthy(events: &[BenignEvent]) -> Report {
             BenignEvent::TwoDown(time) => {
                 plan.with_fault(&id, FaultKind::Pause, &[0, 1], FaultDuration::For(Ms(time)));
             }
-            BenignEvent::Run(_) | BenignEvent::LateAnswer(_) => {}
+            BenignEvent::Run(_) | BenignEvent::LateResponse(_) => {}
         }
     }
     let mut sim = Sim::up(&plan);
@@ -146,7 +146,7 @@ fn healthy(events: &[BenignEvent]) -> Report {
                 sim.run(time);
                 continue;
             }
-            BenignEvent::LateAnswer(i) => {
+            BenignEvent::LateResponse(i) => {
                 sim.sample_at(i, 1, 300);
                 continue;
             }
@@ -207,7 +207,7 @@ proptest! {
         for record in &sim.records {
             let found = judge.feed(record);
             // Growth findings depend on a cut, which may turn out to be ineffective.
-            let firm = |code: &str| ["safety/fork", "safety/hash-change", "safety/height-back"].contains(&code);
+            let firm = |code: &str| ["safety/fork", "safety/hash-change", "safety/height-regression"].contains(&code);
             proved |= found.iter().any(|finding| firm(&finding.code));
         }
         if proved {
@@ -268,7 +268,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
             height: two,
             hash: format!("S{}", three % 2),
         },
-        3 => Record::Silent {
+        3 => Record::RpcFailure {
             node: name,
             sent,
             cause: RpcFailure::Timeout,
@@ -286,7 +286,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
             count: two,
             names: Vec::new(),
         },
-        6 => Record::Late {
+        6 => Record::PollDelay {
             by: Ms(two),
             interval: Ms(three),
         },

@@ -11,14 +11,14 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
         id,
         kind: FaultKind::Upgrade,
         targets: Targets::Nodes(names(nodes)),
-        lasts: FaultDuration::Itself,
+        duration: FaultDuration::Immediate,
         component: None,
         wipe: false,
         on_restart: OnRestart::default(),
     };
     let batch = |(at, nodes): (usize, &&[usize])| Batch {
-        forth: fault(format!("roll.{}", at + 1), nodes),
-        back: fault(format!("roll.back.{}", at + 1), nodes),
+        forward: fault(format!("roll.{}", at + 1), nodes),
+        rollback: fault(format!("roll.back.{}", at + 1), nodes),
     };
     Upgrade {
         id: "roll".to_owned(),
@@ -32,7 +32,7 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
         batches: batches.iter().enumerate().map(batch).collect(),
         pause: Ms(0),
         gate: Gate {
-            grow: 2,
+            blocks: 2,
             within: Ms::secs(2),
         },
         on_failure: OnFailure::Rollback,
@@ -49,27 +49,27 @@ fn rolling(batches: &[&[usize]]) -> Plan {
 }
 
 impl Sim {
-    fn upgrade_state(&mut self, i: usize, back: bool, state: UpgradeState) {
-        self.upgrade_state_of("roll", i, back, state);
+    fn upgrade_state(&mut self, i: usize, rollback: bool, state: UpgradeState) {
+        self.upgrade_state_of("roll", i, rollback, state);
     }
 
-    fn upgrade_state_of(&mut self, id: &str, i: usize, back: bool, state: UpgradeState) {
-        let (from, to) = if back { ("2", "1") } else { ("1", "2") };
+    fn upgrade_state_of(&mut self, id: &str, i: usize, rollback: bool, state: UpgradeState) {
+        let (from, to) = if rollback { ("2", "1") } else { ("1", "2") };
         self.push(Record::Upgrade {
             id: id.to_owned(),
             node: format!("validator-{i}"),
             from: from.to_owned(),
             to: to.to_owned(),
-            back,
+            rollback,
             state,
         });
     }
 
     /// Stops the nodes of a batch.
-    fn stop_batch(&mut self, batch: &str, nodes: &[usize], back: bool) {
+    fn stop_batch(&mut self, batch: &str, nodes: &[usize], rollback: bool) {
         self.fault(batch, FaultState::Planned);
         for &i in nodes {
-            self.upgrade_state(i, back, UpgradeState::Begun);
+            self.upgrade_state(i, rollback, UpgradeState::Begun);
             self.exited(i, true);
             self.mode[i] = Mode::Unreachable(RpcFailure::Refused);
         }
@@ -78,22 +78,28 @@ impl Sim {
     }
 
     /// Starts the nodes of a batch with the other version, and lets them respond.
-    fn start_batch(&mut self, batch: &str, nodes: &[usize], back: bool) {
+    fn start_batch(&mut self, batch: &str, nodes: &[usize], rollback: bool) {
         self.fault(batch, FaultState::Reverted);
         for &i in nodes {
-            self.upgrade_state(i, back, UpgradeState::Replaced);
+            self.upgrade_state(i, rollback, UpgradeState::Replaced);
             self.started(i, 2);
             self.mode[i] = Mode::Follows;
             let reports = "it".to_owned();
-            self.upgrade_state(i, back, UpgradeState::Verified { reports });
+            self.upgrade_state(
+                i,
+                rollback,
+                UpgradeState::Verified {
+                    reported_version: reports,
+                },
+            );
         }
         self.fault(batch, FaultState::RevertVerified);
     }
 
-    fn pass_gate(&mut self, nodes: &[usize], back: bool) {
+    fn pass_gate(&mut self, nodes: &[usize], rollback: bool) {
         let height = self.judge.quorum_height();
         for &i in nodes {
-            self.upgrade_state(i, back, UpgradeState::Gated { height });
+            self.upgrade_state(i, rollback, UpgradeState::Gated { height });
         }
     }
 
@@ -105,7 +111,7 @@ impl Sim {
             generation: 1,
             code: Some(code),
             signal: None,
-            asked: false,
+            requested: false,
             tail: Vec::new(),
             cause: None,
         };
@@ -146,7 +152,7 @@ fn upgrade_rows(report: &Report) -> Vec<UpgradeRow<'_>> {
         (
             one.node.as_str(),
             one.to.as_str(),
-            one.back,
+            one.rollback,
             one.begun_ms,
             one.replaced_ms,
             verified,
@@ -163,7 +169,7 @@ fn batches_pass_their_gates() {
     let mut sim = Sim::up(&plan);
     sim.began(0);
     assert!(sim.judge.are_free(&names(&[0, 1, 2, 3])));
-    assert!(sim.report().mixed.is_empty() && sim.report().versions.is_empty());
+    assert!(sim.report().mixed_versions.is_empty() && sim.report().versions.is_empty());
     sim.stop_batch("roll.1", &[0], false);
     assert_eq!(gate(&sim, "roll.1", 0), "validator-0 ended");
     assert_eq!(gate(&sim, "roll.2", 0), "waits for validator-1");
@@ -210,7 +216,7 @@ fn batches_pass_their_gates() {
         ]
     );
     let mixed: Vec<_> = report
-        .mixed
+        .mixed_versions
         .iter()
         .map(|mixed| (mixed.versions.join(" "), mixed.from_ms, mixed.to_ms))
         .collect();
@@ -220,7 +226,7 @@ fn batches_pass_their_gates() {
     let faults: Vec<&str> = report.faults.iter().map(|fault| fault.id.as_str()).collect();
     assert_eq!(faults, ["roll.1", "roll.2"]);
     assert!(
-        report.steps[0].seen.starts_with("3 of 3 nodes upgraded to 2"),
+        report.steps[0].observed.starts_with("3 of 3 nodes upgraded to 2"),
         "{:?}",
         report.steps
     );
@@ -229,7 +235,7 @@ fn batches_pass_their_gates() {
 /// A node exits on the new version. It is rolled back, and judged normally from then on.
 #[test]
 fn a_failed_batch_is_rolled_back() {
-    for back in [true, false] {
+    for rollback in [true, false] {
         let mut sim = Sim::up(&rolling(&[&[1]]));
         sim.run(1000);
         sim.began(0);
@@ -245,7 +251,7 @@ fn a_failed_batch_is_rolled_back() {
             UpgradeState::Failed {
                 code: "upgrade/exited".to_owned(),
                 expected: "it runs".to_owned(),
-                seen: "it ended".to_owned(),
+                observed: "it ended".to_owned(),
             },
         );
         assert_eq!(
@@ -254,12 +260,12 @@ fn a_failed_batch_is_rolled_back() {
         );
         assert_eq!(sim.findings[0].class, Class::ExpectationFailed);
         assert_eq!(
-            (sim.findings[0].step, sim.findings[0].seen.as_str()),
+            (sim.findings[0].step, sim.findings[0].observed.as_str()),
             (Some(0), "it ended: node exited with code 3")
         );
         // The failed batch no longer holds the node, so other faults may target it.
         assert!(sim.judge.are_free(&names(&[1])));
-        if back {
+        if rollback {
             sim.stop_batch("roll.back.1", &[1], true);
             sim.run(400);
             sim.start_batch("roll.back.1", &[1], true);
@@ -270,10 +276,10 @@ fn a_failed_batch_is_rolled_back() {
         }
         sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(8000);
-        let told = sim.summaries();
+        let summaries = sim.summaries();
         let report = sim.judge.report();
-        if back {
-            assert_eq!(told[1..], [("liveness/hang", Some("validator-1"), Some(16), 3000)]);
+        if rollback {
+            assert_eq!(summaries[1..], [("liveness/hang", Some("validator-1"), Some(16), 3000)]);
             assert_eq!(
                 upgrade_rows(&report),
                 [
@@ -291,15 +297,15 @@ fn a_failed_batch_is_rolled_back() {
                 ]
             );
             assert_eq!(
-                report.steps[0].seen,
+                report.steps[0].observed,
                 "0 of 1 nodes upgraded to 2; rolled back: validator-1"
             );
-            let mixed: Vec<_> = report.mixed.iter().map(|mixed| mixed.to_ms).collect();
+            let mixed: Vec<_> = report.mixed_versions.iter().map(|mixed| mixed.to_ms).collect();
             assert_eq!(mixed, [Some(1800)]);
         } else {
             // The node is left as it is, and the finding explains why.
-            assert_eq!(told.len(), 1, "{told:?}");
-            assert_eq!(report.steps[0].seen, "0 of 1 nodes upgraded to 2");
+            assert_eq!(summaries.len(), 1, "{summaries:?}");
+            assert_eq!(report.steps[0].observed, "0 of 1 nodes upgraded to 2");
         }
     }
 }
@@ -307,7 +313,7 @@ fn a_failed_batch_is_rolled_back() {
 /// A node of a batch is down, either because of another fault or because it crashed.
 #[test]
 fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
-    for (kind, target, over, seen) in [
+    for (kind, target, over, observed) in [
         (FaultKind::Kill, 1, false, "waits for validator-1"),
         (FaultKind::Pause, 1, false, "waits for validator-1"),
         (FaultKind::Kill, 1, true, "validator-1 ended"),
@@ -329,7 +335,7 @@ fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
             sim.revert("other");
         }
         sim.exit_with(1, 0);
-        assert_eq!(gate(&sim, "roll.1", 0), seen, "{kind:?} {target} {over}");
+        assert_eq!(gate(&sim, "roll.1", 0), observed, "{kind:?} {target} {over}");
     }
 }
 
@@ -348,7 +354,7 @@ fn a_gate_applies_to_one_batch() {
             let failed = UpgradeState::Failed {
                 code: "upgrade/behind".to_owned(),
                 expected: "it catches up".to_owned(),
-                seen: "it did not".to_owned(),
+                observed: "it did not".to_owned(),
             };
             sim.upgrade_state(0, false, failed);
         } else {
@@ -369,7 +375,7 @@ fn a_batch_waits_for_slowed_nodes() {
         (FaultKind::Isolate, false),
         (
             FaultKind::Misbehave {
-                how: "wrong-hash".to_owned(),
+                behavior: "wrong-hash".to_owned(),
                 byzantine: false,
             },
             true,
@@ -392,7 +398,7 @@ fn a_batch_waits_for_slowed_nodes() {
 /// A batch's node may fall behind again after catching up and before the chain has grown.
 #[test]
 fn a_gate_waits_for_a_node_that_falls_behind_again() {
-    for (behind, silent, seen) in [
+    for (behind, silent, observed) in [
         (5, false, "passed"),
         (6, false, "waits for validator-1"),
         (0, true, "waits for validator-1"),
@@ -410,7 +416,7 @@ fn a_gate_waits_for_a_node_that_falls_behind_again() {
             sim.sample(1, sim.tip - behind);
         }
         let gate = gate(&sim, "roll.1", 5);
-        assert!(gate.starts_with(seen), "{gate}");
+        assert!(gate.starts_with(observed), "{gate}");
     }
 }
 
@@ -502,16 +508,24 @@ fn a_later_step_repairs_a_failed_batch() {
     ] {
         let mut plan = rolling(&[first]);
         let mut later = upgrade(&[&[0]]);
-        (later.id, later.batches[0].forth.id) = ("mend".to_owned(), "mend.1".to_owned());
-        plan.step(Some("mend"), Action::Upgrade(later));
+        (later.id, later.batches[0].forward.id) = ("fix".to_owned(), "fix.1".to_owned());
+        plan.step(Some("fix"), Action::Upgrade(later));
         let mut sim = Sim::up(&plan);
         sim.stop_batch("roll.1", first, false);
-        let (code, expected, seen) = ("upgrade/exited".to_owned(), String::new(), String::new());
-        sim.upgrade_state(0, false, UpgradeState::Failed { code, expected, seen });
-        sim.fault("mend.1", FaultState::Planned);
+        let (code, expected, observed) = ("upgrade/exited".to_owned(), String::new(), String::new());
+        sim.upgrade_state(
+            0,
+            false,
+            UpgradeState::Failed {
+                code,
+                expected,
+                observed,
+            },
+        );
+        sim.fault("fix.1", FaultState::Planned);
         sim.started(0, 2);
         for state in [UpgradeState::Begun, UpgradeState::Gated { height: 3 }] {
-            sim.upgrade_state_of("mend", 0, false, state);
+            sim.upgrade_state_of("fix", 0, false, state);
         }
         sim.exit_with(0, 1);
         assert_eq!(sim.codes(), codes);
@@ -617,7 +631,7 @@ fn voting_power_moves_with_the_key() {
     assert_passed(&report);
     assert!(
         report.steps[0]
-            .seen
+            .observed
             .starts_with("validator-4 validates with the key of validator-3")
     );
 }
@@ -629,7 +643,13 @@ fn the_report_includes_a_nodes_genesis() {
     sim.stop_batch("roll.1", &[1], false);
     sim.start_batch("roll.1", &[1], false);
     let reports = "a fork at 9".to_owned();
-    sim.upgrade_state(1, false, UpgradeState::Genesis { reports });
+    sim.upgrade_state(
+        1,
+        false,
+        UpgradeState::Genesis {
+            reported_genesis: reports,
+        },
+    );
     assert_eq!(
         sim.report().upgrades[0].nodes[0].genesis.as_deref(),
         Some("a fork at 9")
@@ -642,6 +662,6 @@ fn only_unexpected_exits_are_counted() {
     sim.began(0);
     sim.stop_batch("roll.1", &[1], false);
     sim.exit_with(2, 1);
-    let counted = ["validator-1", "validator-2", "nobody"].map(|node| sim.judge.restarts(node));
+    let counted = ["validator-1", "validator-2", "unknown"].map(|node| sim.judge.restarts(node));
     assert_eq!(counted, [Some(0), Some(1), None]);
 }

@@ -18,7 +18,7 @@ pub async fn add_entry_point(cluster: &Cluster, pod: Option<Pod>, mut error: Inf
         && let Some(command) = entry_point(&config)
     {
         let image = &container.image;
-        error.seen = format!("the entry point of {image} is `{command}`, and {}", error.seen);
+        error.observed = format!("the entry point of {image} is `{command}`, and {}", error.observed);
     }
     error
 }

@@ -49,14 +49,14 @@ struct Object {
 ///
 /// # Errors
 /// A message if a library is missing.
-pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Dependencies, String> {
-    let Some(interpreter) = program.interpreter.clone() else {
+pub(super) fn find(binary: &Elf, path: &Path, at: &Path) -> Result<Dependencies, String> {
+    let Some(interpreter) = binary.interpreter.clone() else {
         return Ok(Dependencies::default());
     };
     let loader = elf::open(&interpreter).map_err(|error| format!("its loader {}: {error}", interpreter.display()))?;
     let search = Search {
         cache: std::fs::read(CACHE).map(|bytes| read_cache(&bytes)).unwrap_or_default(),
-        arch: program.arch,
+        arch: binary.arch,
     };
     let mut linked = Dependencies {
         loader: Some(Library {
@@ -67,21 +67,21 @@ pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Dependencies
         ..Dependencies::default()
     };
     // libc links the loader by name, and the loader is already included.
-    let mut seen = BTreeSet::from([name_of(&interpreter)]);
+    let mut visited = BTreeSet::from([name_of(&interpreter)]);
     if name_of(&interpreter).starts_with("ld-musl") {
         // musl's loader is its libc.
-        seen.insert("libc.so".to_owned());
+        visited.insert("libc.so".to_owned());
     }
     let dir = |path: &Path| path.parent().unwrap_or(Path::new("/")).to_owned();
     let mut queue = VecDeque::from([Object {
-        elf: program.clone(),
+        elf: binary.clone(),
         origin: [dir(&path.canonicalize().unwrap_or_else(|_| path.to_owned())), dir(at)],
         inherited: Vec::new(),
     }]);
     while let Some(object) = queue.pop_front() {
         let paths = object.paths();
         for name in &object.elf.needed {
-            if !seen.insert(name_of(Path::new(name))) {
+            if !visited.insert(name_of(Path::new(name))) {
                 continue;
             }
             let (found, elf) = search.library(name, &paths)?;
@@ -103,7 +103,7 @@ pub(super) fn find(program: &Elf, path: &Path, at: &Path) -> Result<Dependencies
             });
         }
         if queue.is_empty() && linked.libraries.iter().any(|library| library.name == "libc.so.6") {
-            for name in RESOLVERS.into_iter().filter(|name| seen.insert((*name).to_owned())) {
+            for name in RESOLVERS.into_iter().filter(|name| visited.insert((*name).to_owned())) {
                 if let Ok((found, elf)) = search.library(name, &Paths::default()) {
                     linked.libraries.push(Library {
                         name: name.to_owned(),

@@ -71,7 +71,7 @@ pub async fn check_loading(cluster: &Cluster) -> Result<String, InfraError> {
             Ok("built from local binaries and loaded through minikube".to_owned())
         }
         Provider::Existing => Ok(
-            "pulled by the cluster: each version must set `image`, and [backend.kubernetes] must set `own_image`"
+            "pulled by the cluster: each version must set `image`, and [backend.kubernetes] must set `agent_image`"
                 .to_owned(),
         ),
     }
@@ -189,7 +189,7 @@ async fn missing_in_minikube(profile: &str, images: &[BuiltImage]) -> Result<Vec
         let list = |node| async move {
             match minikube_crictl(profile, node, &["images", "--output=json"]).await {
                 // A stopped node runs no pods, and `minikube image load` skips it too.
-                Err(error) if error.seen.contains("is not running") => Ok(None),
+                Err(error) if error.observed.contains("is not running") => Ok(None),
                 listed => listed.map(Some),
             }
         };
@@ -286,11 +286,11 @@ mod tests {
 
     use super::*;
 
-    /// Writes a fake binary that logs its arguments and then runs `script`, with `$folder` set.
+    /// Writes a fake binary that logs its arguments and then runs `script`, with `$dir` set.
     fn fake_binary(dir: &Path, script: &str) -> String {
         let path = dir.join("program");
         let text = format!(
-            "#!/bin/sh\nfolder={}\necho \"$*\" >> $folder/calls\n{script}\n",
+            "#!/bin/sh\ndir={}\necho \"$*\" >> $dir/calls\n{script}\n",
             dir.display()
         );
         // A child writes the file. If this process did, a process that a parallel test forks could inherit the open
@@ -317,9 +317,9 @@ mod tests {
     const DOCKER_SCRIPT: &str = r#"
 case "$*" in
 "ps "*) printf 'a-control-plane control-plane\na-worker worker\na-external-load-balancer external-load-balancer\n';;
-"exec a-worker "*"images ls -q") cat "$folder/there" 2>/dev/null; exit 0;;
-"exec a-control-plane "*"images ls -q") echo "$TAG"; cat "$folder/all";;
-"exec -i a-worker "*import*) cat > "$folder/archive.tar"; tar -xOf "$folder/archive.tar" manifest.json > "$folder/manifest"; cp "$folder/all" "$folder/there";;
+"exec a-worker "*"images ls -q") cat "$dir/there" 2>/dev/null; exit 0;;
+"exec a-control-plane "*"images ls -q") echo "$TAG"; cat "$dir/all";;
+"exec -i a-worker "*import*) cat > "$dir/archive.tar"; tar -xOf "$dir/archive.tar" manifest.json > "$dir/manifest"; cp "$dir/all" "$dir/there";;
 *) echo "unknown call" >&2; exit 2;;
 esac"#;
 
@@ -364,8 +364,8 @@ esac"#;
     async fn concurrent_import_conflict_is_retried() {
         let _frozen = freeze_clock();
         let dir = tempfile::tempdir().unwrap();
-        let refuse = "if mkdir \"$folder/first\"; then cat > /dev/null; echo 'ctr: image: already exists' >&2; exit \
-                      1; fi; cat >";
+        let refuse =
+            "if mkdir \"$dir/first\"; then cat > /dev/null; echo 'ctr: image: already exists' >&2; exit 1; fi; cat >";
         let script = DOCKER_SCRIPT.replace("import*) cat >", &format!("import*) {refuse}"));
         let docker = fake_binary(dir.path(), &script);
         fs::write(dir.path().join("all"), test_image().tag).unwrap();
@@ -384,7 +384,7 @@ esac"#;
         let _frozen = freeze_clock();
         let dir = tempfile::tempdir().unwrap();
         let script = DOCKER_SCRIPT.replace(
-            "cat > \"$folder/archive.tar\";",
+            "cat > \"$dir/archive.tar\";",
             "echo 'no space left on device' >&2; exit 1;",
         );
         let docker = fake_binary(dir.path(), &script);
@@ -393,7 +393,7 @@ esac"#;
             .await
             .unwrap_err();
         assert_eq!(error.code, "infra/image-load");
-        assert!(error.seen.contains("no space left on device"), "{error}");
+        assert!(error.observed.contains("no space left on device"), "{error}");
         let imports = calls(dir.path())
             .into_iter()
             .filter(|call| call.contains("import"))

@@ -200,8 +200,8 @@ fn runpath_does_not_apply_to_transitive_libraries() {
     let ran = Command::new(&exe).output().unwrap();
     assert!(!ran.status.success(), "the host's loader does not find it either");
     let error = from_binary(&exe).unwrap_err();
-    assert_eq!(error.code, "infra/image-program");
-    assert!(error.seen.contains("libtwo.so"), "{}", error.seen);
+    assert_eq!(error.code, "infra/image-binary");
+    assert!(error.observed.contains("libtwo.so"), "{}", error.observed);
 }
 
 #[test]
@@ -223,11 +223,11 @@ fn non_executables_are_rejected() {
         (library, "it is a library"),
     ] {
         let error = from_binary(&path).unwrap_err();
-        assert_eq!(error.code, "infra/image-program", "{error}");
-        assert!(error.seen.contains(message), "{error}");
+        assert_eq!(error.code, "infra/image-binary", "{error}");
+        assert!(error.observed.contains(message), "{error}");
     }
     for missing in [dir.path().join("gone"), PathBuf::from("no-such-program-anywhere")] {
-        assert_eq!(from_binary(&missing).unwrap_err().code, "infra/program-missing");
+        assert_eq!(from_binary(&missing).unwrap_err().code, "infra/binary-not-found");
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::lease::Lease;
 use trialnet_agent::local_supervisor::{ignored_signals, open_stdio, send_message, sleep_until};
-use trialnet_agent::{HOLD_MACHINES, process_group};
+use trialnet_agent::{HOLD_KUBE_NODES, process_group};
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::record::Record;
@@ -32,9 +32,9 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// The `expected` text of errors about the lease holder.
 const EXPECTED_HOLDER: &str = "a running lease holder, which restores cluster nodes if trialnet stops responding";
 
-/// Arguments of the hidden subcommand `hold-machines`.
+/// Arguments of the hidden subcommand `hold-kube-nodes`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct HoldMachinesArgs {
+pub struct HoldKubeNodesArgs {
     /// Namespace of the run that owns the lease
     #[arg(long)]
     pub namespace: String,
@@ -52,7 +52,7 @@ pub struct HoldMachinesArgs {
 /// Runs the lease holder until trialnet exits and its cluster nodes are restored. Prints an empty line when ready, and
 /// a [`InfraError`] for each lease expiry.
 #[must_use]
-pub fn run(args: &HoldMachinesArgs) -> ExitCode {
+pub fn run(args: &HoldKubeNodesArgs) -> ExitCode {
     process_group::run(Box::pin(async {
         let (renewals, output, _writer) = open_stdio()?;
         let _ignored = ignored_signals();
@@ -123,20 +123,20 @@ pub(crate) struct LeaseHolder {
 
 impl LeaseHolder {
     /// Starts the lease holder. Call this before injecting a cluster node fault. Lease expiries are sent to `records`,
-    /// and so is the holder's exit, as `infra/guard-died`.
+    /// and so is the holder's exit, as `infra/supervisor-exited`.
     ///
     /// # Errors
-    /// `infra/guard-setup` if it cannot be started.
+    /// `infra/supervisor-setup` if it cannot be started.
     pub(crate) async fn spawn(
         exe: &Path,
         (cluster, namespace): (&Cluster, &str),
         lease: Ms,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
-        let failed = |observed: String| infra_error("infra/guard-setup", EXPECTED_HOLDER, observed);
+        let failed = |observed: String| infra_error("infra/supervisor-setup", EXPECTED_HOLDER, observed);
         let mut command = Command::new(exe);
         command
-            .args(HOLD_MACHINES)
+            .args(HOLD_KUBE_NODES)
             .args([namespace, "--context", &cluster.context])
             .args(["--lease", &lease.0.to_string()])
             .stdin(Stdio::piped())
@@ -161,14 +161,14 @@ impl LeaseHolder {
             while let Ok(Some(line)) = lines.next_line().await {
                 let invalid = |_| {
                     infra_error(
-                        "infra/guard-protocol",
+                        "infra/supervisor-protocol",
                         EXPECTED_HOLDER,
                         format!("unexpected output: {line}"),
                     )
                 };
                 drop(records.send(serde_json::from_str(&line).unwrap_or_else(invalid).into()));
             }
-            drop(records.send(infra_error("infra/guard-died", EXPECTED_HOLDER, "it exited").into()));
+            drop(records.send(infra_error("infra/supervisor-exited", EXPECTED_HOLDER, "it exited").into()));
         });
         Ok(Self {
             child: Mutex::new(child),

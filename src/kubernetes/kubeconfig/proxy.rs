@@ -99,7 +99,9 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
     }
     let name = match entry.rsplit_once(':') {
         Some(_) if entry.parse::<IpAddr>().is_ok() => entry,
-        Some((name, wanted)) if wanted.is_empty() || wanted == port.to_string() => name.trim_matches(['[', ']']),
+        Some((name, entry_port)) if entry_port.is_empty() || entry_port == port.to_string() => {
+            name.trim_matches(['[', ']'])
+        }
         Some(_) => return false,
         None => entry,
     };

@@ -46,7 +46,7 @@ impl MountedFiles {
                 node: spec.name.clone(),
                 component: component.name.clone(),
                 version: component.version.clone(),
-                own: options.agent_command.clone(),
+                agent_command: options.agent_command.clone(),
                 program: image_of(spec, component, options)?.program.clone().map(PathBuf::from),
                 args: component.args.clone(),
                 env: pod::environment(&home(spec), &component.env),

@@ -85,14 +85,14 @@ impl Images {
 /// Returns trialnet's own image for a cluster that has to pull it.
 ///
 /// # Errors
-/// `infra/image-name` if `own_image` is not set.
+/// `infra/image-name` if `agent_image` is not set.
 pub fn registry_agent_image(settings: &Kubernetes) -> Result<Image, InfraError> {
-    let Some(name) = &settings.own_image else {
+    let Some(name) = &settings.agent_image else {
         return Err(infra_error(
             NO_IMAGE_NAME,
             "a registry name for trialnet's own image, since images cannot be loaded into this cluster from the host",
-            "[backend.kubernetes] has no `own_image`; build the image with `trialnet image --name \
-             REGISTRY/trialnet:TAG --output trialnet.tar`, push it, and set `own_image = \"REGISTRY/trialnet:TAG\"`",
+            "[backend.kubernetes] has no `agent_image`; build the image with `trialnet image --name \
+             REGISTRY/trialnet:TAG --output trialnet.tar`, push it, and set `agent_image = \"REGISTRY/trialnet:TAG\"`",
         ));
     };
     Ok(Image {
@@ -107,17 +107,17 @@ const NO_IMAGE_NAME: &str = "infra/image-name";
 
 /// Returns the image of each component other than trialnet itself, by node and component.
 ///
-/// `made` returns the image built from a host binary, or `None` if the binary is missing or the cluster cannot load
+/// `built` returns the image built from a host binary, or `None` if the binary is missing or the cluster cannot load
 /// images. It is called once per binary, and not for image-only versions. Other images come from a registry with the
 /// policy `pull` (default `IfNotPresent`). `can_load` only selects the error message.
 ///
 /// # Errors
-/// If a component has neither a binary nor an image; any error from `made`.
+/// If a component has neither a binary nor an image; any error from `built`.
 pub fn component_images(
     specs: &[NodeSpec],
     pull: Option<PullPolicy>,
     can_load: bool,
-    mut made: impl FnMut(&str) -> Result<Option<Image>, InfraError>,
+    mut built: impl FnMut(&str) -> Result<Option<Image>, InfraError>,
 ) -> Result<BTreeMap<(NodeName, String), Image>, InfraError> {
     let mut known: BTreeMap<&str, Option<Image>> = BTreeMap::new();
     let mut images = BTreeMap::new();
@@ -136,14 +136,14 @@ pub fn component_images(
         else {
             continue;
         };
-        let made = match binary.as_deref() {
+        let built = match binary.as_deref() {
             None => None,
             Some(binary) => match known.get(binary) {
-                Some(made) => made.clone(),
+                Some(built) => built.clone(),
                 None => {
-                    let made = made(binary)?;
-                    known.insert(binary, made.clone());
-                    made
+                    let built = built(binary)?;
+                    known.insert(binary, built.clone());
+                    built
                 }
             },
         };
@@ -154,15 +154,15 @@ pub fn component_images(
                 pull: pull.unwrap_or(PullPolicy::IfNotPresent),
             })
         };
-        let Some(image) = made.or_else(pulled) else {
-            let wanted = binary.as_deref().unwrap_or(program);
+        let Some(image) = built.or_else(pulled) else {
+            let required = binary.as_deref().unwrap_or(program);
             if !can_load {
-                return Err(no_image_error(&spec.name, table, wanted, program));
+                return Err(no_image_error(&spec.name, table, required, program));
             }
             return Err(node_infra_error(
-                "infra/program-missing",
+                "infra/binary-not-found",
                 &spec.name,
-                format!("the binary {wanted} on this host, or an image that contains it"),
+                format!("the binary {required} on this host, or an image that contains it"),
                 format!("found neither: {hint}; or set `image` in {table}"),
             ));
         };
@@ -241,14 +241,14 @@ mod tests {
     fn a_missing_image_error_includes_the_remedy() {
         let specs_of = |binary| specs(chain(binary, None));
         let error = component_images(&specs_of("chaind"), None, true, |_| Ok(None)).unwrap_err();
-        assert_eq!(error.code, "infra/program-missing");
-        assert!(error.seen.contains("make it"), "{error}");
-        assert!(error.seen.contains("[versions.\"1\"]"), "{error}");
+        assert_eq!(error.code, "infra/binary-not-found");
+        assert!(error.observed.contains("make it"), "{error}");
+        assert!(error.observed.contains("[versions.\"1\"]"), "{error}");
         let error = component_images(&specs_of("chaind-1"), None, false, |_| Ok(None)).unwrap_err();
         assert_eq!(error.code, "infra/image-name");
         assert!(
             error
-                .seen
+                .observed
                 .contains("trialnet image chaind-1 --as chaind --name REGISTRY/chaind:TAG"),
             "{error}"
         );
@@ -263,8 +263,8 @@ mod tests {
         let mut settings = Kubernetes::default();
         let error = registry_agent_image(&settings).unwrap_err();
         assert_eq!(error.code, "infra/image-name");
-        assert!(error.seen.contains("trialnet image --name"), "{error}");
-        settings.own_image = Some("here/trialnet:1".into());
+        assert!(error.observed.contains("trialnet image --name"), "{error}");
+        settings.agent_image = Some("here/trialnet:1".into());
         let image = registry_agent_image(&settings).unwrap();
         assert_eq!(
             (image.name.as_str(), image.pull),

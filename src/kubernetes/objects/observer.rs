@@ -147,12 +147,12 @@ mod tests {
     use super::*;
 
     fn reserved() -> Addresses {
-        let wanted = NodeRequest {
+        let request = NodeRequest {
             node: "validator-0".into(),
             ports: vec![Port::new("rpc", 26657)],
             volumes: Vec::new(),
         };
-        addresses(&[wanted], &[]).unwrap()
+        addresses(&[request], &[]).unwrap()
     }
 
     fn observer(port: &str) -> Observer {

@@ -119,7 +119,7 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
     Options {
         run: "0badcafe".into(),
         scenario: "kill-one".into(),
-        owner: Some("somebody@somewhere 7".into()),
+        owner: Some("user@host 7".into()),
         namespace: namespace_name("kill-one", "0badcafe"),
         settings: Kubernetes {
             storage_class: Some("fast".into()),
@@ -216,7 +216,7 @@ fn a_node_of_six_services_is_one_pod() {
         node(name, services.iter().map(service).collect())
     };
     let specs = [six("node-0"), six("node-1")];
-    let wanted = specs.each_ref().map(|spec| NodeRequest {
+    let requests = specs.each_ref().map(|spec| NodeRequest {
         node: spec.name.clone(),
         ports: (50_000..)
             .zip(services)
@@ -224,7 +224,7 @@ fn a_node_of_six_services_is_one_pod() {
             .collect(),
         volumes: spec.volumes.clone(),
     });
-    let objects = network(&specs, &addresses(&wanted, &[]).unwrap(), &[], &options(&specs)).unwrap();
+    let objects = network(&specs, &addresses(&requests, &[]).unwrap(), &[], &options(&specs)).unwrap();
     let pod = pod_of(&objects, "node-1");
     let containers = pod["containers"].as_array().unwrap();
     let ports = |container: &Value| container["ports"][0]["containerPort"].as_u64();
@@ -237,12 +237,12 @@ fn a_node_of_six_services_is_one_pod() {
         json!([{ "name": "net.ipv4.ip_local_reserved_ports", "value": "50000,50001,50002,50003,50004,50005" }]);
     assert_eq!(pod["securityContext"]["sysctls"], reserved);
     let service = find(&objects, "Service", "node-1").value();
-    let offered = service["spec"]["ports"]
+    let exposed = service["spec"]["ports"]
         .as_array()
         .unwrap()
         .iter()
         .map(|port| port["port"].as_u64().unwrap());
-    assert_eq!(offered.collect::<BTreeSet<_>>(), (50_000..50_006).collect());
+    assert_eq!(exposed.collect::<BTreeSet<_>>(), (50_000..50_006).collect());
 }
 
 #[test]
@@ -325,12 +325,12 @@ fn links_use_loopback_addresses_in_the_dialing_pod() {
 #[test]
 fn conflicting_ports_are_rejected() {
     let with = |ports: &[(&'static str, u16)]| {
-        let mut wanted = node_requests(&[node("a-0", Vec::new()), node("b-0", Vec::new())]);
-        for node in &mut wanted {
+        let mut requests = node_requests(&[node("a-0", Vec::new()), node("b-0", Vec::new())]);
+        for node in &mut requests {
             let ports = ports.iter();
             node.ports = ports.map(|&(name, number)| Port::new(name, number)).collect();
         }
-        addresses(&wanted, &[link("a-0", "b-0")]).map_err(|error| error.seen)
+        addresses(&requests, &[link("a-0", "b-0")]).map_err(|error| error.observed)
     };
     assert!(with(&[("p2p", 26656)]).is_ok());
     assert!(with(&[("p2p", 60_000)]).unwrap_err().contains("60000"));
@@ -457,7 +457,7 @@ fn the_quota_fits_the_plan_exactly() {
     assert_eq!(hard(&options)["requests.cpu"], "1060m");
     assert_eq!(hard(&options)["requests.storage"], "20480Mi");
     options.settings.storage = Some("much".into());
-    assert!(quota(&specs, &options).unwrap_err().seen.contains("much"));
+    assert!(quota(&specs, &options).unwrap_err().observed.contains("much"));
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
          reorganization of blocks that count as final.",
     ),
     (
-        "safety/height-back",
+        "safety/height-regression",
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
          snapshot or a rollback. On Ethereum, the height may decrease by less than the finality depth.",
@@ -70,7 +70,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
          declared fault explains it.",
     ),
     (
-        "liveness/silent",
+        "liveness/unreachable",
         "a node is unreachable, or its responses are invalid",
         "For more than three seconds, the node's RPC endpoint refused or dropped connections, or returned invalid \
          responses. No declared fault explains it.",
@@ -82,7 +82,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
          declared fault explains it.",
     ),
     (
-        "liveness/garbage",
+        "liveness/invalid-response",
         "a node reports an impossible validator set",
         "For more than three seconds, the node reported a validator set that is empty or has no voting power, and no \
          declared fault explains it. Such a set could never commit a block, so the judge ignores it and keeps the \
@@ -102,9 +102,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "liveness/not-recovered",
         "a node did not catch up in time",
-        "All faults are reverted after the last step. Within `limits.settle`, every node must pass the highest height \
-         at that time and stay within `max_lag` for three samples. The targets of each chaos fault must do the same \
-         within `recovery` of `[chaos]`. A node that exited unexpectedly is reported as `liveness/exit` instead.",
+        "All faults are reverted after the last step. Within `timeouts.settle`, every node must pass the highest \
+         height at that time and stay within `max_lag` for three samples. The targets of each chaos fault must do the \
+         same within `recovery` of `[chaos]`. A node that exited unexpectedly is reported as `liveness/exit` instead.",
     ),
     // Upgrades.
     (
@@ -115,15 +115,16 @@ pub const CODES: &[(&str, &str, &str)] = &[
          version cannot read the old version's data, or rejects its configuration.",
     ),
     (
-        "upgrade/silent",
+        "upgrade/unreachable",
         "an upgraded node does not respond",
-        "The node was started with the new version and is running, but did not respond over RPC within `limits.start`.",
+        "The node was started with the new version and is running, but did not respond over RPC within \
+         `timeouts.start`.",
     ),
     (
         "upgrade/version",
         "an upgraded node reports an unexpected version",
-        "The version reported over RPC does not match the version's `reports` value or `expect_version`. Either the \
-         wrong binary is running, or the binary carries the number of another release.",
+        "The version reported over RPC does not match the version's `reported_version` value or `expect_version`. \
+         Either the wrong binary is running, or the binary carries the number of another release.",
     ),
     (
         "upgrade/genesis",
@@ -149,7 +150,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "upgrade/gate",
         "an upgraded node or the chain does not make progress",
         "The batch did not pass its gate in time. Its nodes must catch up and pass the highest height at the time \
-         they first responded, and the quorum height must grow by `gate.grow` within `gate.within`. If the finding \
+         they first responded, and the quorum height must grow by `gate.blocks` within `gate.within`. If the finding \
          names a node, that node has not caught up; otherwise the chain did not grow.",
     ),
     (
@@ -161,11 +162,11 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     // Expectations.
     (
-        "expect/not-refused",
+        "expect/not-blocked",
         "the disruption budget did not block an eviction",
-        "The step sets `refused = true`, so the namespace's PodDisruptionBudget must block the eviction to preserve \
-         the quorum. The API server evicted the pod anyway. Check the budget's `minAvailable` and how many pods it \
-         counts as healthy.",
+        "The step sets `expect_blocked = true`, so the namespace's PodDisruptionBudget must block the eviction to \
+         preserve the quorum. The API server evicted the pod anyway. Check the budget's `minAvailable` and how many \
+         pods it counts as healthy.",
     ),
     (
         "expect/height",
@@ -205,7 +206,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "expect/version",
         "a node runs an unexpected version",
         "The version that the node reports over RPC is compared with the expected name, and with that version's \
-         `reports` value in `[versions]`.",
+         `reported_version` value in `[versions]`.",
     ),
     (
         "expect/validators",
@@ -283,12 +284,12 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "The node was started and no declared fault targeted it, but it never returned a sample.",
     ),
     (
-        "evidence/nothing-grew",
+        "evidence/no-progress",
         "no expectation was met and no block was committed",
         "A run that demonstrates nothing does not pass. Add an expectation, or run long enough for some blocks.",
     ),
     (
-        "evidence/nothing-rehearsed",
+        "evidence/no-faults-injected",
         "no chaos fault was injected",
         "`[chaos]` generated a schedule, but every fault was skipped or never became due, so the run proves nothing. \
          Leave more of the fault budget free (nodes that steps have targeted count against it until they catch up), \
@@ -350,14 +351,14 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "A signal stopped trialnet. Findings up to that point remain valid.",
     ),
     (
-        "run/cut-off",
+        "run/incomplete",
         "the records end in the middle of the run",
         "Trialnet was killed, or the file is incomplete. Findings up to that point remain valid.",
     ),
     (
-        "run/limit",
-        "the steps took longer than `limits.run`",
-        "Raise `limits.run`, or check the step that was running.",
+        "run/timeout",
+        "the steps took longer than `timeouts.run`",
+        "Raise `timeouts.run`, or check the step that was running.",
     ),
     (
         "run/when",
@@ -371,13 +372,13 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     // Infrastructure.
     (
-        "infra/program-missing",
+        "infra/binary-not-found",
         "a binary was not found",
         "The chain's binary was not found on PATH, at the given path, or in the version's image. The finding explains \
          how to install it.",
     ),
     (
-        "infra/guard-died",
+        "infra/supervisor-exited",
         "the local supervisor died",
         "The local supervisor owns the node processes, so they all terminate when it dies. Look for an OOM kill or a \
          stray signal.",
@@ -385,7 +386,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/start-timeout",
         "the network was not ready in time",
-        "Within `limits.start`, the quorum did not commit a first block, or a node returned no valid response. The \
+        "Within `timeouts.start`, the quorum did not commit a first block, or a node returned no valid response. The \
          finding states which, and quotes any invalid response. Check the node's log.",
     ),
     (
@@ -409,7 +410,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
          teardown removes the nodes regardless.",
     ),
     (
-        "infra/fault-stronger",
+        "infra/fault-exceeded-scope",
         "a fault exceeded its scope",
         "A process was terminated although no step targets it, or a probe found links that were cut or slowed outside \
          the fault's scope, or slowed more than requested. Results from the fault's window prove nothing. The finding \
@@ -445,7 +446,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "A chain command that runs before the nodes start failed or timed out.",
     ),
     (
-        "infra/found-pods",
+        "infra/attach-pods",
         "the attached pods do not match the scenario",
         "With `attach`, each pod that the selector matches becomes one node of the scenario, in the natural order of \
          the pod names. The finding lists the matching pods; terminating and terminated pods do not count. Trialnet \
@@ -453,7 +454,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
          scenario declaring it.",
     ),
     (
-        "infra/found-powers",
+        "infra/attach-powers",
         "the voting powers of the attached nodes differ from the scenario",
         "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
          group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
@@ -492,7 +493,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "infra/repeat-late",
         "a fault's next repetition was due before the previous one ended",
         "With `every` and `times`, a fault is injected at fixed times and may be at most five seconds late \
-         (`limits.start` if Kubernetes restarts the target). If a node takes longer to recover, increase `every`.",
+         (`timeouts.start` if Kubernetes restarts the target). If a node takes longer to recover, increase `every`.",
     ),
     (
         "infra/start-failed",
@@ -500,19 +501,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "Check the node's log in the run directory.",
     ),
     (
-        "infra/guard-protocol",
-        "the local supervisor sent an invalid message",
-        "The trialnet binary was probably replaced during the run. Run the scenario again.",
-    ),
-    (
-        "infra/guard-setup",
+        "infra/supervisor-setup",
         "the local supervisor could not be started",
         "The finding has the operating system's error. `trialnet doctor` checks the local supervisor's requirements.",
-    ),
-    (
-        "infra/guard-silent",
-        "the local supervisor did not respond in time",
-        "The host may be overloaded, or a signal paused the local supervisor.",
     ),
     (
         "infra/home",
@@ -536,17 +527,17 @@ pub const CODES: &[(&str, &str, &str)] = &[
         "The node exited earlier, either unexpectedly or because of another fault.",
     ),
     (
-        "infra/node-runs",
+        "infra/node-running",
         "a node that was to be started is already running",
         "Only a node that is down can be started.",
     ),
     (
-        "infra/not-offered",
+        "infra/unsupported",
         "the backend does not support a step",
         "Such plans are normally rejected before the run starts. Check which operation the finding names.",
     ),
     (
-        "infra/run-folder",
+        "infra/run-directory",
         "the run directory is unusable or could not be fully written",
         "The finding has the operating system's error, usually missing permissions or a full disk. A run without \
          complete records cannot be verified, so it does not pass; findings about the chain remain valid. If \
@@ -569,7 +560,7 @@ pub const CODES: &[(&str, &str, &str)] = &[
          directory.",
     ),
     (
-        "infra/tunnel",
+        "infra/port-forward",
         "trialnet lost its connection to a node",
         "The port-forward to the node is down; the node itself may be healthy. The API server or the pod's cluster \
          node did not respond for 15 seconds, or a busy cluster did not open the port-forward within 30 seconds. The \
@@ -610,9 +601,9 @@ pub const CODES: &[(&str, &str, &str)] = &[
     (
         "infra/disk-full",
         "a file system ran out of space or inodes",
-        "The file system of the run directory or of a node's data is full, and no `fill` step filled it. Liveness and \
-         expectation failures from then on are not attributed to the chain. Free some space, or choose another \
-         --run-dir; on Kubernetes, raise `storage`.",
+        "The file system of the run directory or of a node's data is full, and no `disk_fill` step filled it. \
+         Liveness and expectation failures from then on are not attributed to the chain. Free some space, or choose \
+         another --run-dir; on Kubernetes, raise `storage`.",
     ),
     (
         "infra/out-of-file-descriptors",
@@ -669,21 +660,22 @@ pub const CODES: &[(&str, &str, &str)] = &[
     ),
     (
         "infra/supervisor-protocol",
-        "a supervisor received a request that it does not understand",
-        "The trialnet binary in the pods has a different version from the trialnet that controls them. Run the \
-         scenario again; when attaching to a network, use the same version.",
+        "trialnet and a supervisor do not understand each other's messages",
+        "The supervisor was started from another version of trialnet: the binary was replaced during the run, or the \
+         pods run another version. Run the scenario again; for a session, use the version that created it.",
     ),
     (
-        "infra/supervisor-silent",
+        "infra/supervisor-timeout",
         "a supervisor does not respond",
-        "The connection to its pod is broken, the pod is gone, or its cluster node is overloaded. The finding has the \
-         failed operation and the pod's status.",
+        "On Kubernetes, the connection to the supervisor's pod is broken, the pod is gone, or its cluster node is \
+         overloaded; the finding has the failed operation and the pod's status. On the local backend, the host may be \
+         overloaded, or a signal paused the local supervisor.",
     ),
     (
         "infra/supervisor-refused",
         "a supervisor rejected the token",
         "The control port of a pod accepts only the run that created the pod. For a running network the token is in \
-         the Secret trialnet-desk; if that was changed, remove the network with `trialnet down`.",
+         the Secret trialnet-session; if that was changed, remove the network with `trialnet down`.",
     ),
     (
         "infra/agent-refused",
@@ -699,14 +691,14 @@ pub const CODES: &[(&str, &str, &str)] = &[
          finding has the kernel's error, and the agent's log is in the trialnet-system namespace.",
     ),
     (
-        "infra/agent-cannot",
+        "infra/agent-unsupported",
         "a cluster node does not support a fault",
         "The node agent checks for support when it starts. Dropping packets requires nf_tables with set timeouts and \
          random numbers, and pausing processes in attached pods requires ptrace. In networks that trialnet creates, \
          `delay`, `partition`, `isolate` and `pause` need no support from the cluster node.",
     ),
     (
-        "infra/agent-silent",
+        "infra/agent-timeout",
         "a node agent is not running or does not respond",
         "Faults that drop packets, and all faults on attached pods except removal, need a privileged trialnet pod in \
          the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that pod's \

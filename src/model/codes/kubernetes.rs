@@ -47,7 +47,7 @@ pub(super) const CODES: &[Code] = &[
         "infra/eviction-refused",
         "a disruption budget blocked a pod eviction",
         "So many nodes are already down that the chain would lose its quorum, so the API server returned 429. Take \
-         fewer nodes down at a time, or set `refused = true` if the scenario is meant to test this.",
+         fewer nodes down at a time, or set `expect_blocked = true` if the scenario is meant to test this.",
     ),
     (
         "infra/cluster-busy",
@@ -81,7 +81,7 @@ pub(super) const CODES: &[Code] = &[
         "The finding includes kind's output. `trialnet gc` removes any leftovers.",
     ),
     (
-        "infra/image-program",
+        "infra/image-binary",
         "an image cannot be built from a binary",
         "The file is a script, is built for another platform, or needs a missing library. Link it statically, or set \
          an `image` that the cluster can pull.",
@@ -91,7 +91,7 @@ pub(super) const CODES: &[Code] = &[
         "an image has no name that the cluster could pull",
         "Images can be loaded only into kind and minikube clusters; any other cluster has to pull them. `trialnet \
          image` writes the image of trialnet, or of a version's binary, to a file. Push it to a registry that the \
-         cluster can reach, and set `own_image` in [backend.kubernetes] or `image` in the version.",
+         cluster can reach, and set `agent_image` in [backend.kubernetes] or `image` in the version.",
     ),
     (
         "infra/image-load",
@@ -107,37 +107,37 @@ pub(super) const CODES: &[Code] = &[
          docker-registry`, and are copied into each run's namespace.",
     ),
     (
-        "infra/machines-few",
+        "infra/kube-nodes-insufficient",
         "the cluster has too few schedulable nodes",
-        "Each target of a `drain`, `cordon` or `machine` fault needs a dedicated cluster node, and the remaining \
+        "Each target of a `drain`, `cordon` or `node_failure` fault needs a dedicated cluster node, and the remaining \
          nodes need one more. Target fewer nodes, or use a larger cluster (`kind create cluster` with workers).",
     ),
     (
-        "infra/machine-none",
+        "infra/kube-node-missing",
         "a node's pod is not scheduled on a cluster node",
         "Another fault deleted the pod, and its replacement is pending or being created. Wait for the node to recover \
          before targeting its cluster node.",
     ),
     (
-        "infra/machine-shared",
-        "the target cluster node also hosts another node",
+        "infra/kube-node-shared",
+        "the target cluster node also hosts a chain node that the fault does not target",
         "The fault would affect that node too, which the quorum analysis does not account for. Trialnet schedules the \
          nodes apart, so a pod has been moved since.",
     ),
     (
-        "infra/machine-docker",
+        "infra/kube-node-docker",
         "a cluster node cannot be stopped, paused or restarted",
         "This works only on kind, whose cluster nodes are containers on this host that docker can kill, pause and \
          restart. The finding includes docker's output. Control-plane nodes are never targeted.",
     ),
     (
-        "infra/machine-held",
+        "infra/kube-node-state",
         "a cluster node is already unschedulable, or is not in the state that a fault requires",
         "It was cordoned outside trialnet or targeted by another run before the fault, or the fault was reverted \
          externally while active. `kubectl get nodes --show-labels` shows which run has labelled it.",
     ),
     (
-        "infra/api-answers",
+        "infra/api-outage-no-effect",
         "the API server responds during an injected outage",
         "`api_outage` pauses the API server processes in the control-plane containers of a kind cluster. Either they \
          were resumed externally, or the address in the kubeconfig leads to a different server.",

@@ -4,45 +4,45 @@ use super::Code;
 
 pub(super) const CODES: &[Code] = &[
     (
-        "folder/missing",
+        "run-dir/missing",
         "the run directory does not exist",
         "A run prints the path of its directory at the end; by default it is under .trialnet/runs.",
     ),
     (
-        "folder/exists",
+        "run-dir/exists",
         "the directory for a new run is not empty",
         "Trialnet never overwrites an earlier run. Pass another --run-dir, or remove the directory.",
     ),
     (
-        "folder/no-plan",
+        "run-dir/no-plan",
         "the run directory has no plan.json",
         "The directory was not written by trialnet, or the run ended before its plan was saved. It cannot be judged; \
          run the scenario again.",
     ),
     (
-        "folder/bad-plan",
+        "run-dir/bad-plan",
         "plan.json or verdict.json cannot be read",
         "The file was modified or truncated. Run the scenario again.",
     ),
     (
-        "folder/no-records",
+        "run-dir/no-records",
         "the run directory has no records.jsonl",
         "The run ended before its first record. It cannot be judged; run the scenario again.",
     ),
     (
-        "folder/bad-record",
+        "run-dir/bad-record",
         "records.jsonl contains an invalid line",
         "Only the last line may be incomplete, which happens if trialnet is killed while writing it. Any other \
          invalid line means that the file was modified after the run, so a verdict could not be trusted.",
     ),
     (
-        "folder/format",
+        "run-dir/format",
         "the run directory has an unsupported format version",
         "It was written by another version of trialnet. Judge it with that version, which is named in the first \
          record.",
     ),
     (
-        "folder/io",
+        "run-dir/io",
         "the run directory cannot be read or written",
         "Check permissions and free disk space, or pass another --run-dir.",
     ),

@@ -22,7 +22,8 @@ codes! {
          cannot be parsed reliably. See https://toml.io.";
     FORMAT = "scenario/format", "unsupported version of the scenario language",
         "`format` is the version of the scenario language that the file uses. This version of trialnet reads format \
-         1. A newer format requires a newer trialnet.";
+         2. A newer format requires a newer trialnet. For a format 1 file, each renamed key gets an error with its new \
+         name; CHANGELOG.md lists them all.";
     UNKNOWN_KEY = "scenario/unknown-key", "a table has an unknown key",
         "Unknown keys are errors so that typos are not silently ignored. The message lists the table's valid keys and \
          suggests the closest one. The chain's own configuration keys belong under `[network.config]` or a group's \
@@ -33,9 +34,9 @@ codes! {
     WRONG_TYPE = "scenario/wrong-type", "a value has the wrong type",
         "The key requires a different type, for example a list instead of a string. `nodes` is always a list, even \
          for one node; `pick` is always a string; durations are strings with a unit; numbers are not quoted.";
-    UNKNOWN_WORD = "scenario/unknown-word", "a value is not one of the allowed keywords",
+    UNKNOWN_VALUE = "scenario/unknown-value", "a value is not one of the allowed keywords",
         "Some keys accept only a fixed set of keywords. The message lists them and suggests the closest one.";
-    NOT_YET = "scenario/not-yet", "a keyword that this version of trialnet does not support",
+    NOT_IMPLEMENTED = "scenario/not-implemented", "a keyword that this version of trialnet does not support",
         "The keyword is reserved in the scenario language, but this version of trialnet does not implement it, so it \
          is rejected instead of ignored. Use the alternative that the message names, or another version of trialnet.";
     BAD_DURATION = "scenario/bad-duration", "a duration is invalid or has no unit",
@@ -55,8 +56,8 @@ codes! {
          node in the group. At least one validator must have voting power, or no quorum is possible.";
     UNKNOWN_VERSION = "scenario/unknown-version", "a version is not defined by the chain adapter or the file",
         "A version must be built into the chain adapter or defined in a `[versions.\"NAME\"]` table: `binary` (a \
-         path, or a name on PATH) for the local backend, `image` for container backends, and `reports` for the version \
-         string that the node reports.";
+         path, or a name on PATH) for the local backend, `image` for container backends, and `reported_version` for \
+         the version string that the node reports.";
     CONFIG = "scenario/config", "a configuration key or value is invalid for the chain",
         "Keys under `config` are the chain's own settings. The adapter validates those that it knows for the nodes' \
          version, so that typos are caught before anything starts.";
@@ -72,7 +73,10 @@ codes! {
         "A step has exactly one action (`kill`, `partition`, `expect`, `wait`, …) in addition to `id`, `name`, \
          `when`, `continue` and `background`, and an `expect` has exactly one condition. Write a separate `[[steps]]` \
          table for each.";
-    POINTLESS = "scenario/pointless", "a key has no effect in this context",
+    VACUOUS_EXPECTATION = "scenario/vacuous-expectation", "an expectation can never fail",
+        "The expectation holds in every run, so it cannot tell a healthy network from a broken one. This is a \
+         warning. Tighten the bound, or check the version for a typo.";
+    NO_EFFECT = "scenario/no-effect", "a key has no effect in this context",
         "The key is valid but has no effect here, which is probably a mistake. Examples: `continue` on a step without \
          an expectation, `never = false`, or `background` on a `never` expectation (which always runs concurrently \
          with later steps).";
@@ -120,18 +124,18 @@ codes! {
          \"f+1\" (the fewest whose failure halts the chain), \"minority\" (less than half of the voting power), or \
          \"leader\" (the current proposer). The candidates are the listed nodes that are started and have no declared \
          fault.";
-    NOT_OFFERED = "scenario/not-offered", "the backend or chain does not support a feature",
+    UNSUPPORTED = "scenario/unsupported", "the backend or chain does not support a feature",
         "The scenario uses a feature that the selected backend or chain cannot implement faithfully. It is rejected \
          before anything starts, and the message gives the reason. Choose another backend, chain or fault.";
     KILL = "scenario/kill", "a kill has incompatible options",
-        "`how = \"process\"` (the default) immediately kills all of a node's processes, or one `component`; `down` \
+        "`method = \"process\"` (the default) immediately kills all of a node's processes, or one `component`; `down` \
          sets how long they stay down. \"delete\" (with an optional `grace`), \"force-delete\" and \"evict\" remove \
-         the whole pod, which Kubernetes then recreates. Of these, only an eviction can be expected to be `refused`.";
-    MACHINES = "scenario/machines", "a cluster node fault is invalid",
-        "Each node targeted by `drain`, `cordon` or `machine` is scheduled on a cluster node that it shares with no \
-         other node of the network. The targets must therefore be known before the run, and their volumes must not be \
-         bound to a cluster node before the pod is scheduled. A `refused` drain affects no nodes, so it has no \
-         duration and loses no data.";
+         the whole pod, which Kubernetes then recreates. Of these, only an eviction can set `expect_blocked`.";
+    KUBE_NODES = "scenario/kube-nodes", "a cluster node fault is invalid",
+        "Each node targeted by `drain`, `cordon` or `node_failure` is scheduled on a cluster node that it shares with \
+         no other node of the network. The targets must therefore be known before the run, and their volumes must not \
+         be bound to a cluster node before the pod is scheduled. A drain with `expect_blocked` affects no nodes, so it \
+         has no duration and loses no data.";
     REGIONS = "scenario/regions", "the regions or their latency table are invalid",
         "`delay = { regions = { eu = [\"group:eu\"], us = [\"group:us\"] }, latency = { eu-us = \"40ms\" } }` adds \
          the latency to each direction of the links between regions. Every pair of regions needs an entry, named after \
@@ -139,13 +143,14 @@ codes! {
          region. A node can be in at most one region; the links of a node in no region are unchanged. `jitter` applies \
          to all pairs. Without `for`, the delay lasts until `heal` or the end of the run. Overlapping delays add up.";
     REPEAT = "scenario/repeat", "a fault cannot be repeated as specified",
-        "`every` and `times` repeat a kill, stop, pause, partition, isolate, delay, loss, bandwidth, stress, fill or \
-         read_only fault. The first occurrence is injected immediately, and the others at multiples of `every` after \
-         the first is verified. A repeated `partition` or `isolate` is a flapping link; a repeated `kill` is a crash \
-         loop. Each occurrence must end on its own (through `for`, `down`, or a restart by Kubernetes), and `every` \
-         must be at least one second longer than an occurrence. The step completes when the first occurrence is \
-         verified; the others run concurrently with later steps under the ids `ID.2`, `ID.3`, and so on. Healing `ID` \
-         ends all occurrences, `expect.recovery` is evaluated after the last one, and the run continues until then.";
+        "`every` and `times` repeat a kill, stop, pause, partition, isolate, delay, packet_loss, bandwidth, stress, \
+         disk_fill or disk_read_only fault. The first occurrence is injected immediately, and the others at multiples \
+         of `every` after the first is verified. A repeated `partition` or `isolate` is a flapping link; a repeated \
+         `kill` is a crash loop. Each occurrence must end on its own (through `for`, `down`, or a restart by \
+         Kubernetes), and `every` must be at least one second longer than an occurrence. The step completes when the \
+         first occurrence is verified; the others run concurrently with later steps under the ids `ID.2`, `ID.3`, and \
+         so on. Healing `ID` ends all occurrences, `expect.recovery` is evaluated after the last one, and the run \
+         continues until then.";
     ON_RESTART = "scenario/on-restart", "a fault cannot be reapplied to a replacement container",
         "`on_restart` sets what happens to a fault when a target's pod or container is replaced. \"reapply\" (the \
          default) keeps the fault active. \"drop\" ends it for that target as soon as the cluster reports the \
@@ -160,30 +165,30 @@ codes! {
          the amount to allocate. Both count toward the container's limits (`resources`), so `memory` requires a \
          `memory_limit` that is large enough for all stress faults that may be active at once. Otherwise the kernel \
          would OOM-kill a process; use `kill` to test that.";
-    FILL = "scenario/fill", "the volume to fill has no size limit, or its owner is unknown",
-        "`fill = { nodes = [\"validator-0\"], percent = 100, for = \"20s\" }` keeps each target's first volume filled \
-         to that percentage while the fault is active. It uses an unlinked file, so the space is freed even if \
+    DISK_FILL = "scenario/disk-fill", "the volume to fill has no size limit, or its owner is unknown",
+        "`disk_fill = { nodes = [\"validator-0\"], percent = 100, for = \"20s\" }` keeps each target's first volume \
+         filled to that percentage while the fault is active. It uses an unlinked file, so the space is freed even if \
          trialnet crashes. A node that exits because it cannot write is restarted when the fault ends; a node that \
          stalls without exiting needs a `restart`. Blocks that it reported but could not write are then lost, so its \
          height may regress, but not below the height that it reported before the fault. At 100 percent, the quorum \
          analysis treats the targets as possibly down; below that, they must make progress. The volume must have its \
          own size limit: `persistence = \"memory\"` with `[backend.kubernetes] storage = \"64Mi\"` creates a \
          memory-backed volume, which counts toward the `memory_limit` of its containers.";
-    READ_ONLY = "scenario/read-only", "the owner of the volume to make read-only is unknown",
-        "`read_only = { nodes = [\"validator-0\"], for = \"20s\" }` kills the nodes (SIGKILL), remounts their first \
-         volume read-only in their containers, and restarts them. The kill is necessary because a file system cannot \
-         be remounted read-only while a file is open for writing. A node that exits as a result is restarted when the \
-         fault ends; one that keeps running may then need a `restart`. The quorum analysis treats the targets as \
-         possibly down. Blocks that a node reported but could not write are lost, so its height may regress, but not \
-         below the height that it reported before the fault. The privileged node agent performs the remount. If \
+    DISK_READ_ONLY = "scenario/disk-read-only", "the owner of the volume to make read-only is unknown",
+        "`disk_read_only = { nodes = [\"validator-0\"], for = \"20s\" }` kills the nodes (SIGKILL), remounts their \
+         first volume read-only in their containers, and restarts them. The kill is necessary because a file system \
+         cannot be remounted read-only while a file is open for writing. A node that exits as a result is restarted \
+         when the fault ends; one that keeps running may then need a `restart`. The quorum analysis treats the targets \
+         as possibly down. Blocks that a node reported but could not write are lost, so its height may regress, but \
+         not below the height that it reported before the fault. The privileged node agent performs the remount. If \
          trialnet stops renewing the lease, the supervisor terminates the container when the lease expires, and the \
          replacement container gets a fresh mount.";
-    CORRUPT = "scenario/corrupt", "file corruption targets a node that may be running, or no file",
-        "`corrupt = { nodes = [\"validator-0\"], file = \"data/cs.wal/*\", bytes = 16 }` flips bits in the files of \
-         nodes that an earlier `kill` or `stop` keeps down until a later `heal` or `start`. The seed determines which \
-         bytes change. The path is relative to the node's home directory, its first volume. Like `wipe`, this is a \
-         declared data loss, so the node's height may reset. The node is still expected to start and recover; if it \
-         exits, the finding is `liveness/exit`.";
+    CORRUPT_FILES = "scenario/corrupt-files", "file corruption targets a node that may be running, or no file",
+        "`corrupt_files = { nodes = [\"validator-0\"], file = \"data/cs.wal/*\", bytes = 16 }` flips bits in the \
+         files of nodes that an earlier `kill` or `stop` keeps down until a later `heal` or `start`. The seed \
+         determines which bytes change. The path is relative to the node's home directory, its first volume. Like \
+         `wipe`, this is a declared data loss, so the node's height may reset. The node is still expected to start and \
+         recover; if it exits, the finding is `liveness/exit`.";
     API_OUTAGE = "scenario/api-outage", "an API server outage overlaps with something that needs the API server",
         "`api_outage = \"20s\"` pauses the API server of a kind cluster. The step lasts for that duration, and the \
          chain must keep making progress, so the nodes must be observed from inside the cluster (`[observe] from = \
@@ -199,15 +204,15 @@ codes! {
     UPGRADE = "scenario/upgrade", "an upgrade cannot be performed or verified as specified",
         "`upgrade = { to = \"0.38.26\", nodes = [\"group:validator\"], strategy = \"rolling\" }` stops nodes and \
          restarts them with another version on their existing data. It proceeds to the next batch once they have \
-         caught up and the chain has produced `gate.grow` more blocks. The data must be persistent (`persistence = \
+         caught up and the chain has produced `gate.blocks` more blocks. The data must be persistent (`persistence = \
          \"volume\"`), the nodes must be on a different version beforehand, and the version string that the new \
-         version reports over RPC must be known, from its `reports` or from `expect_version`. `batch` sets the batch \
-         size for \"batch\" and \"canary\", and `max_unavailable` limits it. `config`, `env` and `args` change the \
-         nodes' settings, with or without `to`. With \"at-height\", the nodes exit on their own at `height`, if the \
-         chain has such a setting. Adding `plan`, for example \"v045-to-v046\", makes it a governance upgrade (Cosmos \
-         SDK): trialnet submits the proposal and has all validators vote, and every node must halt at exactly \
-         `height`, still running and responding, before it is upgraded. Without `to` or new settings, no node is \
-         upgraded and all stay at that height. `rollback = { of = \"roll\" }` reverts a completed upgrade, starting \
+         version reports over RPC must be known, from its `reported_version` or from `expect_version`. `batch` sets \
+         the batch size for \"batch\" and \"canary\", and `max_unavailable` limits it. `config`, `env` and `args` \
+         change the nodes' settings, with or without `to`. With \"at-height\", the nodes exit on their own at \
+         `height`, if the chain has such a setting. Adding `plan`, for example \"v045-to-v046\", makes it a governance \
+         upgrade (Cosmos SDK): trialnet submits the proposal and has all validators vote, and every node must halt at \
+         exactly `height`, still running and responding, before it is upgraded. Without `to` or new settings, no node \
+         is upgraded and all stay at that height. `rollback = { of = \"roll\" }` reverts a completed upgrade, starting \
          with the most recently upgraded node; an older version is treated like any other.";
     VALIDATORS = "scenario/validators", "a validator set change has no effect or would break the chain",
         "`validators = { add = [\"full-0\"], remove = [\"validator-3\"], powers = { validator-0 = 20 } }` adds \
@@ -245,25 +250,25 @@ codes! {
          it dials, each formatted by the `peer` template); `{peer}` (one argument per peer); `{nodekey}` (its \
          secp256k1 private key, whose public key is `{enode}` in `peer`); `{chain_id}`, `{seed}`, `{block_time_s}`, \
          `{block_time_ms}`; and each key of `[network.config]`, which a group or an `upgrade` can override. Nodes are \
-         peered if a port named `p2p` exists. `engine` selects the consensus model; without it, there is no quorum \
-         analysis and only `expect` steps determine the result. A chain with reorgs needs `engine = \"longest-chain\"` \
-         and a `depth`.";
+         peered if a port named `p2p` exists. `consensus` selects the consensus model; without it, there is no quorum \
+         analysis and only `expect` steps determine the result. A chain with reorgs needs `consensus = \
+         \"longest-chain\"` and a `depth`.";
     ATTACH = "scenario/attach", "a feature is not supported for attached pods",
         "With `attach`, trialnet does not create the nodes, so it cannot set their configuration, application or \
          keys, or delay their start. It also does not know which node has which validator key, so it cannot pick the \
          leader or change voting power.";
     MISBEHAVE = "scenario/misbehave", "unknown or invalid misbehavior",
-        "`how` is the name of a devnode misbehavior. Some take `=VALUE` or `:PEER+PEER`, and a trailing `@HEIGHT` \
-         sets the starting height. Examples: \"wrong-hash@12\", \"go-back=3@20\", \"withhold-votes:validator-1\". \
-         `trialnet explain` lists the misbehaviors as `misbehave/NAME`.";
+        "`behavior` is the name of a devnode misbehavior. Some take `=VALUE` or `:PEER+PEER`, and a trailing \
+         `@HEIGHT` sets the starting height. Examples: \"wrong-hash@12\", \"height-regression=3@20\", \
+         \"withhold-votes:validator-1\". `trialnet explain` lists the misbehaviors as `misbehave/NAME`.";
     WINDOW = "scenario/window", "a time window is missing or contradictory",
         "An expectation takes at most one of `within` (eventually), `for` (continuously) and `never = true` (until \
          the end of the run). Without any of them, it is checked immediately; `log` requires one. `when` takes \
          `height` with `within`, or `after`, or `progress_of` (a background `upgrade`) with `nodes_done` and `within`.";
-    BOUNDS = "scenario/bounds", "an expectation can never pass, or can never fail",
-        "The expectation has no bound, contradictory bounds, a bound that always holds, or a value that no node can \
-         report at that step: more peers than there are nodes, a version that no node runs, or a height that the chain \
-         has already passed. Such an expectation cannot distinguish a healthy network from a broken one.";
+    BOUNDS = "scenario/bounds", "an expectation can never pass, or states no condition",
+        "The expectation has no bound, contradictory bounds, or a value that no node can report at that step: more \
+         peers than there are nodes, a version that no node runs, or a height that the chain has already passed. An \
+         expectation that always holds gets the warning `scenario/vacuous-expectation` instead.";
     TX = "scenario/tx", "a transaction would be rejected or would break the chain",
         "A `tx` step sends `value = \"key=value\"` or `power = { validator = …, to = … }`. On Ethereum, it can also \
          deploy a contract with `code = \"0x…\"`, or call the contract of an earlier step with `call = \"ID\"` and an \
@@ -272,27 +277,27 @@ codes! {
     CHAOS = "scenario/chaos", "a chaos schedule cannot be generated or executed",
         "`[chaos]` either generates a schedule from the seed, which requires `duration` and `every`, or takes an \
          explicit `[[chaos.schedule]]`, which cannot be combined with the generator's keys. Each scheduled fault is \
-         exactly one of kill, pause, stop, restart, partition, isolate and delay; it starts at `at`, names its nodes \
-         and must end on its own. An empty schedule is rejected because it would test nothing.";
-    RUN_LIMIT = "scenario/run-limit", "the steps take longer than the run timeout",
-        "Either the steps' waits and `for` windows add up to more than `limits.run` (10m by default), so the run \
-         could never finish, or a `within` deadline falls after that timeout, so the run would time out first. \
-         Increase `limits.run` or shorten the steps.";
+         exactly one of kill, pause, stop, restart, partition, isolate, delay and packet_loss; it starts at `at`, \
+         names its nodes and must end on its own. An empty schedule is rejected because it would test nothing.";
+    RUN_TIMEOUT = "scenario/run-timeout", "the steps take longer than the run timeout",
+        "Either the steps' waits and `for` windows add up to more than `timeouts.run` (10m by default), so the run \
+         could never finish, or a `within` deadline falls after that timeout, so the run could time out first (a \
+         warning). Increase `timeouts.run` or shorten the steps.";
     QUORUM_CHAOS = "quorum/chaos", "a chaos schedule may halt the chain",
-        "Unless `halts = true`, the nodes that are down or cut off at once must not exceed the fault tolerance of the \
-         chain's consensus. Either the explicit schedule exceeds it, or the steps' faults exceed it together with \
-         chaos faults, which can be injected at any time. The message shows the quorum calculation. Target fewer \
-         nodes, or set `halts = true` with a numeric `budget`.";
+        "Unless `allow_halt = true`, the nodes that are down or cut off at once must not exceed the fault tolerance \
+         of the chain's consensus. Either the explicit schedule exceeds it, or the steps' faults exceed it together \
+         with chaos faults, which can be injected at any time. The message shows the quorum calculation. Target fewer \
+         nodes, or set `allow_halt = true` with a numeric `budget`.";
     QUORUM_PICK = "quorum/pick", "the available voting power cannot satisfy a pick",
         "`f`, `f+1`, `half` and `minority` are based on the voting power that remains under the faults that may be \
          active at that step. The message shows the quorum calculation. Heal earlier faults first, add validators, or \
          pick fewer nodes.";
 }
 
-/// The codes that the quorum analysis in `forecast` reports.
+/// The codes that the quorum analysis reports.
 pub const QUORUM_CODES: &[crate::codes::Code] = &[
     (
-        "quorum/asks-nobody",
+        "quorum/no-eligible-nodes",
         "an expectation may have no eligible nodes",
         "Without `nodes`, expectations on lag, peers, version, validators, restarts and logs, as well as `expect.tx` \
          and `expect.balances`, check only nodes that have no active fault. At this step, every node may still have \

@@ -4,10 +4,10 @@ use proptest::sample::Index;
 
 use super::*;
 
-fn mesh(engine: ConsensusModel, powers: &[u64]) -> NetworkModel {
+fn mesh(consensus: ConsensusModel, powers: &[u64]) -> NetworkModel {
     let nodes = powers.len();
     NetworkModel {
-        consensus: engine,
+        consensus,
         powers: powers.to_vec(),
         links: (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b))).collect(),
     }
@@ -37,9 +37,12 @@ fn cut(links: &[(usize, usize)]) -> Effect {
 }
 
 #[track_caller]
-fn assert_analysis(net: &NetworkModel, effects: &[Effect], forecast: ExpectedLiveness, why: &str) {
+fn assert_analysis(net: &NetworkModel, effects: &[Effect], liveness: ExpectedLiveness, explanation: &str) {
     let analysis = evaluate(net, effects);
-    assert_eq!((analysis.liveness, analysis.explanation.as_str()), (forecast, why));
+    assert_eq!(
+        (analysis.liveness, analysis.explanation.as_str()),
+        (liveness, explanation)
+    );
 }
 
 #[test]
@@ -48,7 +51,7 @@ fn exactly_two_thirds_online_halts() {
     assert_analysis(
         &net,
         &[down(&[0, 1])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "70 of 90 voting power online (61 needed)",
     );
     assert_analysis(
@@ -65,13 +68,13 @@ fn four_validators_tolerate_one_failure_but_not_two() {
     assert_analysis(
         &net,
         &[],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "40 of 40 voting power online (27 needed)",
     );
     assert_analysis(
         &net,
         &[down(&[3])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "30 of 40 voting power online (27 needed)",
     );
     assert_analysis(
@@ -95,7 +98,7 @@ fn an_even_split_halts_unless_a_node_relays() {
     assert_analysis(
         &with_relay,
         &[cut(&between)],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "40 of 40 voting power online (27 needed)",
     );
     assert_eq!(
@@ -119,7 +122,7 @@ fn star_topology_halts_without_its_hub() {
         powers: vec![0, 10, 10, 10, 10],
         links: (1..5).map(|leaf| (0, leaf)).collect(),
     };
-    assert_eq!(evaluate(&net, &[down(&[1])]).liveness, ExpectedLiveness::MustGoOn);
+    assert_eq!(evaluate(&net, &[down(&[1])]).liveness, ExpectedLiveness::MustProgress);
     assert_eq!(evaluate(&net, &[down(&[0])]).liveness, ExpectedLiveness::MustHalt);
     assert_eq!(
         evaluate(&net, &[leader(&[0, 1])]).liveness,
@@ -140,7 +143,7 @@ fn leader_failure_with_unequal_power_can_be_undetermined() {
     assert_analysis(
         &net,
         &[leader(&[1, 2, 3])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "70 of 100 voting power online (67 needed), whichever nodes fail",
     );
 }
@@ -151,7 +154,7 @@ fn misbehaving_power_counts_against_f() {
     assert_analysis(
         &net,
         &[byzantine(&[0])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "30 of 40 voting power online (27 needed), excluding 10 that may misbehave",
     );
     assert_analysis(
@@ -175,7 +178,7 @@ fn misbehaving_power_counts_against_f() {
     );
     assert_eq!(
         evaluate(&net, &[byzantine(&[0]), down(&[0])]).liveness,
-        ExpectedLiveness::MustGoOn
+        ExpectedLiveness::MustProgress
     );
 }
 
@@ -198,14 +201,14 @@ fn clique_finality_depth_is_a_majority_of_sealers() {
 #[test]
 fn unknown_model_is_undetermined_once_a_voter_fails() {
     let net = mesh(ConsensusModel::Unknown, &[1, 1, 0]);
-    let forecast = |effects: &[Effect]| evaluate(&net, effects).liveness;
-    assert_eq!(forecast(&[]), ExpectedLiveness::MustGoOn);
-    assert_eq!(forecast(&[down(&[2])]), ExpectedLiveness::MustGoOn);
-    assert_eq!(forecast(&[down(&[0])]), ExpectedLiveness::Undetermined);
-    assert_eq!(forecast(&[leader(&[0, 1])]), ExpectedLiveness::Undetermined);
+    let liveness = |effects: &[Effect]| evaluate(&net, effects).liveness;
+    assert_eq!(liveness(&[]), ExpectedLiveness::MustProgress);
+    assert_eq!(liveness(&[down(&[2])]), ExpectedLiveness::MustProgress);
+    assert_eq!(liveness(&[down(&[0])]), ExpectedLiveness::Undetermined);
+    assert_eq!(liveness(&[leader(&[0, 1])]), ExpectedLiveness::Undetermined);
     assert_eq!(
-        forecast(&[leader(&[2])]),
-        ExpectedLiveness::MustGoOn,
+        liveness(&[leader(&[2])]),
+        ExpectedLiveness::MustProgress,
         "node 2 does not vote"
     );
     assert!(pick(&net, &[], &[0, 1], Pick::F).is_err());
@@ -218,7 +221,7 @@ fn non_bft_models_give_each_node_one_vote() {
     assert_analysis(
         &clique,
         &[down(&[0])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "3 of 4 sealers online (3 needed)",
     );
     assert_analysis(
@@ -231,7 +234,7 @@ fn non_bft_models_give_each_node_one_vote() {
     assert_analysis(
         &raft,
         &[down(&[0])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "2 of 3 members online (2 needed)",
     );
     assert_analysis(
@@ -250,7 +253,7 @@ fn non_bft_models_give_each_node_one_vote() {
     assert_analysis(
         &longest,
         &[cut(&[(0, 1), (0, 2), (1, 2)])],
-        ExpectedLiveness::MustGoOn,
+        ExpectedLiveness::MustProgress,
         "1 of 2 block producers online (1 needed)",
     );
     assert_analysis(
@@ -330,11 +333,11 @@ fn large_networks_are_evaluated_with_bounds() {
         among: all.clone(),
         count,
     };
-    assert_eq!(evaluate(&net, &[some(84)]).liveness, ExpectedLiveness::MustGoOn);
+    assert_eq!(evaluate(&net, &[some(84)]).liveness, ExpectedLiveness::MustProgress);
     assert_eq!(evaluate(&net, &[some(85)]).liveness, ExpectedLiveness::MustHalt);
     assert_eq!(
         evaluate(&net, &[some(42), some(42)]).liveness,
-        ExpectedLiveness::MustGoOn
+        ExpectedLiveness::MustProgress
     );
     assert_eq!(
         evaluate(&net, &[some(43), some(43)]).liveness,
@@ -343,10 +346,10 @@ fn large_networks_are_evaluated_with_bounds() {
     // BFT tolerates one Byzantine node; Raft does not.
     assert_eq!(
         evaluate(&net, &[some(42), byzantine(&[0])]).liveness,
-        ExpectedLiveness::MustGoOn
+        ExpectedLiveness::MustProgress
     );
     let raft = mesh(ConsensusModel::Raft, &[1; 254]);
-    assert_eq!(evaluate(&raft, &[some(42)]).liveness, ExpectedLiveness::MustGoOn);
+    assert_eq!(evaluate(&raft, &[some(42)]).liveness, ExpectedLiveness::MustProgress);
     assert_eq!(
         evaluate(&raft, &[some(42), byzantine(&[0])]).liveness,
         ExpectedLiveness::Undetermined
@@ -391,7 +394,7 @@ fn brute_force(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
         }
     }
     match (grows.contains(&true), grows.contains(&false)) {
-        (true, false) => ExpectedLiveness::MustGoOn,
+        (true, false) => ExpectedLiveness::MustProgress,
         (false, _) => ExpectedLiveness::MustHalt,
         (true, true) => ExpectedLiveness::Undetermined,
     }
@@ -430,7 +433,7 @@ fn has_quorum(net: &NetworkModel, cuts: &BTreeSet<(usize, usize)>, off: u32) -> 
     })
 }
 
-fn any_engine() -> impl Strategy<Value = ConsensusModel> {
+fn any_consensus() -> impl Strategy<Value = ConsensusModel> {
     prop_oneof![
         3 => Just(ConsensusModel::Bft),
         1 => Just(ConsensusModel::Clique),
@@ -442,12 +445,12 @@ fn any_engine() -> impl Strategy<Value = ConsensusModel> {
 fn any_net() -> impl Strategy<Value = NetworkModel> {
     let powers = prop_oneof![vec(0_u64..=4, 1..=7), vec(Just(10_u64), 1..=7)];
     (
-        any_engine(),
+        any_consensus(),
         powers,
         prop_oneof![Just(None), vec(any::<bool>(), 21).prop_map(Some)],
     )
-        .prop_map(|(engine, powers, links)| {
-            let mut net = mesh(engine, &powers);
+        .prop_map(|(consensus, powers, links)| {
+            let mut net = mesh(consensus, &powers);
             if let Some(chosen) = links {
                 let mut chosen = chosen.into_iter();
                 net.links.retain(|_| chosen.next().unwrap());
@@ -488,7 +491,7 @@ fn any_choice() -> impl Strategy<Value = (NetworkModel, Vec<Effect>, Vec<usize>)
         let order = places
             .iter()
             .take(size.min(left.len()))
-            .map(|place| left.remove(place.index(left.len())))
+            .map(|position| left.remove(position.index(left.len())))
             .collect();
         (net, effects, order)
     })
@@ -525,9 +528,9 @@ proptest! {
 
     #[test]
     fn evaluation_matches_brute_force((net, effects) in any_case()) {
-        let QuorumAnalysis { liveness: forecast, explanation: why } = evaluate(&net, &effects);
-        prop_assert_eq!(forecast, brute_force(&net, &effects), "{}", why);
-        prop_assert!(!why.is_empty());
+        let QuorumAnalysis { liveness, explanation } = evaluate(&net, &effects);
+        prop_assert_eq!(liveness, brute_force(&net, &effects), "{}", explanation);
+        prop_assert!(!explanation.is_empty());
     }
 
     #[test]
@@ -537,13 +540,13 @@ proptest! {
         let after = evaluate(&net, &without(&effects, &more)).liveness;
         prop_assert!(before != ExpectedLiveness::MustHalt || after == ExpectedLiveness::MustHalt);
         // Exception: a Byzantine Raft member does less harm when it is down.
-        prop_assert!(net.consensus == ConsensusModel::Raft || after != ExpectedLiveness::MustGoOn || before == ExpectedLiveness::MustGoOn);
+        prop_assert!(net.consensus == ConsensusModel::Raft || after != ExpectedLiveness::MustProgress || before == ExpectedLiveness::MustProgress);
     }
 
     #[test]
     fn f_survives_and_cannot_be_extended((net, effects, order) in any_choice()) {
         let voters = voters(&net, &effects, &order);
-        let survives = |set: &[usize]| brute_force(&net, &without(&effects, set)) == ExpectedLiveness::MustGoOn;
+        let survives = |set: &[usize]| brute_force(&net, &without(&effects, set)) == ExpectedLiveness::MustProgress;
         match pick(&net, &effects, &order, Pick::F) {
             Ok(set) => {
                 prop_assert!(!set.is_empty() && survives(&set));

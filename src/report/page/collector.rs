@@ -40,7 +40,7 @@ const NODE_LOG_LINES: usize = 14;
 const NETWORK_LOG_LINES: usize = 5;
 const NETWORK_LOG_NODES: usize = 4;
 /// The finding that the judge reports for every run until its last record.
-const INCOMPLETE_CODE: &str = "run/cut-off";
+const INCOMPLETE_CODE: &str = "run/incomplete";
 
 /// Whether a run is in progress, finished or incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -49,9 +49,9 @@ pub(crate) enum RunProgress {
     /// In progress; the page receives updates.
     Live,
     /// Finished with a verdict.
-    Whole,
+    Finished,
     /// Terminated without a verdict.
-    CutOff,
+    Incomplete,
 }
 
 /// The input of `page.js`. Times are in milliseconds from *ready*, or from the start if the network never became ready.
@@ -60,13 +60,13 @@ pub(crate) struct PageData {
     trialnet: String,
     run: String,
     pub(crate) scenario: String,
-    about: Option<String>,
+    description: Option<String>,
     backend: String,
     /// A string, because JavaScript would round the number.
     seed: String,
     /// The Unix time of time 0, in milliseconds.
     wall: i64,
-    life: RunProgress,
+    progress: RunProgress,
     /// The current or last phase.
     phase: Option<&'static str>,
     ready: bool,
@@ -74,12 +74,12 @@ pub(crate) struct PageData {
     end: i64,
     /// The start times of settling and (next field) teardown.
     settling: Option<i64>,
-    removal: Option<i64>,
+    teardown: Option<i64>,
     /// The poll interval.
     poll: u64,
     report: Report,
     /// Descriptions of the faults that have started, by ID.
-    told: BTreeMap<String, String>,
+    fault_descriptions: BTreeMap<String, String>,
     /// The title of each finding code.
     titles: BTreeMap<String, &'static str>,
     /// Log excerpts by finding index.
@@ -90,18 +90,18 @@ pub(crate) struct PageData {
     /// The quorum height, as flattened (time, height) pairs.
     quorum: Vec<i64>,
     /// The (from, to) intervals in which too few nodes were observed to know the quorum height.
-    unseen: Vec<(i64, i64)>,
+    unobserved: Vec<(i64, i64)>,
     /// Increases of the quorum height, as flattened (time, block interval, block count) triples.
     blocks: Vec<i64>,
     /// The longest observed stall between *ready* and teardown, as (start, duration).
-    longest: Option<(i64, i64)>,
+    longest_stall: Option<(i64, i64)>,
     /// The downsampling factor of `blocks`.
-    thinned: usize,
+    block_stride: usize,
     /// Each validator set, as (start time, voting powers).
     validators: Vec<(i64, BTreeMap<String, u64>)>,
     load: Vec<LoadPoint>,
     /// Delays of trialnet itself, as flattened (time, delay) pairs.
-    late: Vec<i64>,
+    poll_delays: Vec<i64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -114,7 +114,7 @@ struct NodeData {
     heights: Vec<Vec<i64>>,
     /// RPC latency in milliseconds: median, p99 and maximum.
     latency: Option<[u32; 3]>,
-    answers: u64,
+    responses: u64,
     /// Peer count: last, minimum and maximum.
     peers: Option<[u64; 3]>,
     /// The node's self-reported voting power over time.
@@ -122,7 +122,7 @@ struct NodeData {
     /// The node's reported version over time.
     versions: Vec<(i64, String)>,
     /// RPC failures, as (from, to, cause, count). A count above 1 means merged failures, with responses in between.
-    silent: Vec<FailureSpan>,
+    failures: Vec<FailureSpan>,
     /// Process events, as (time, description, count). Events that are close together are merged into the last one.
     events: Vec<ProcessEvent>,
     restarts: u64,
@@ -262,7 +262,7 @@ impl Collector {
                     track.sample(sample, width, max_len);
                 }
             }
-            Record::Silent { node, sent, cause, .. } => {
+            Record::RpcFailure { node, sent, cause, .. } => {
                 let max_len = self.max_segments();
                 if let Some(track) = self.track(node) {
                     track.record_failure(ms(*sent), *cause, max_len);
@@ -270,8 +270,8 @@ impl Collector {
             }
             Record::Peers { node, count, .. } => {
                 if let Some(track) = self.track(node) {
-                    let [_, least, greatest] = track.peers.unwrap_or([*count; 3]);
-                    track.peers = Some([*count, least.min(*count), greatest.max(*count)]);
+                    let [_, min, greatest] = track.peers.unwrap_or([*count; 3]);
+                    track.peers = Some([*count, min.min(*count), greatest.max(*count)]);
                 }
             }
             Record::Validators {
@@ -313,7 +313,7 @@ impl Collector {
                 accepted: *accepted,
                 refused: *refused,
             }),
-            Record::Late { by, .. } => self.delays.push((at, ms(*by))),
+            Record::PollDelay { by, .. } => self.delays.push((at, ms(*by))),
             _ => {}
         }
         self.record_quorum_height(at);
@@ -433,19 +433,19 @@ impl Collector {
     }
 
     /// Returns log excerpts around `wall` from `node` or, if it is `None`, from the validators that lag the most.
-    fn logs(&self, folder: &Path, node: Option<&str>, wall: i64) -> Vec<Excerpt> {
+    fn logs(&self, run_dir: &Path, node: Option<&str>, wall: i64) -> Vec<Excerpt> {
         if let Some(node) = node {
-            return excerpt::around(folder, node, wall, NODE_LOG_LINES);
+            return excerpt::around(run_dir, node, wall, NODE_LOG_LINES);
         }
         let mut nodes: Vec<&Node> = self.plan.network.nodes.iter().collect();
         nodes.sort_by_key(|node| (node.role != Role::Validator, self.judge.height(&node.name)));
         let logs = nodes.into_iter().take(NETWORK_LOG_NODES);
-        logs.flat_map(|node| excerpt::around(folder, &node.name, wall, NETWORK_LOG_LINES))
+        logs.flat_map(|node| excerpt::around(run_dir, &node.name, wall, NETWORK_LOG_LINES))
             .collect()
     }
 
-    /// Returns the current report data. Once the run has ended, it includes log excerpts from `folder`.
-    pub(crate) fn data(&self, folder: &Path, progress: RunProgress) -> PageData {
+    /// Returns the current report data. Once the run has ended, it includes log excerpts from `run_dir`.
+    pub(crate) fn data(&self, run_dir: &Path, progress: RunProgress) -> PageData {
         let zero = self.ready.unwrap_or(0);
         let mut report = self.judge.report();
         if progress == RunProgress::Live {
@@ -475,7 +475,7 @@ impl Collector {
         let max_len = if progress == RunProgress::Live { 0 } else { MAX_EXCERPTS };
         let excerpts = report.findings.iter().enumerate().take(max_len);
         let excerpts = excerpts
-            .map(|(at, finding)| (at, self.logs(folder, finding.node.as_deref(), moment(finding))))
+            .map(|(at, finding)| (at, self.logs(run_dir, finding.node.as_deref(), moment(finding))))
             .filter(|(_, logs)| !logs.is_empty())
             .collect();
         let titles = report.findings.iter().filter_map(|finding| {
@@ -483,7 +483,7 @@ impl Collector {
             Some((finding.code.clone(), *title))
         });
         let width = self.bucket_width();
-        let thinned = self.blocks.len().div_ceil(MAX_BLOCKS).max(1).next_power_of_two();
+        let block_stride = self.blocks.len().div_ceil(MAX_BLOCKS).max(1).next_power_of_two();
         let shifted = |point: &LoadPoint| LoadPoint {
             at: point.at - zero,
             ..point.clone()
@@ -492,19 +492,19 @@ impl Collector {
             trialnet,
             run,
             scenario: self.plan.scenario.clone(),
-            about: self.plan.about.clone(),
+            description: self.plan.description.clone(),
             backend: serialized_name(&self.plan.backend),
             seed: self.plan.seed.to_string(),
             wall,
-            life: progress,
+            progress,
             phase: self.phase.map(phase_name),
             ready: self.ready.is_some(),
             start: -zero,
             end: self.now - zero,
             settling: self.settling.map(|at| at - zero),
-            removal: self.teardown.map(|at| at - zero),
+            teardown: self.teardown.map(|at| at - zero),
             poll: self.plan.poll_interval().0,
-            told: descriptions,
+            fault_descriptions: descriptions,
             titles: titles.collect(),
             excerpts,
             excerpted: max_len,
@@ -513,10 +513,10 @@ impl Collector {
                 .map(|(node, track)| track.data(node, zero, width))
                 .collect(),
             quorum: flatten_points(&downsample(&self.quorum, width), zero),
-            unseen: (self.gaps().iter())
+            unobserved: (self.gaps().iter())
                 .map(|(from, to)| (from - zero, to - zero))
                 .collect(),
-            blocks: (self.blocks.iter().step_by(thinned))
+            blocks: (self.blocks.iter().step_by(block_stride))
                 .flat_map(|growth| {
                     let blocks = i64::try_from(growth.blocks)
                         .unwrap_or(MAX_SAFE_INTEGER)
@@ -524,13 +524,13 @@ impl Collector {
                     [growth.at - zero, growth.interval, blocks]
                 })
                 .collect(),
-            longest: self.longest_stall().map(|(from, time)| (from - zero, time)),
-            thinned,
+            longest_stall: self.longest_stall().map(|(from, time)| (from - zero, time)),
+            block_stride,
             validators: (self.validators.iter())
                 .map(|(at, _, set)| (at - zero, set.clone()))
                 .collect(),
             load: self.load.values().flatten().map(shifted).collect(),
-            late: self.delays.iter().flat_map(|(at, by)| [at - zero, *by]).collect(),
+            poll_delays: self.delays.iter().flat_map(|(at, by)| [at - zero, *by]).collect(),
         }
     }
 }
@@ -567,21 +567,25 @@ impl Track {
 
     fn record_failure(&mut self, at: i64, cause: RpcFailure, max_len: usize) {
         match self.failures.last_mut() {
-            Some((_, to, last, _)) if *last == cause && at - *to <= GAP && self.last.is_none_or(|seen| seen <= *to) => {
+            Some((_, to, last, _))
+                if *last == cause && at - *to <= GAP && self.last.is_none_or(|last_sample| last_sample <= *to) =>
+            {
                 *to = at;
             }
             last => {
-                if let Some((_, to, ..)) = last.filter(|(_, to, ..)| self.last.is_none_or(|seen| seen <= *to)) {
+                if let Some((_, to, ..)) =
+                    last.filter(|(_, to, ..)| self.last.is_none_or(|last_sample| last_sample <= *to))
+                {
                     *to = at;
                 }
                 self.failures.push((at, at, cause, 1));
                 merge_to_limit(
                     &mut self.failures,
                     max_len,
-                    |silent| silent.0,
-                    |silent, (_, to, _, times)| {
-                        silent.1 = to;
-                        silent.3 += times;
+                    |failure| failure.0,
+                    |failure, (_, to, _, times)| {
+                        failure.1 = to;
+                        failure.3 += times;
                     },
                 );
             }
@@ -603,22 +607,22 @@ impl Track {
                 component,
                 code,
                 signal,
-                asked,
+                requested,
                 cause,
                 ..
             } => {
-                let how = match (code, signal) {
+                let status = match (code, signal) {
                     (Some(code), _) => format!("with code {code}"),
                     (None, Some(signal)) => format!("on signal {signal}"),
                     (None, None) => "with unknown status".to_owned(),
                 };
-                let who = if *asked {
+                let ending = if *requested {
                     "terminated by trialnet"
                 } else {
                     "exited unexpectedly"
                 };
                 format!(
-                    "{component} {who}, {how}{}",
+                    "{component} {ending}, {status}{}",
                     trialnet_model::crash::explanation(cause.as_deref(), &[])
                 )
             }
@@ -636,9 +640,9 @@ impl Track {
         );
     }
 
-    /// Returns the latency percentile `share` (0 to 100) of `answers` responses, in milliseconds.
-    fn latency(&self, answers: u64, percent: u64) -> u32 {
-        let mut left = answers * percent / 100;
+    /// Returns the latency percentile `percent` (0 to 100) of `responses` responses, in milliseconds.
+    fn latency(&self, responses: u64, percent: u64) -> u32 {
+        let mut left = responses * percent / 100;
         let within = self
             .latencies
             .iter()
@@ -653,7 +657,7 @@ impl Track {
     }
 
     fn data(&self, node: &Node, zero: i64, width: i64) -> NodeData {
-        let answers: u64 = self.latencies.values().sum();
+        let responses: u64 = self.latencies.values().sum();
         let shift = |(at, value): &(i64, u64)| (at - zero, *value);
         NodeData {
             name: node.name.clone(),
@@ -662,18 +666,18 @@ impl Track {
             heights: (self.segments.iter())
                 .map(|piece| flatten_points(&downsample(&piece.points, width), zero))
                 .collect(),
-            latency: (answers > 0).then(|| [50, 99, 100].map(|percent| self.latency(answers, percent))),
-            answers,
+            latency: (responses > 0).then(|| [50, 99, 100].map(|percent| self.latency(responses, percent))),
+            responses,
             peers: self.peers,
             powers: self.powers.iter().map(shift).collect(),
             versions: (self.versions.iter())
                 .map(|(at, version)| (at - zero, version.clone()))
                 .collect(),
-            silent: (self.failures.iter())
-                .map(|(from, to, why, times)| (from - zero, to - zero, *why, *times))
+            failures: (self.failures.iter())
+                .map(|(from, to, cause, times)| (from - zero, to - zero, *cause, *times))
                 .collect(),
             events: (self.events.iter())
-                .map(|(at, words, times)| (at - zero, words.clone(), *times))
+                .map(|(at, description, times)| (at - zero, description.clone(), *times))
                 .collect(),
             restarts: self.restarts(),
         }
@@ -708,8 +712,8 @@ fn push_bounded<T>(all: &mut Vec<T>, one: T) {
     all.push(one);
 }
 
-/// If there are more than `most` time-ordered items, merges those that start in the same time bucket. The bucket width
-/// is the smallest sufficient power of two, so that drawn items rarely change.
+/// If there are more than `max_len` time-ordered items, merges those that start in the same time bucket. The bucket
+/// width is the smallest sufficient power of two, so that drawn items rarely change.
 fn merge_to_limit<T>(all: &mut Vec<T>, max_len: usize, begins: impl Fn(&T) -> i64, join: impl Fn(&mut T, T)) {
     if all.len() <= max_len {
         return;
@@ -822,8 +826,8 @@ mod tests {
 
     #[test]
     fn network_finding_shows_logs_of_lagging_validators() {
-        let folder = tempfile::tempdir().unwrap();
-        let logs = folder.path().join("logs");
+        let run_dir = tempfile::tempdir().unwrap();
+        let logs = run_dir.path().join("logs");
         std::fs::create_dir(&logs).unwrap();
         for node in sample::names("validator", 4).iter().chain([&"full-0".to_owned()]) {
             std::fs::write(logs.join(format!("{node}.devnode.log")), "a line\n".repeat(20)).unwrap();
@@ -831,7 +835,7 @@ mod tests {
         let mut collector = running_network();
         collector.feed(&sample::at(3_300, sample::status("validator-2", 3_200, 16)));
         let files = |node| -> Vec<(String, usize)> {
-            let logs = collector.logs(folder.path(), node, 0);
+            let logs = collector.logs(run_dir.path(), node, 0);
             logs.into_iter().map(|log| (log.file, log.lines.len())).collect()
         };
         let order = [0, 1, 3, 2].map(|at| (format!("logs/validator-{at}.devnode.log"), NETWORK_LOG_LINES));
@@ -903,7 +907,7 @@ mod tests {
                 }
             }
             assert_eq!(
-                track.failures.iter().map(|silent| silent.3).sum::<u32>(),
+                track.failures.iter().map(|failure| failure.3).sum::<u32>(),
                 1_200,
                 "every failure is counted"
             );
@@ -914,7 +918,7 @@ mod tests {
             pieces += track.segments.len();
         }
         let page = super::super::html(
-            &collector.data(Path::new("/nonexistent"), RunProgress::Whole),
+            &collector.data(Path::new("/nonexistent"), RunProgress::Finished),
             "flapping",
         );
         assert!(page.len() < 5_000_000, "{} bytes", page.len());
@@ -926,15 +930,15 @@ mod tests {
         let mut all: Vec<FailureSpan> = (0..100)
             .map(|at| (at * 10_000, at * 10_000 + 3_000, RpcFailure::Refused, 1))
             .collect();
-        let join = |silent: &mut FailureSpan, next: FailureSpan| {
-            silent.1 = next.1;
-            silent.3 += next.3;
+        let join = |failure: &mut FailureSpan, next: FailureSpan| {
+            failure.1 = next.1;
+            failure.3 += next.3;
         };
         let before = all.clone();
-        merge_to_limit(&mut all, 100, |silent| silent.0, join);
+        merge_to_limit(&mut all, 100, |failure| failure.0, join);
         assert_eq!(all, before);
         all.push((1_000_000, 1_000_001, RpcFailure::Timeout, 1));
-        merge_to_limit(&mut all, 100, |silent| silent.0, join);
+        merge_to_limit(&mut all, 100, |failure| failure.0, join);
         assert!((25..=50).contains(&all.len()), "{}", all.len());
         assert_eq!(all[0], (0, 33_000, RpcFailure::Refused, 4));
         assert_eq!(all.last().unwrap().1, 1_000_001);

@@ -29,7 +29,7 @@ enum Op {
 }
 
 fn any_op() -> impl Strategy<Value = Op> {
-    let lasts = || {
+    let duration = || {
         prop_oneof![
             Just(UNTIL_HEALED),
             (1_u64..25).prop_map(|secs| FaultDuration::For(Ms::secs(secs)))
@@ -37,9 +37,9 @@ fn any_op() -> impl Strategy<Value = Op> {
     };
     let nodes = || btree_set(0_usize..4, 1..=2);
     prop_oneof![
-        3 => (nodes(), lasts()).prop_map(|(nodes, lasts)| Op::Kill(nodes, lasts)),
+        3 => (nodes(), duration()).prop_map(|(nodes, duration)| Op::Kill(nodes, duration)),
         2 => nodes().prop_map(Op::Crash),
-        1 => (nodes(), lasts()).prop_map(|(nodes, lasts)| Op::Split(nodes, lasts)),
+        1 => (nodes(), duration()).prop_map(|(nodes, duration)| Op::Split(nodes, duration)),
         1 => (0_usize..4).prop_map(Op::Heal),
         1 => nodes().prop_map(Op::Start),
         1 => (1_u64..8).prop_map(Op::Wait),
@@ -54,7 +54,7 @@ fn build_plan(powers: [u64; 4], ops: &[Op]) -> Plan {
     let mut faults = Vec::new();
     let mut draft = mesh(&powers);
     draft.0.backend = trialnet_model::BackendKind::Kubernetes;
-    draft.0.limits.start = Ms::secs(20);
+    draft.0.timeouts.start = Ms::secs(20);
     ops.iter().fold(draft, |draft, op| add_step(draft, &mut faults, op)).0
 }
 
@@ -63,18 +63,18 @@ fn add_step(draft: PlanBuilder, faults: &mut Vec<String>, op: &Op) -> PlanBuilde
     let earlier = |number: usize| faults.get(number % faults.len().max(1)).cloned();
     let list = |nodes: &BTreeSet<usize>| nodes.iter().copied().collect::<Vec<usize>>();
     match op {
-        Op::Kill(nodes, lasts) => {
+        Op::Kill(nodes, duration) => {
             faults.push(id.clone());
-            draft.kill(&id, &list(nodes), *lasts)
+            draft.kill(&id, &list(nodes), *duration)
         }
         Op::Crash(nodes) => {
             faults.push(id.clone());
-            draft.kill(&id, &list(nodes), FaultDuration::Platform)
+            draft.kill(&id, &list(nodes), FaultDuration::UntilKubeletRestart)
         }
-        Op::Split(nodes, lasts) => {
+        Op::Split(nodes, duration) => {
             faults.push(id.clone());
             let others: Vec<usize> = (0..4).filter(|node| !nodes.contains(node)).collect();
-            draft.split(&id, &[&list(nodes), &others], *lasts)
+            draft.split(&id, &[&list(nodes), &others], *duration)
         }
         Op::Start(nodes) => draft.start(&list(nodes)),
         Op::Wait(secs) => draft.wait(*secs),
@@ -172,9 +172,9 @@ impl Run<'_> {
                 let Targets::Nodes(targets) = &fault.targets else {
                     unreachable!()
                 };
-                let end = match fault.lasts {
-                    FaultDuration::For(lasts) => self.now + timeline::millis(lasts),
-                    FaultDuration::Platform => self.now + part(timeline::millis(self.plan.limits.start)),
+                let end = match fault.duration {
+                    FaultDuration::For(duration) => self.now + timeline::millis(duration),
+                    FaultDuration::UntilKubeletRestart => self.now + part(timeline::millis(self.plan.timeouts.start)),
                     _ => timeline::FOREVER,
                 };
                 self.faults.push(SimulatedFault {
@@ -190,7 +190,7 @@ impl Run<'_> {
                     .faults
                     .iter()
                     .filter(|injected| faults.contains(&injected.fault.id));
-                let waits = waits.filter(|injected| injected.fault.lasts == FaultDuration::Platform);
+                let waits = waits.filter(|injected| injected.fault.duration == FaultDuration::UntilKubeletRestart);
                 let back = waits
                     .flat_map(|injected| injected.ends.iter().map(|(_, end)| *end))
                     .max();
@@ -199,17 +199,18 @@ impl Run<'_> {
             }
             Action::Start { nodes } => {
                 self.now += short;
-                let held =
-                    |injected: &Fault| injected.kind == FaultKind::Kill && injected.lasts != FaultDuration::Platform;
+                let held = |injected: &Fault| {
+                    injected.kind == FaultKind::Kill && injected.duration != FaultDuration::UntilKubeletRestart
+                };
                 self.end_faults(|injected, name| held(injected) && nodes.contains(name));
             }
             Action::Wait(duration) => self.now += timeline::millis(*duration),
-            Action::Expect(Expect { what, window, .. }) => {
+            Action::Expect(Expect { condition, window, .. }) => {
                 let (Window::Within(limit) | Window::For(limit)) = window else {
                     unreachable!()
                 };
                 let limit = timeline::millis(*limit);
-                match what {
+                match condition {
                     Condition::Halt { of } => {
                         let begin = self.fault_by_id(of).begin;
                         let until = self.now.max(begin + block) + limit;
@@ -227,7 +228,7 @@ impl Run<'_> {
                     Condition::Recovery { of } => {
                         let end = self.fault_by_id(of).ends.iter().map(|(_, end)| *end).max().unwrap();
                         let from = end.max(self.now);
-                        let auto_restarts = self.fault_by_id(of).fault.lasts == FaultDuration::Platform;
+                        let auto_restarts = self.fault_by_id(of).fault.duration == FaultDuration::UntilKubeletRestart;
                         let to = if auto_restarts { from } else { self.now } + limit;
                         let recovers = from < to && self.progresses_until(from, to, limit, block);
                         self.now = from + part((to - from).max(0));

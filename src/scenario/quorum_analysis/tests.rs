@@ -3,8 +3,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::effects::net_of;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::{
-    BackendKind, Bounds, ChainKind, FORMAT, FaultKind, Invariants, Limits, Load, Network, Node, Persistence, Repeat,
-    Role, Start, StartCondition, Tx, TxBody,
+    BackendKind, Bounds, ChainKind, FORMAT, FaultKind, Invariants, Load, Network, Node, Persistence, Repeat, Role,
+    Start, StartCondition, Timeouts, Tx, TxBody,
 };
 
 use super::*;
@@ -24,13 +24,13 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
     PlanBuilder(Plan {
         format: FORMAT,
         scenario: "test".into(),
-        about: None,
+        description: None,
         seed: 1,
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
             chain: ChainKind::Devnode,
-            engine: ConsensusModel::Bft,
+            consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,
             version: "1".into(),
@@ -45,7 +45,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             links,
         },
         versions: indexmap::IndexMap::new(),
-        limits: Limits {
+        timeouts: Timeouts {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
@@ -53,12 +53,12 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         invariants: Invariants {
             max_stall: Ms::secs(8),
             max_lag: 5,
-            off: BTreeSet::new(),
+            disabled: BTreeSet::new(),
         },
         steps: Vec::new(),
         outcome: None,
         repeats: Vec::new(),
-        sums: Vec::new(),
+        quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         chaos: None,
     })
@@ -93,7 +93,7 @@ fn secs(secs: u64) -> Ms {
 
 pub(super) const UNTIL_HEALED: FaultDuration = FaultDuration::UntilHealed;
 
-fn lasts(seconds: u64) -> FaultDuration {
+fn for_secs(seconds: u64) -> FaultDuration {
     FaultDuration::For(secs(seconds))
 }
 
@@ -109,7 +109,7 @@ impl PlanBuilder {
             id,
             name: None,
             when: None,
-            go_on: false,
+            continue_on_failure: false,
             background: false,
             line: index + 1,
             action,
@@ -144,24 +144,24 @@ impl PlanBuilder {
         self
     }
 
-    fn fault(self, id: &str, kind: FaultKind, targets: Targets, lasts: FaultDuration) -> Self {
+    fn fault(self, id: &str, kind: FaultKind, targets: Targets, duration: FaultDuration) -> Self {
         self.step(Action::Fault(Fault {
             id: id.into(),
             kind,
             targets,
-            lasts,
+            duration,
             component: None,
             wipe: false,
             on_restart: trialnet_model::OnRestart::Reapply,
         }))
     }
 
-    fn fault_on(self, id: &str, kind: FaultKind, nodes: &[usize], lasts: FaultDuration) -> Self {
-        self.fault(id, kind, Targets::Nodes(names(nodes)), lasts)
+    fn fault_on(self, id: &str, kind: FaultKind, nodes: &[usize], duration: FaultDuration) -> Self {
+        self.fault(id, kind, Targets::Nodes(names(nodes)), duration)
     }
 
-    pub(super) fn kill(self, id: &str, nodes: &[usize], lasts: FaultDuration) -> Self {
-        self.fault_on(id, FaultKind::Kill, nodes, lasts)
+    pub(super) fn kill(self, id: &str, nodes: &[usize], duration: FaultDuration) -> Self {
+        self.fault_on(id, FaultKind::Kill, nodes, duration)
     }
 
     /// Repeats the last step's fault at these offsets, in seconds, from its first injection.
@@ -187,13 +187,13 @@ impl PlanBuilder {
         self.fault(id, kind, Targets::Leader { among: names(among) }, UNTIL_HEALED)
     }
 
-    pub(super) fn split(self, id: &str, sides: &[&[usize]], lasts: FaultDuration) -> Self {
+    pub(super) fn split(self, id: &str, sides: &[&[usize]], duration: FaultDuration) -> Self {
         let all: Vec<usize> = (0..self.0.network.nodes.len()).collect();
         let kind = FaultKind::Partition {
             sides: sides.iter().map(|side| names(side)).collect(),
             one_way: false,
         };
-        self.fault_on(id, kind, &all, lasts)
+        self.fault_on(id, kind, &all, duration)
     }
 
     pub(super) fn heal(self, ids: &[&str]) -> Self {
@@ -233,9 +233,9 @@ impl PlanBuilder {
         }))
     }
 
-    pub(super) fn expect(self, what: Condition, window: Window) -> Self {
+    pub(super) fn expect(self, condition: Condition, window: Window) -> Self {
         self.step(Action::Expect(Expect {
-            what,
+            condition,
             nodes: None,
             window,
         }))
@@ -301,7 +301,7 @@ impl PlanBuilder {
         self.analyze()
             .steps
             .into_iter()
-            .map(|sum| (sum.forecast, sum.why))
+            .map(|sum| (sum.liveness, sum.reason))
             .collect()
     }
 }
@@ -310,7 +310,7 @@ impl PlanBuilder {
 fn design_example_is_accepted() {
     let builder = mesh(&[10, 10, 10, 10, 0])
         .height(5, 30)
-        .kill("victim", &[2], lasts(5))
+        .kill("victim", &[2], for_secs(5))
         .progress(5, 30)
         .recovery("victim", 20)
         .split("split", &[&[0, 1], &[2, 3], &[4]], UNTIL_HEALED)
@@ -318,13 +318,13 @@ fn design_example_is_accepted() {
         .heal(&["split"])
         .recovery("split", 30);
     builder.assert_accepted();
-    let sums: Vec<String> = builder
+    let results: Vec<String> = builder
         .step_results()
         .into_iter()
-        .map(|(forecast, why)| format!("{forecast}: {why}"))
+        .map(|(liveness, reason)| format!("{liveness}: {reason}"))
         .collect();
     assert_eq!(
-        sums,
+        results,
         [
             "must make progress: 40 of 40 voting power online (27 needed)",
             "must make progress: 30 of 40 voting power online (27 needed)",
@@ -341,7 +341,7 @@ fn design_example_is_accepted() {
 #[test]
 fn repeated_fault_may_be_active_until_its_last_repetition_ends() {
     // A fault that is tolerated once is also tolerated repeatedly.
-    let flap = || four_validators().kill("a", &[0], lasts(2)).repeat_at(&[6, 12]);
+    let flap = || four_validators().kill("a", &[0], for_secs(2)).repeat_at(&[6, 12]);
     flap().progress(5, 10).recovery("a", 60).assert_accepted();
     // A second failure may cost the quorum while any repetition remains.
     flap()
@@ -351,16 +351,16 @@ fn repeated_fault_may_be_active_until_its_last_repetition_ends() {
         .assert_codes(&[(2, UNDETERMINED)]);
     flap()
         .recovery("a", 60)
-        .kill("b", &[1], lasts(2))
+        .kill("b", &[1], for_secs(2))
         .progress(1, 5)
         .assert_accepted();
     flap()
         .heal(&["a"])
-        .kill("b", &[1], lasts(2))
+        .kill("b", &[1], for_secs(2))
         .progress(1, 5)
         .assert_accepted();
     // A halt can be expected only for the first injection.
-    let halts = || four_validators().kill("a", &[0, 1], lasts(4)).repeat_at(&[10, 20]);
+    let halts = || four_validators().kill("a", &[0, 1], for_secs(4)).repeat_at(&[10, 20]);
     halts()
         .progress(1, 10)
         .assert_codes(&[(0, UNDECLARED_HALT), (1, UNDETERMINED)]);
@@ -393,7 +393,7 @@ fn undeclared_halt_is_rejected() {
         "add `expect.halt = { of = \"a\", for = \"5s\" }` right after it, or target fewer validators",
     );
     four_validators()
-        .kill("a", &[0, 1], lasts(3))
+        .kill("a", &[0, 1], for_secs(3))
         .wait(5)
         .progress(1, 10)
         .assert_rejected(
@@ -518,8 +518,8 @@ fn validators_count_from_the_step_that_adds_them() {
         .kill("a", &[0], UNTIL_HEALED)
         .progress(1, 10)
         .assert_codes(&[(1, UNDECLARED_HALT), (2, CONTRADICTION)]);
-    let sums = four_validators().validators("go", &[(3, 0)]).step_results();
-    assert_eq!(sums[0].1, "30 of 30 voting power online (21 needed)");
+    let results = four_validators().validators("go", &[(3, 0)]).step_results();
+    assert_eq!(results[0].1, "30 of 30 voting power online (21 needed)");
 }
 
 #[test]
@@ -565,7 +565,7 @@ fn a_full_node_relays_between_the_sides() {
 
 #[test]
 fn expected_halt_that_outlasts_its_fault_is_rejected() {
-    four_validators().kill("a", &[0, 1], lasts(5)).halt("a", 10).assert_rejected(
+    four_validators().kill("a", &[0, 1], for_secs(5)).halt("a", 10).assert_rejected(
         1,
         HALT_OUTLASTS_FAULT,
         "`expect.halt` may outlast `a`, which lasts 5s: the halt is observed until 10.5s after injection (500ms for \
@@ -574,7 +574,7 @@ fn expected_halt_that_outlasts_its_fault_is_rejected() {
     );
     let watch = |ms: u64| {
         four_validators()
-            .kill("a", &[0, 1], lasts(5))
+            .kill("a", &[0, 1], for_secs(5))
             .expect(Condition::Halt { of: "a".into() }, Window::For(Ms(ms)))
     };
     watch(4500).assert_accepted();
@@ -586,7 +586,7 @@ fn expected_halt_that_outlasts_its_fault_is_rejected() {
             at_most: None,
         };
         four_validators()
-            .kill("a", &[0, 1], lasts(20))
+            .kill("a", &[0, 1], for_secs(20))
             .expect(Condition::Peers(peers), Window::Within(secs(seconds)))
             .halt("a", 10)
     };
@@ -600,12 +600,12 @@ fn expected_halt_that_outlasts_its_fault_is_rejected() {
         "make `a` last at least 20.5s, or reduce `for` to at most 9.5s",
     );
     four_validators()
-        .kill("a", &[0, 1], lasts(20))
+        .kill("a", &[0, 1], for_secs(20))
         .wait(9)
         .halt("a", 10)
         .assert_accepted();
     four_validators()
-        .kill("a", &[0, 1], lasts(20))
+        .kill("a", &[0, 1], for_secs(20))
         .wait(15)
         .halt("a", 10)
         .assert_codes(&[(2, HALT_OUTLASTS_FAULT)]);
@@ -625,13 +625,13 @@ fn overlapping_faults_combine_while_both_are_certainly_active() {
     both(4).assert_codes(&[(2, HALT_OUTLASTS_FAULT)]);
     // `a` may still be active. A generous `expect.progress` timeout does not declare the possible halt.
     four_validators()
-        .kill("a", &[0], lasts(5))
+        .kill("a", &[0], for_secs(5))
         .wait(3)
-        .kill("b", &[1], lasts(5))
+        .kill("b", &[1], for_secs(5))
         .progress(5, 30)
         .assert_codes(&[(2, UNDETERMINED)]);
     four_validators()
-        .kill("a", &[0], lasts(5))
+        .kill("a", &[0], for_secs(5))
         .wait(5)
         .kill("b", &[1], UNTIL_HEALED)
         .progress(5, 30)
@@ -641,7 +641,7 @@ fn overlapping_faults_combine_while_both_are_certainly_active() {
 #[test]
 fn f_nodes_may_fail_twice_with_a_recovery_between() {
     let twice = four_validators()
-        .kill("a", &[0], lasts(60))
+        .kill("a", &[0], for_secs(60))
         .recovery("a", 90)
         .kill("b", &[1], UNTIL_HEALED)
         .progress(5, 10);
@@ -665,7 +665,7 @@ fn f_nodes_may_fail_twice_with_a_recovery_between() {
         .assert_accepted();
     // Without the recovery step, `a` may still be active.
     four_validators()
-        .kill("a", &[0], lasts(60))
+        .kill("a", &[0], for_secs(60))
         .progress(1, 90)
         .kill("b", &[1], UNTIL_HEALED)
         .progress(5, 10)
@@ -709,7 +709,7 @@ fn a_start_ends_a_kill_for_the_nodes_that_it_names() {
 fn progress_needs_time_after_a_halt() {
     let then = |blocks, seconds| {
         four_validators()
-            .kill("a", &[0, 1], lasts(20))
+            .kill("a", &[0, 1], for_secs(20))
             .halt("a", 5)
             .progress(blocks, seconds)
     };
@@ -775,7 +775,7 @@ fn when_height_needs_progress() {
             .wait(1)
             .when(when)
     };
-    waiting(lasts(20), 20, 10).assert_rejected(
+    waiting(for_secs(20), 20, 10).assert_rejected(
         2,
         CONTRADICTION,
         "`when.height` cannot pass: the chain is halted until the timeout: 20 of 40 voting power online (27 needed); \
@@ -783,7 +783,7 @@ fn when_height_needs_progress() {
         "add `heal = [\"a\"]` before this step, or expect the halt instead",
     );
     waiting(UNTIL_HEALED, 1, 10).assert_accepted();
-    waiting(lasts(20), 20, 60).assert_accepted();
+    waiting(for_secs(20), 20, 60).assert_accepted();
     // A background step is accepted if a later step ends the halt.
     waiting(UNTIL_HEALED, 20, 60)
         .background("later")
@@ -838,8 +838,8 @@ fn fault_ended_by_the_kubelet_is_possibly_active() {
     let crash = |nodes: &[usize]| {
         let mut builder = four_validators();
         builder.0.backend = trialnet_model::BackendKind::Kubernetes;
-        builder.0.limits.start = secs(60);
-        builder.kill("a", nodes, FaultDuration::Platform)
+        builder.0.timeouts.start = secs(60);
+        builder.kill("a", nodes, FaultDuration::UntilKubeletRestart)
     };
     crash(&[0]).progress(5, 30).assert_accepted();
     crash(&[0]).recovery("a", 20).progress(5, 30).assert_accepted();
@@ -852,22 +852,22 @@ fn fault_ended_by_the_kubelet_is_possibly_active() {
     crash(&[0, 1]).halt("a", 5).assert_codes(&[(1, UNDETERMINED)]);
     // A halt caused by another fault may cover the whole recovery timeout.
     crash(&[0])
-        .kill("b", &[1], lasts(300))
+        .kill("b", &[1], for_secs(300))
         .recovery("a", 20)
         .assert_accepted();
     crash(&[0])
-        .kill("b", &[1, 2], lasts(30))
+        .kill("b", &[1, 2], for_secs(30))
         .recovery("a", 20)
         .assert_codes(&[(1, UNDECLARED_HALT), (2, UNDETERMINED)]);
     // Deleted pods are recreated even if the plan does not name the Kubernetes backend.
     let delete = FaultKind::Remove(trialnet_model::Removal::Force);
     four_validators()
-        .fault_on("a", delete.clone(), &[0, 1], FaultDuration::Platform)
+        .fault_on("a", delete.clone(), &[0, 1], FaultDuration::UntilKubeletRestart)
         .recovery("a", 20)
         .progress(5, 30)
         .assert_accepted();
     four_validators()
-        .fault_on("a", delete, &[0, 1], FaultDuration::Platform)
+        .fault_on("a", delete, &[0, 1], FaultDuration::UntilKubeletRestart)
         .progress(5, 30)
         .assert_codes(&[(1, UNDETERMINED)]);
 }
@@ -883,7 +883,8 @@ fn dropped_fault_is_possibly_active_after_pod_replacement() {
         builder
     };
     let cut = || four_validators().split("cut", &[&[0, 1], &[2, 3]], UNTIL_HEALED);
-    let gone = |builder: PlanBuilder| builder.fault_on("gone", delete.clone(), &[0], FaultDuration::Platform);
+    let gone =
+        |builder: PlanBuilder| builder.fault_on("gone", delete.clone(), &[0], FaultDuration::UntilKubeletRestart);
     dropping(cut()).halt("cut", 5).assert_accepted();
     gone(dropping(cut()).halt("cut", 5)).assert_accepted();
     // A reapplied fault stays active in the replacement pod.
@@ -916,7 +917,7 @@ fn dropped_fault_is_possibly_active_after_pod_replacement() {
         .halt("cut", 5)
         .assert_accepted();
     // A pending replacement may end the fault immediately; a completed one does not.
-    let before = || four_validators().fault_on("gone", delete.clone(), &[0], FaultDuration::Platform);
+    let before = || four_validators().fault_on("gone", delete.clone(), &[0], FaultDuration::UntilKubeletRestart);
     dropping(before().split("cut", &[&[0, 1], &[2, 3]], UNTIL_HEALED))
         .halt("cut", 5)
         .assert_codes(&[(2, UNDETERMINED)]);
@@ -946,7 +947,7 @@ fn drained_node_is_possibly_down() {
         .assert_codes(&[(1, RECOVERY_IMPOSSIBLE)]);
     let off = four_validators().fault_on(
         "a",
-        FaultKind::Machine(trialnet_model::Outage::Stop),
+        FaultKind::NodeFailure(trialnet_model::Outage::Stop),
         &[0, 1],
         UNTIL_HEALED,
     );
@@ -974,11 +975,11 @@ fn recovery_requires_the_fault_to_end() {
         .recovery("a", 20)
         .assert_accepted();
     four_validators()
-        .kill("a", &[0], FaultDuration::Platform)
+        .kill("a", &[0], FaultDuration::UntilKubeletRestart)
         .recovery("a", 20)
         .assert_codes(&[(1, RECOVERY_IMPOSSIBLE)]);
     four_validators()
-        .kill("a", &[0], lasts(60))
+        .kill("a", &[0], for_secs(60))
         .wait(10)
         .recovery("a", 20)
         .assert_rejected(
@@ -987,7 +988,7 @@ fn recovery_requires_the_fault_to_end() {
             "cannot recover from `a` within 20s: the fault lasts 1m, with at least 50s remaining at this step",
             "heal `a` before this step, shorten the fault, or allow more time",
         );
-    four_validators().kill("a", &[0], lasts(30)).progress(5, 30).recovery("a", 20).assert_rejected(
+    four_validators().kill("a", &[0], for_secs(30)).progress(5, 30).recovery("a", 20).assert_rejected(
         2,
         UNDETERMINED,
         "may not recover from `a` within 20s: the fault lasts 30s, with up to 30s remaining if earlier steps finish \
@@ -995,19 +996,19 @@ fn recovery_requires_the_fault_to_end() {
         "heal `a` before this step, shorten the fault, or allow more time",
     );
     four_validators()
-        .kill("a", &[0], lasts(10))
+        .kill("a", &[0], for_secs(10))
         .recovery("a", 10)
         .assert_codes(&[(1, RECOVERY_IMPOSSIBLE)]);
     let tight = |ms| {
         four_validators()
-            .kill("a", &[0], lasts(10))
+            .kill("a", &[0], for_secs(10))
             .expect(Condition::Recovery { of: "a".into() }, Window::Within(Ms(ms)))
     };
     tight(10_400).assert_codes(&[(1, CONTRADICTION)]);
     tight(10_500).assert_accepted();
     // Recovery also requires the chain to make progress.
     let other = four_validators()
-        .kill("a", &[0], lasts(1))
+        .kill("a", &[0], for_secs(1))
         .kill("b", &[1, 2], UNTIL_HEALED)
         .halt("b", 5)
         .recovery("a", 20);
@@ -1025,7 +1026,7 @@ fn recovery_requires_the_fault_to_end() {
         .recovery("slow", 10)
         .assert_codes(&[(2, RECOVERY_IMPOSSIBLE)]);
     four_validators()
-        .fault_on("slow", delay, &[0, 1], lasts(5))
+        .fault_on("slow", delay, &[0, 1], for_secs(5))
         .recovery("slow", 10)
         .assert_accepted();
 }
@@ -1067,39 +1068,39 @@ fn leader_faults_are_evaluated_for_worst_and_best_case() {
 
 #[test]
 fn misbehaving_power_is_neither_up_nor_down() {
-    let how = |byzantine| FaultKind::Misbehave {
-        how: "stall".into(),
+    let misbehave = |byzantine| FaultKind::Misbehave {
+        behavior: "stall".into(),
         byzantine,
     };
     four_validators()
-        .fault_on("a", how(true), &[0], UNTIL_HEALED)
+        .fault_on("a", misbehave(true), &[0], UNTIL_HEALED)
         .progress(5, 10)
         .assert_accepted();
     four_validators()
-        .fault_on("a", how(true), &[0, 1], UNTIL_HEALED)
+        .fault_on("a", misbehave(true), &[0, 1], UNTIL_HEALED)
         .progress(5, 10)
         .assert_codes(&[(0, UNDETERMINED)]);
     four_validators()
-        .fault_on("a", how(false), &[0, 1], UNTIL_HEALED)
+        .fault_on("a", misbehave(false), &[0, 1], UNTIL_HEALED)
         .progress(5, 10)
         .assert_accepted();
     four_validators()
-        .fault_on("a", how(true), &[0], UNTIL_HEALED)
+        .fault_on("a", misbehave(true), &[0], UNTIL_HEALED)
         .kill("b", &[1], UNTIL_HEALED)
         .progress(5, 10)
         .assert_codes(&[(1, UNDETERMINED)]);
     four_validators()
-        .fault_on("a", how(true), &[0], UNTIL_HEALED)
+        .fault_on("a", misbehave(true), &[0], UNTIL_HEALED)
         .kill("b", &[1, 2], UNTIL_HEALED)
         .halt("b", 5)
         .assert_accepted();
     four_validators()
-        .leader("a", how(true), &[0, 1, 2, 3])
+        .leader("a", misbehave(true), &[0, 1, 2, 3])
         .progress(5, 10)
         .assert_accepted();
     // A Byzantine leader may still vote, so a halt is not certain.
     four_validators()
-        .leader("a", how(true), &[0, 1, 2, 3])
+        .leader("a", misbehave(true), &[0, 1, 2, 3])
         .kill("b", &[1], UNTIL_HEALED)
         .halt("b", 5)
         .assert_codes(&[(2, CONTRADICTION)]);
@@ -1195,7 +1196,7 @@ fn power_change_applies_from_its_transaction() {
 #[test]
 fn restart_ends_with_its_step() {
     let restart =
-        |builder: PlanBuilder| builder.fault_on("r", FaultKind::Restart, &[0, 1, 2, 3], FaultDuration::Itself);
+        |builder: PlanBuilder| builder.fault_on("r", FaultKind::Restart, &[0, 1, 2, 3], FaultDuration::Immediate);
     restart(four_validators())
         .progress(5, 10)
         .recovery("r", 10)
@@ -1221,7 +1222,7 @@ fn background_expectation_sees_later_faults() {
     // 20 blocks need 10 s. The kill halts the chain for 20 s, and the surrounding steps take up to 15.5 s.
     let with_kill = |seconds| {
         grow(seconds)
-            .kill("a", &[0, 1], lasts(20))
+            .kill("a", &[0, 1], for_secs(20))
             .halt("a", 5)
             .join("grow", 90)
     };
@@ -1231,7 +1232,7 @@ fn background_expectation_sees_later_faults() {
     // A recovery expectation must not assume its own success.
     let watch = |seconds| {
         four_validators()
-            .kill("a", &[0], lasts(10))
+            .kill("a", &[0], for_secs(10))
             .recovery("a", seconds)
             .background("watch")
     };
@@ -1270,29 +1271,29 @@ fn intermediate_steps_use_up_the_fault_duration() {
     let load = Action::Load(Load {
         id: "load".into(),
         rate: 10.0,
-        lasts: Some(secs(8)),
+        duration: Some(secs(8)),
         size: 10,
         call: None,
         nodes: names(&[0]),
     });
     four_validators()
-        .kill("a", &[0, 1], lasts(20))
+        .kill("a", &[0, 1], for_secs(20))
         .step(load.clone())
         .halt("a", 10)
         .assert_accepted();
     four_validators()
-        .kill("a", &[0, 1], lasts(20))
+        .kill("a", &[0, 1], for_secs(20))
         .step(load)
         .wait(3)
         .halt("a", 10)
         .assert_codes(&[(3, HALT_OUTLASTS_FAULT)]);
     let after = four_validators()
-        .kill("a", &[0, 1], lasts(20))
+        .kill("a", &[0, 1], for_secs(20))
         .halt("a", 10)
         .when(StartCondition::After(secs(11)));
     after.assert_codes(&[(1, HALT_OUTLASTS_FAULT)]);
     four_validators()
-        .kill("a", &[0, 1], lasts(21))
+        .kill("a", &[0, 1], for_secs(21))
         .halt("a", 10)
         .when(StartCondition::After(secs(11)))
         .assert_accepted();
@@ -1346,7 +1347,7 @@ fn effects_follow_the_targets() {
 fn graceful_stop_and_leader_lookup_extend_injection_time() {
     let then = |seconds, kind: FaultKind| {
         four_validators()
-            .kill("a", &[0], lasts(seconds))
+            .kill("a", &[0], for_secs(seconds))
             .fault_on("b", kind, &[1], UNTIL_HEALED)
             .halt("b", 5)
     };
@@ -1355,7 +1356,7 @@ fn graceful_stop_and_leader_lookup_extend_injection_time() {
     then(21, FaultKind::Stop).assert_accepted();
     let leader = |seconds| {
         four_validators()
-            .kill("a", &[0], lasts(seconds))
+            .kill("a", &[0], for_secs(seconds))
             .leader("b", FaultKind::Pause, &[1, 2, 3])
             .halt("b", 5)
     };
@@ -1371,7 +1372,7 @@ fn large_plans_are_analyzed() {
     for round in 0..5 {
         let (third, split) = (format!("third-{round}"), format!("split-{round}"));
         builder = builder
-            .kill(&third, &(0..84).collect::<Vec<usize>>(), lasts(5))
+            .kill(&third, &(0..84).collect::<Vec<usize>>(), for_secs(5))
             .recovery(&third, 20)
             .split(&split, &[&half(0), &half(127)], UNTIL_HEALED)
             .halt(&split, 5)
@@ -1429,10 +1430,10 @@ fn recovery_needs_a_target_without_other_faults() {
         jitter: Ms(10),
         each: Vec::new(),
     };
-    let both = |kind: FaultKind, nodes: &[usize], lasts: FaultDuration| {
+    let both = |kind: FaultKind, nodes: &[usize], duration: FaultDuration| {
         mesh(&[10; 7])
             .kill("a", &[0], FaultDuration::UntilHealed)
-            .fault_on("b", kind, nodes, lasts)
+            .fault_on("b", kind, nodes, duration)
             .heal(&["a"])
             .recovery("a", 20)
     };
@@ -1446,13 +1447,13 @@ fn recovery_needs_a_target_without_other_faults() {
     // Nodes that are only slowed down must still recover.
     both(delay, &[0, 1], UNTIL_HEALED).assert_accepted();
     // The other fault ends in time.
-    both(FaultKind::Pause, &[0], lasts(5)).assert_accepted();
+    both(FaultKind::Pause, &[0], for_secs(5)).assert_accepted();
 }
 
 #[test]
 fn timing_dependent_halt_is_rejected() {
-    let second = |between: PlanBuilder| between.fault_on("b", FaultKind::Kill, &[1], lasts(10));
-    let first = || four_validators().fault_on("a", FaultKind::Kill, &[0], lasts(10));
+    let second = |between: PlanBuilder| between.fault_on("b", FaultKind::Kill, &[1], for_secs(10));
+    let first = || four_validators().fault_on("a", FaultKind::Kill, &[0], for_secs(10));
     let problems = second(first().progress(1, 5)).analyze().problems;
     let [problem] = &problems[..] else {
         panic!("{problems:#?}")
@@ -1470,12 +1471,12 @@ fn timing_dependent_halt_is_rejected() {
     // Accepted if the plan waits for `a` to end, or if a quorum remains.
     second(first().recovery("a", 30)).assert_accepted();
     first()
-        .fault_on("b", FaultKind::Kill, &[0], lasts(20))
+        .fault_on("b", FaultKind::Kill, &[0], for_secs(20))
         .assert_accepted();
 }
 
 #[test]
-fn unreachable_height_bound_is_rejected() {
+fn unreachable_height_bound_is_vacuous() {
     let below = |at_most| {
         let bounds = Bounds {
             at_least: None,
@@ -1485,7 +1486,7 @@ fn unreachable_height_bound_is_rejected() {
     };
     // Ten minutes at two blocks per second.
     below(1200).assert_accepted();
-    below(10_000).assert_codes(&[(0, trialnet_model::codes::scenario::BOUNDS)]);
+    below(10_000).assert_codes(&[(0, trialnet_model::codes::scenario::VACUOUS_EXPECTATION)]);
 }
 
 #[test]

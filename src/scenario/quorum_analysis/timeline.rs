@@ -115,7 +115,7 @@ impl Outlook {
 
     pub(super) fn explanation(&self) -> &str {
         match self.liveness {
-            ExpectedLiveness::MustGoOn => &self.worst_case.explanation,
+            ExpectedLiveness::MustProgress => &self.worst_case.explanation,
             ExpectedLiveness::MustHalt | ExpectedLiveness::Undetermined => &self.best_case.explanation,
         }
     }
@@ -170,10 +170,10 @@ pub(super) struct Timeline<'a> {
 }
 
 impl<'a> Timeline<'a> {
-    pub(super) fn new(plan: &'a Plan, engine: ConsensusModel) -> Self {
+    pub(super) fn new(plan: &'a Plan, consensus: ConsensusModel) -> Self {
         let mut timeline = Self {
             plan,
-            nets: nets_of(plan, engine),
+            nets: nets_of(plan, consensus),
             changes: plan.power_changes().map(|(step, ..)| step.index).collect(),
             segments: Vec::new(),
             point_times: points(plan),
@@ -256,12 +256,12 @@ impl<'a> Timeline<'a> {
     /// Returns an explanation if the steps' faults alone leave a quorum, but may not when combined with the chaos
     /// schedule.
     pub(super) fn chaos_conflict(&mut self, outlook: &Outlook) -> Option<String> {
-        if self.chaos_effects.is_empty() || outlook.worst_case.liveness == ExpectedLiveness::MustGoOn {
+        if self.chaos_effects.is_empty() || outlook.worst_case.liveness == ExpectedLiveness::MustProgress {
             return None;
         }
         let all: Vec<usize> = outlook.certain.iter().chain(&outlook.possible).copied().collect();
         let alone = self.evaluate_cached(0, None, &all);
-        (alone.liveness == ExpectedLiveness::MustGoOn).then(|| outlook.worst_case.explanation.clone())
+        (alone.liveness == ExpectedLiveness::MustProgress).then(|| outlook.worst_case.explanation.clone())
     }
 
     /// Splits a time span into intervals with a constant outlook.
@@ -317,9 +317,9 @@ impl<'a> Timeline<'a> {
     }
 
     /// Returns the widest span in which a step's expectation is judged, as offsets from the point before the step.
-    pub(super) fn window(&self, step: &Step, lasts: Ms) -> (i64, i64) {
+    pub(super) fn window(&self, step: &Step, duration: Ms) -> (i64, i64) {
         let (from, to) = if step.background { delay(step) } else { (0, 0) };
-        (from, to + millis(lasts))
+        (from, to + millis(duration))
     }
 
     /// Returns the step index of the fault or validator change with this ID.
@@ -421,7 +421,7 @@ impl<'a> Timeline<'a> {
     /// Evaluates the best and worst case over a range of network versions (indices into `nets`).
     fn evaluate_versions(&mut self, versions: RangeInclusive<usize>, on: &[Activity]) -> Outlook {
         let counts =
-            |segment: usize, wanted: Activity| self.segments[segment].effect.is_some() && on[segment] == wanted;
+            |segment: usize, activity: Activity| self.segments[segment].effect.is_some() && on[segment] == activity;
         let sure = |segment: usize| counts(segment, Activity::Certainly) && self.segments[segment].certain;
         let unsure = |segment: usize| {
             counts(segment, Activity::Possibly)
@@ -444,13 +444,13 @@ impl<'a> Timeline<'a> {
             .min_by_key(|analysis| rank(analysis.liveness));
         let at_best = best.expect("every completed power change has begun, so the range is not empty");
         let at_worst = worst.expect("every completed power change has begun, so the range is not empty");
-        let forecast = match (at_best.liveness, at_worst.liveness) {
+        let liveness = match (at_best.liveness, at_worst.liveness) {
             (ExpectedLiveness::MustHalt, _) => ExpectedLiveness::MustHalt,
-            (_, ExpectedLiveness::MustGoOn) => ExpectedLiveness::MustGoOn,
+            (_, ExpectedLiveness::MustProgress) => ExpectedLiveness::MustProgress,
             _ => ExpectedLiveness::Undetermined,
         };
         Outlook {
-            liveness: forecast,
+            liveness,
             best_case: at_best,
             worst_case: at_worst,
             certain,
@@ -462,13 +462,13 @@ impl<'a> Timeline<'a> {
         let Self {
             nets,
             segments: all,
-            chaos_effects: rehearsed,
+            chaos_effects: effects_by_moment,
             cache,
             ..
         } = self;
         let analysis = cache.entry((version, moment, segments.to_vec())).or_insert_with(|| {
             let of_steps = segments.iter().filter_map(|segment| all[*segment].effect.clone());
-            let of_chaos = moment.into_iter().flat_map(|moment| rehearsed[moment].clone());
+            let of_chaos = moment.into_iter().flat_map(|moment| effects_by_moment[moment].clone());
             let effects: Vec<Effect> = of_steps.chain(of_chaos).collect();
             evaluate(&nets[version], &effects)
         });
@@ -663,9 +663,9 @@ impl<'a> Timeline<'a> {
         let Some((_, last)) = self.plan.repetitions(step.index) else {
             return;
         };
-        let (least, most) = match fault.lasts {
-            FaultDuration::For(lasts) => (lasts, lasts),
-            _ => (Ms(0), self.plan.limits.start),
+        let (least, most) = match fault.duration {
+            FaultDuration::For(duration) => (duration, duration),
+            _ => (Ms(0), self.plan.timeouts.start),
         };
         let after = Viewpoint::after(step.index).point;
         let latest = last + self.plan.max_repeat_delay(fault) + max_injection_time(self.plan, fault) + most;
@@ -692,9 +692,9 @@ impl<'a> Timeline<'a> {
             .filter_map(|later| match &later.action {
                 Action::Heal { faults } if faults.contains(&fault.id) => Some(ended_by(later.index)),
                 Action::Expect(Expect {
-                    what: Condition::Recovery { of },
+                    condition: Condition::Recovery { of },
                     ..
-                }) if *of == fault.id && !later.go_on => self.recovery_end(later),
+                }) if *of == fault.id && !later.continue_on_failure => self.recovery_end(later),
                 _ => None,
             })
             .collect()
@@ -726,7 +726,7 @@ impl<'a> Timeline<'a> {
             let known = |targets: &Targets| matches!(targets, Targets::Nodes(_));
             let is_replaced = |name: &String| other.targets.nodes().contains(name);
             let all = known(&other.targets) && fault.targets.nodes().iter().all(is_replaced);
-            let observed = !before && all && !matches!(other.kind, FaultKind::Machine(_));
+            let observed = !before && all && !matches!(other.kind, FaultKind::NodeFailure(_));
             let over = (Viewpoint::after(at.index).point, millis(SHORT_STEP));
             Some(EndEvent {
                 step: at.index.max(step.index),
@@ -761,18 +761,18 @@ impl<'a> Timeline<'a> {
             earliest: Some(earliest),
             latest,
         };
-        let mut ends: Vec<EndEvent> = match fault.lasts {
-            FaultDuration::For(lasts) => vec![own_time((after, millis(lasts)), (after, millis(lasts)))],
-            FaultDuration::Itself if step.background => {
+        let mut ends: Vec<EndEvent> = match fault.duration {
+            FaultDuration::For(duration) => vec![own_time((after, millis(duration)), (after, millis(duration)))],
+            FaultDuration::Immediate if step.background => {
                 let latest = delay(step).1 + millis(max_injection_time(self.plan, fault));
                 vec![own_time((before, 0), (before, latest))]
             }
-            FaultDuration::Itself => vec![own_time((before, 0), (after, 0))],
-            // The restart may happen immediately or as late as `limits.start`, after which the run fails.
-            FaultDuration::Platform if self.plan.auto_restarts(fault) => {
-                vec![own_time((before, 0), (after, millis(self.plan.limits.start)))]
+            FaultDuration::Immediate => vec![own_time((before, 0), (after, 0))],
+            // The restart may happen immediately or as late as `timeouts.start`, after which the run fails.
+            FaultDuration::UntilKubeletRestart if self.plan.auto_restarts(fault) => {
+                vec![own_time((before, 0), (after, millis(self.plan.timeouts.start)))]
             }
-            FaultDuration::UntilHealed | FaultDuration::Platform => Vec::new(),
+            FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart => Vec::new(),
         };
         ends.extend(started.map(ended_by));
         ends.extend(self.later_ends(step, fault));
@@ -793,7 +793,7 @@ impl<'a> Timeline<'a> {
             let Action::Join { id, .. } = &step.action else {
                 return false;
             };
-            recovery.id.as_ref() == Some(id) && !step.go_on
+            recovery.id.as_ref() == Some(id) && !step.continue_on_failure
         };
         let awaiting_step = if recovery.background {
             self.plan.steps.iter().find(joins)?
@@ -820,7 +820,7 @@ impl<'a> Timeline<'a> {
 /// the scenario's expectations must then tolerate halts.
 fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     match &plan.chaos {
-        Some(chaos) if !chaos.halts => peak_effects(plan, &chaos.schedule, chaos.margin),
+        Some(chaos) if !chaos.allow_halt => peak_effects(plan, &chaos.schedule, chaos.margin),
         _ => Vec::new(),
     }
 }
@@ -828,7 +828,7 @@ fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
 /// Returns the end event for a step that ends faults while it runs.
 fn ended_by(step: usize) -> EndEvent {
     EndEvent {
-        step: step,
+        step,
         cause: EndCause::Step,
         earliest: Some((Viewpoint::before(step).point, 0)),
         latest: (Viewpoint::after(step).point, 0),
@@ -882,15 +882,15 @@ fn duration(plan: &Plan, step: &Step) -> (i64, i64) {
                 .iter()
                 .any(|id| auto_restarts(plan, id) || is_kube_node_fault(plan, id)) =>
         {
-            at_most(SHORT_STEP + plan.limits.start)
+            at_most(SHORT_STEP + plan.timeouts.start)
         }
         Action::Evict { nodes, drain: true } => {
             at_most(SHORT_STEP + Ms(BLOCKED_DRAIN_TIME.0.saturating_mul(nodes.len() as u64)))
         }
-        Action::Start { .. } | Action::Heal { .. } | Action::Tx(_) | Action::Evict { .. } | Action::Corrupt(_) => {
+        Action::Start { .. } | Action::Heal { .. } | Action::Tx(_) | Action::Evict { .. } | Action::CorruptFiles(_) => {
             at_most(SHORT_STEP)
         }
-        Action::Snapshot(_) => at_most(plan.limits.start),
+        Action::Snapshot(_) => at_most(plan.timeouts.start),
         Action::Wait(duration) | Action::ApiOutage(duration) => exactly(*duration),
         Action::Upgrade(upgrade) => (
             millis(Ms(upgrade
@@ -900,12 +900,12 @@ fn duration(plan: &Plan, step: &Step) -> (i64, i64) {
             millis(max_upgrade_time(plan, upgrade)),
         ),
         Action::Membership(membership) => at_most(SHORT_STEP + membership.within),
-        Action::Load(load) => load.lasts.map_or((0, 0), exactly),
+        Action::Load(load) => load.duration.map_or((0, 0), exactly),
         Action::Join { within, .. } => at_most(*within),
-        Action::Expect(expect) => match (expect.window, &expect.what) {
+        Action::Expect(expect) => match (expect.window, &expect.condition) {
             (Window::Now, _) => at_most(SHORT_STEP),
             (Window::Within(limit), Condition::Recovery { of }) if auto_restarts(plan, of) => {
-                at_most(limit + plan.limits.start)
+                at_most(limit + plan.timeouts.start)
             }
             (Window::Within(limit), _) => at_most(limit),
             // A block may be in flight when the fault is injected.
@@ -931,9 +931,9 @@ fn is_kube_node_fault(plan: &Plan, id: &str) -> bool {
 
 /// Returns the maximum duration of a successful upgrade.
 fn max_upgrade_time(plan: &Plan, upgrade: &Upgrade) -> Ms {
-    let batch = SHORT_STEP + STOP_GRACE + REMOVAL_TIMEOUT + plan.limits.start + upgrade.gate.within + upgrade.pause;
+    let batch = SHORT_STEP + STOP_GRACE + REMOVAL_TIMEOUT + plan.timeouts.start + upgrade.gate.within + upgrade.pause;
     // The time to reach a height is unknown, so assume the run timeout.
-    let halt = upgrade.halt_height().map_or(Ms(0), |_| plan.limits.run);
+    let halt = upgrade.halt_height().map_or(Ms(0), |_| plan.timeouts.run);
     Ms(batch.0.saturating_mul(upgrade.batches.len() as u64)) + halt
 }
 
@@ -948,20 +948,20 @@ pub(crate) fn max_injection_time(plan: &Plan, fault: &Fault) -> Ms {
         FaultKind::Remove(_) => REMOVAL_TIMEOUT,
         FaultKind::Kill if plan.auto_restarts(fault) => REMOVAL_TIMEOUT,
         FaultKind::Drain => DRAIN_TIMEOUT + REMOVAL_TIMEOUT,
-        FaultKind::Machine(_) => OUTAGE_TIMEOUT,
+        FaultKind::NodeFailure(_) => OUTAGE_TIMEOUT,
         // Verified only when the chain reaches the height.
-        FaultKind::Misbehave { how, .. } if how.contains('@') => plan.limits.run,
-        FaultKind::Halt(_) => plan.limits.run,
+        FaultKind::Misbehave { behavior: how, .. } if how.contains('@') => plan.timeouts.run,
+        FaultKind::Halt(_) => plan.timeouts.run,
         _ => Ms(0),
     };
     SHORT_STEP + grace + search + removal
 }
 
 /// Orders liveness from worst to best.
-const fn rank(forecast: ExpectedLiveness) -> u8 {
-    match forecast {
+const fn rank(liveness: ExpectedLiveness) -> u8 {
+    match liveness {
         ExpectedLiveness::MustHalt => 0,
         ExpectedLiveness::Undetermined => 1,
-        ExpectedLiveness::MustGoOn => 2,
+        ExpectedLiveness::MustProgress => 2,
     }
 }

@@ -87,9 +87,9 @@ pub(crate) fn cases<'i>(
 impl<'i> Case<'i> {
     fn with_value(&self, axis: &Axis<'i>, value: &Spanned<DeValue<'i>>, source: &str) -> Self {
         let mut case = self.clone();
-        let word = name_part(&axis.key, source.get(value.span()).unwrap_or_default());
+        let part = name_part(&axis.key, source.get(value.span()).unwrap_or_default());
         let dash = if self.suffix.is_empty() { "" } else { "-" };
-        case.suffix = format!("{}{dash}{word}", self.suffix);
+        case.suffix = format!("{}{dash}{part}", self.suffix);
         case.values.insert(axis.key.clone(), json(value.get_ref()));
         if axis.key == "seed" {
             insert_dotted(&mut case.root, "seed", &axis.at, value);
@@ -212,15 +212,15 @@ fn name_part(key: &str, value: &str) -> String {
         Some((_, file)) if key.rsplit('.').next() == Some("binary") => file,
         _ => value,
     };
-    let mut word = String::new();
+    let mut part = String::new();
     for letter in format!("{short}-{value}").chars() {
         if letter.is_ascii_alphanumeric() {
-            word.push(letter.to_ascii_lowercase());
-        } else if !word.is_empty() && !word.ends_with('-') {
-            word.push('-');
+            part.push(letter.to_ascii_lowercase());
+        } else if !part.is_empty() && !part.ends_with('-') {
+            part.push('-');
         }
     }
-    word.trim_end_matches('-').to_owned()
+    part.trim_end_matches('-').to_owned()
 }
 
 /// Placeholder for `matrix` in the schema. The matrix itself is removed before the document is parsed.

@@ -77,13 +77,13 @@ impl<'a, 'i> Input<'a, 'i> {
         })
     }
 
-    /// Reports that the value does not have the type `wanted`.
-    pub(super) fn wrong_type(&self, wanted: &str, help: &str, out: &mut Vec<Problem>) {
+    /// Reports that the value does not have the type `expected`.
+    pub(super) fn wrong_type(&self, expected: &str, help: &str, out: &mut Vec<Problem>) {
         let actual = describe(self.value);
         let mut problem = Problem::new(
             code::WRONG_TYPE,
             &self.at,
-            format!("invalid type for `{}`: expected {wanted}, found {actual}", self.name),
+            format!("invalid type for `{}`: expected {expected}, found {actual}", self.name),
         )
         .label(format!("found {actual}"));
         if !help.is_empty() {
@@ -175,27 +175,68 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
     }
 }
 
+/// The keys and values of format 1, each with its name in format 2.
+const RENAMED: &[(&str, &str)] = &[
+    ("about", "description"),
+    ("limits", "timeouts"),
+    ("machine", "node_failure"),
+    ("fill", "disk_fill"),
+    ("read_only", "disk_read_only"),
+    ("loss", "packet_loss"),
+    ("corrupt", "corrupt_files"),
+    ("how", "method"),
+    ("how", "behavior"),
+    ("refused", "expect_blocked"),
+    ("grow", "blocks"),
+    ("off", "disabled"),
+    ("halts", "allow_halt"),
+    ("knock", "handshake"),
+    ("engine", "consensus"),
+    ("ask", "request"),
+    ("reports", "reported_version"),
+    ("own_image", "agent_image"),
+    ("says", "message_contains"),
+    ("also", "allowed_codes"),
+    ("here", "host"),
+    ("height-back", "height-regression"),
+];
+
+/// Returns the current name of an old key or value, if that name is one of `known`.
+fn renamed(name: &str, known: &[&str]) -> Option<&'static str> {
+    let found = RENAMED.iter().find(|(old, new)| *old == name && known.contains(new));
+    found.map(|(_, new)| *new)
+}
+
 /// Returns the TOML key for a Rust field name.
-pub(super) fn word(field: &'static str) -> &'static str {
+pub(super) fn toml_key(field: &'static str) -> &'static str {
     field.strip_prefix("r#").unwrap_or(field)
 }
 
 pub(super) fn unknown_key(key: &Spanned<DeString<'_>>, title: &str, known: &[&str]) -> Problem {
     let name = key.get_ref().as_ref();
-    if let Some((_, why)) = RESERVED_KEYS.iter().find(|(word, _)| *word == name)
+    if let Some(new) = renamed(name, known) {
+        return Problem::new(
+            code::UNKNOWN_KEY,
+            &key.span(),
+            format!("`{name}` was renamed in format 2"),
+        )
+        .label("old name")
+        .help(format!("write `{new}`"));
+    }
+    if let Some((_, reason)) = RESERVED_KEYS.iter().find(|(reserved, _)| *reserved == name)
         && !known.contains(&name)
     {
         return Problem::new(
-            code::NOT_YET,
+            code::NOT_IMPLEMENTED,
             &key.span(),
-            format!("`{name}` is not supported yet: {why}"),
+            format!("`{name}` is not supported yet: {reason}"),
         )
         .label("not supported yet")
         .help(format!("valid keys in {title}: {}", known.join(", ")));
     }
     let elsewhere = MISPLACED_KEYS
         .iter()
-        .find(|(word, of, _)| *word == name && *of == title);
+        .find(|(reserved, of, _)| *reserved == name && *of == title);
     let help = elsewhere.map_or_else(
         || did_you_mean(name, known.iter().copied()),
         |(.., help)| (*help).to_owned(),
@@ -228,24 +269,37 @@ pub(super) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &
         .help(format!("valid keys in {title}: {}", known.join(", ")))
 }
 
-pub(super) fn unknown_word(from: &Input<'_, '_>, word: &str, known: &[&str], later: &[&str]) -> Problem {
+pub(super) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str], later: &[&str]) -> Problem {
     let name = from.name;
-    if later.contains(&word) {
+    let replacement = match (name, value) {
+        ("down", "platform") => Some("restart = \"kubelet\"".to_owned()),
+        _ => renamed(value, known).map(|new| format!("\"{new}\"")),
+    };
+    if let Some(new) = replacement {
         return Problem::new(
-            code::NOT_YET,
+            code::UNKNOWN_VALUE,
             &from.at,
-            format!("`{name} = \"{word}\"` is not supported yet"),
+            format!("\"{value}\" was renamed in format 2"),
+        )
+        .label("old name")
+        .help(format!("write `{new}`"));
+    }
+    if later.contains(&value) {
+        return Problem::new(
+            code::NOT_IMPLEMENTED,
+            &from.at,
+            format!("`{name} = \"{value}\"` is not supported yet"),
         )
         .label("not supported yet")
         .help(format!("supported values: {}", known.join(", ")));
     }
     Problem::new(
-        code::UNKNOWN_WORD,
+        code::UNKNOWN_VALUE,
         &from.at,
-        format!("invalid value \"{word}\" for `{name}`"),
+        format!("invalid value \"{value}\" for `{name}`"),
     )
     .label("unknown value")
-    .help(did_you_mean(word, known.iter().copied()))
+    .help(did_you_mean(value, known.iter().copied()))
 }
 
 /// Defines a scenario table with required (`needs`) and optional (`may`) keys, and a parser that reports every error.
@@ -270,21 +324,21 @@ macro_rules! table {
                 from: &$crate::raw::read::Input<'_, '_>,
                 out: &mut Vec<$crate::diag::Problem>,
             ) -> Option<Self> {
-                use $crate::raw::read::{Input, unknown_key, word};
-                let known: &[&str] = &[$(word(stringify!($need)),)* $(word(stringify!($may)),)*];
+                use $crate::raw::read::{Input, toml_key, unknown_key};
+                let known: &[&str] = &[$(toml_key(stringify!($need)),)* $(toml_key(stringify!($may)),)*];
                 let mut read = Self::default();
                 for (key, value) in from.table($title, out)? {
                     let entry = Input::entry(key, value);
                     read.table.push((entry.name.to_owned(), key.span()));
                     match entry.name {
-                        $(name if name == word(stringify!($need)) => read.$need = entry.read(out),)*
-                        $(name if name == word(stringify!($may)) => read.$may = entry.read(out),)*
+                        $(name if name == toml_key(stringify!($need)) => read.$need = entry.read(out),)*
+                        $(name if name == toml_key(stringify!($may)) => read.$may = entry.read(out),)*
                         _ => out.push(unknown_key(key, $title, known)),
                     }
                 }
                 $(
-                    if !read.table.iter().any(|(key, _)| key == word(stringify!($need))) {
-                        out.push($crate::raw::read::missing_key(from, $title, word(stringify!($need)), known));
+                    if !read.table.iter().any(|(key, _)| key == toml_key(stringify!($need))) {
+                        out.push($crate::raw::read::missing_key(from, $title, toml_key(stringify!($need)), known));
                     }
                 )*
                 Some(read)
@@ -295,9 +349,9 @@ macro_rules! table {
 pub(super) use table;
 
 /// Defines a choice of keywords, each mapped to a model value. Keywords in `later` are reserved and rejected.
-macro_rules! words {
+macro_rules! keywords {
     ($(#[$meta:meta])* $name:ident $key:literal -> $model:ty {
-        $($(#[doc = $doc:literal])* $word:literal => $value:expr,)*
+        $($(#[doc = $doc:literal])* $keyword:literal => $value:expr,)*
     } later { $($later:literal,)* }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug)]
@@ -310,9 +364,9 @@ macro_rules! words {
             ) -> Option<Self> {
                 let text = <String as $crate::raw::read::Read>::read(from, out)?;
                 match text.as_str() {
-                    $($word => Some(Self($value)),)*
+                    $($keyword => Some(Self($value)),)*
                     other => {
-                        out.push($crate::raw::read::unknown_word(from, other, &[$($word),*], &[$($later),*]));
+                        out.push($crate::raw::read::unknown_value(from, other, &[$($keyword),*], &[$($later),*]));
                         None
                     }
                 }
@@ -328,10 +382,10 @@ macro_rules! words {
             }
             fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
                 schemars::json_schema!({
-                    "oneOf": [$({ "const": $word, "description": concat!($($doc),*).trim() }),*],
+                    "oneOf": [$({ "const": $keyword, "description": concat!($($doc),*).trim() }),*],
                 })
             }
         }
     };
 }
-pub(super) use words;
+pub(super) use keywords;

@@ -9,7 +9,7 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
 use super::RpcRequest;
-use super::read::{At, Input, Read, unknown_word};
+use super::read::{At, Input, Read, unknown_value};
 use crate::diag::Problem;
 
 impl Read for String {
@@ -155,12 +155,12 @@ impl Read for Time {
         };
         match parse_duration(text) {
             Ok(time) => Some(Self(time)),
-            Err(why) => {
+            Err(reason) => {
                 let help = match text.trim().parse::<u64>() {
                     Ok(number) => format!("write \"{number}s\" for seconds, or \"{number}ms\" for milliseconds"),
                     Err(_) => "valid units are ms, s, m and h, for example \"500ms\", \"5s\" or \"1m30s\"".into(),
                 };
-                out.push(bad(format!("invalid duration \"{text}\": {why}"), help));
+                out.push(bad(format!("invalid duration \"{text}\": {reason}"), help));
                 None
             }
         }
@@ -249,17 +249,15 @@ impl JsonSchema for Rate {
 pub(crate) enum Down {
     For(Ms),
     UntilStart,
-    Platform,
 }
 
 impl Read for Down {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         match from.value {
             DeValue::String(text) if text == "until-start" => Some(Self::UntilStart),
-            DeValue::String(text) if text == "platform" => Some(Self::Platform),
             DeValue::String(text) if !text.trim_start().starts_with(|first: char| first.is_ascii_digit()) => {
-                let known = ["until-start", "platform", "a duration such as 5s"];
-                out.push(unknown_word(from, text, &known, &[]));
+                let known = ["until-start", "a duration such as 5s"];
+                out.push(unknown_value(from, text, &known, &[]));
                 None
             }
             _ => Time::read(from, out).map(|time| Self::For(time.0)),
@@ -275,7 +273,7 @@ impl JsonSchema for Down {
         "down".into()
     }
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [{ "enum": ["until-start", "platform"] }, Time::json_schema(generator)] })
+        json_schema!({ "anyOf": [{ "enum": ["until-start"] }, Time::json_schema(generator)] })
     }
 }
 
@@ -349,7 +347,7 @@ impl<T: Read> Read for Named<T> {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let before = out.len();
         let entries = from.table(&format!("`{}`", from.name), out)?;
-        let wanted = entries.len();
+        let expected = entries.len();
         let read: Vec<_> = entries
             .into_iter()
             .filter_map(|(key, value)| {
@@ -358,7 +356,7 @@ impl<T: Read> Read for Named<T> {
             })
             .collect();
         // Reject a partial table, because every reference to a dropped name would cause a follow-on error.
-        (read.len() == wanted || out.len() == before).then_some(Self(read))
+        (read.len() == expected || out.len() == before).then_some(Self(read))
     }
 }
 

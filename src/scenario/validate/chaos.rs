@@ -33,7 +33,7 @@ const FAULTS: [&str; 8] = [
     "partition",
     "isolate",
     "delay",
-    "loss",
+    "packet_loss",
 ];
 
 impl Checker<'_> {
@@ -45,18 +45,18 @@ impl Checker<'_> {
         }
         let after = std::mem::replace(&mut self.timeline, begin);
         let found = self.problems.len();
-        let settle = self.plan.limits.settle;
+        let settle = self.plan.timeouts.settle;
         let recovery = match &raw.recovery {
             Some(recovery) => self.duration_in_range(Some(recovery), Ms::secs(1), Ms::secs(3600)),
             None => Some(settle),
         };
-        let halts = raw.halts.as_ref().is_some_and(|halts| halts.value);
-        let made = match &raw.schedule {
-            Some(schedule) => self.explicit_schedule(raw, schedule, halts),
-            None => self.generated_schedule(raw, halts),
+        let allow_halt = raw.allow_halt.as_ref().is_some_and(|allow_halt| allow_halt.value);
+        let generated = match &raw.schedule {
+            Some(schedule) => self.explicit_schedule(raw, schedule, allow_halt),
+            None => self.generated_schedule(raw, allow_halt),
         };
         self.timeline = after;
-        let (Some(recovery), Some((schedule, most, margin))) = (recovery, made) else {
+        let (Some(recovery), Some((schedule, most, margin))) = (recovery, generated) else {
             return;
         };
         if self.problems.len() > found {
@@ -85,35 +85,35 @@ impl Checker<'_> {
             .iter()
             .map(|timed| timed.at + chaos::active_time(&timed.fault))
             .max();
-        if let Some(end) = end.filter(|end| *end > self.plan.limits.run) {
+        if let Some(end) = end.filter(|end| *end > self.plan.timeouts.run) {
             let message = format!(
-                "the chaos schedule takes {end}, but `limits.run` is {}",
-                self.plan.limits.run
+                "the chaos schedule takes {end}, but `timeouts.run` is {}",
+                self.plan.timeouts.run
             );
-            let mut problem = Problem::new(code::RUN_LIMIT, &raw.key, message)
+            let mut problem = Problem::new(code::RUN_TIMEOUT, &raw.key, message)
                 .label("exceeds the run timeout")
-                .help("increase `run` under [limits], or shorten the schedule");
+                .help("increase `run` under [timeouts], or shorten the schedule");
             if let Some(limit) = &self.run_limit {
                 problem = problem.related(limit, "run timeout set here");
             }
             self.problems.push(problem);
         }
-        if let (false, Some((at, why))) = (
-            halts,
-            chaos::first_quorum_risk(&self.plan, self.plan.network.engine, &schedule),
+        if let (false, Some((at, reason))) = (
+            allow_halt,
+            chaos::first_quorum_risk(&self.plan, self.plan.network.consensus, &schedule),
         ) {
             let place = raw.schedule.as_ref().and_then(|given| given.get(at));
-            let message = format!("fault `{}` may halt the chain: {why}", schedule[at].fault.id);
+            let message = format!("fault `{}` may halt the chain: {reason}", schedule[at].fault.id);
             let problem = Problem::new(code::QUORUM_CHAOS, place.map_or(&raw.key, |place| &place.at), message)
                 .label("exceeds the chain's fault tolerance")
-                .help("target fewer nodes at a time, or set `halts = true` to allow a halt");
+                .help("target fewer nodes at a time, or set `allow_halt = true` to allow a halt");
             self.problems.push(problem);
         }
         self.plan.chaos = Some(Chaos {
             schedule,
             recovery,
-            halts,
-            most,
+            allow_halt,
+            max_targets: most,
             margin,
         });
     }
@@ -122,7 +122,7 @@ impl Checker<'_> {
     fn generated_schedule(
         &mut self,
         raw: &At<raw::Chaos>,
-        halts: bool,
+        allow_halt: bool,
     ) -> Option<(Vec<ScheduledFault>, Option<usize>, Ms)> {
         for (key, there, example) in [
             ("duration", raw.duration.is_some(), "duration = \"30s\""),
@@ -147,7 +147,7 @@ impl Checker<'_> {
             None => Some(DEFAULT_MARGIN),
         };
         let kinds = self.weighted_kinds(raw);
-        let most = self.budget(raw, halts);
+        let most = self.budget(raw, allow_halt);
         let nodes = match &raw.nodes {
             Some(selectors) => {
                 let nodes = self.select(selectors)?;
@@ -167,11 +167,15 @@ impl Checker<'_> {
             margin: margin?,
             budget: Budget {
                 max_nodes: most,
-                allow_halt: halts,
+                allow_halt,
             },
         };
-        let engine = self.plan.network.engine;
-        Some((chaos::generate_schedule(&self.plan, engine, &draw), most, draw.margin))
+        let consensus = self.plan.network.consensus;
+        Some((
+            chaos::generate_schedule(&self.plan, consensus, &draw),
+            most,
+            draw.margin,
+        ))
     }
 
     /// Validates a `[min, max]` pair of durations.
@@ -241,7 +245,7 @@ impl Checker<'_> {
             (Kind::Isolate, of.isolate.as_ref()),
             (Kind::Partition, of.partition.as_ref()),
             (Kind::Delay, of.delay.as_ref()),
-            (Kind::Loss, of.loss.as_ref()),
+            (Kind::Loss, of.packet_loss.as_ref()),
             (Kind::OneWay, of.one_way.as_ref()),
         ];
         let attached = self.plan.network.attach.is_some();
@@ -298,7 +302,7 @@ impl Checker<'_> {
         clippy::option_option,
         reason = "outer: whether a problem was reported; inner: the optional value in the plan"
     )]
-    fn budget(&mut self, raw: &At<raw::Chaos>, halts: bool) -> Option<Option<usize>> {
+    fn budget(&mut self, raw: &At<raw::Chaos>, allow_halt: bool) -> Option<Option<usize>> {
         let (at, most) = match &raw.budget {
             None => (&raw.key, None),
             Some(budget) if budget.value == "f" => (&budget.at, None),
@@ -311,8 +315,8 @@ impl Checker<'_> {
                 }
             },
         };
-        if halts && most.is_none() {
-            let message = "`halts = true` requires a numeric `budget`, because \"f\" never halts the chain";
+        if allow_halt && most.is_none() {
+            let message = "`allow_halt = true` requires a numeric `budget`, because \"f\" never halts the chain";
             self.reject_chaos(
                 at,
                 message,
@@ -328,7 +332,7 @@ impl Checker<'_> {
         &mut self,
         raw: &At<raw::Chaos>,
         given: &At<Vec<At<raw::Scheduled>>>,
-        halts: bool,
+        allow_halt: bool,
     ) -> Option<(Vec<ScheduledFault>, Option<usize>, Ms)> {
         for (key, at) in raw
             .table
@@ -343,7 +347,7 @@ impl Checker<'_> {
             self.reject_chaos(at, &message, "remove one of the two keys");
         }
         let most = match &raw.budget {
-            Some(_) => self.budget(raw, halts)?,
+            Some(_) => self.budget(raw, allow_halt)?,
             None => None,
         };
         let mut schedule = Vec::new();
@@ -378,9 +382,9 @@ impl Checker<'_> {
         let found: Vec<(&'static str, Range<usize>)> = raw
             .table
             .iter()
-            .filter_map(|(key, at)| Some((FAULTS.into_iter().find(|word| word == key)?, at.clone())))
+            .filter_map(|(key, at)| Some((FAULTS.into_iter().find(|keyword| keyword == key)?, at.clone())))
             .collect();
-        let [(word, key)] = found.as_slice() else {
+        let [(keyword, key)] = found.as_slice() else {
             let message = match found.len() {
                 0 => "this schedule entry has no fault".to_owned(),
                 count => format!("expected one fault in this schedule entry, found {count}"),
@@ -397,7 +401,7 @@ impl Checker<'_> {
                 .id
                 .as_ref()
                 .map_or_else(|| format!("chaos-{}", index + 1), |id| id.value.clone()),
-            action: word,
+            action: keyword,
             key: key.clone(),
             background: false,
             continue_on_failure: false,
@@ -417,7 +421,7 @@ impl Checker<'_> {
             partition,
             isolate,
             delay,
-            loss,
+            packet_loss,
             table: _,
         } = &raw.value;
         let action = if let Some(kill) = kill {
@@ -432,8 +436,8 @@ impl Checker<'_> {
             self.partition(&here, partition)
         } else if let Some(isolate) = isolate {
             self.isolate(&here, isolate)
-        } else if let Some(loss) = loss {
-            self.packet_loss(&here, loss)
+        } else if let Some(packet_loss) = packet_loss {
+            self.packet_loss(&here, packet_loss)
         } else {
             self.delay(&here, delay.as_ref()?)
         };
@@ -464,11 +468,15 @@ impl Checker<'_> {
             self.reject_chaos(key, message, "pick a number of nodes, or list them in `nodes`");
             return false;
         }
-        match fault.lasts {
-            FaultDuration::For(_) | FaultDuration::Itself => true,
+        match fault.duration {
+            FaultDuration::For(_) | FaultDuration::Immediate => true,
             // Kubernetes restarts the container of an attached pod.
-            FaultDuration::Platform if fault.kind == FaultKind::Kill && self.plan.network.attach.is_some() => true,
-            FaultDuration::UntilHealed | FaultDuration::Platform => {
+            FaultDuration::UntilKubeletRestart
+                if fault.kind == FaultKind::Kill && self.plan.network.attach.is_some() =>
+            {
+                true
+            }
+            FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart => {
                 let help = match fault.kind {
                     FaultKind::Kill => "set a duration: `down = \"2s\"`",
                     _ => "set a duration: `for = \"2s\"`",

@@ -32,7 +32,7 @@ impl Checker<'_> {
             let help = "refer to a step with `tx = { code = \"0x…\" }`";
             return self.reject(code::TX, &call.at, message, "not a contract", help);
         }
-        let awaited = |step: &Step| matches!(&step.action, Action::Expect(Expect { what: Condition::Tx { of }, .. }) if *of == call.value);
+        let awaited = |step: &Step| matches!(&step.action, Action::Expect(Expect { condition: Condition::Tx { of }, .. }) if *of == call.value);
         if named.is_some() && !self.plan.steps.iter().any(awaited) {
             let message = format!("no step waits for contract `{}` to be deployed", call.value);
             let help = format!(
@@ -72,7 +72,7 @@ impl Checker<'_> {
         }
         let message = "contracts are only supported on Ethereum";
         let help = "send a `value`, or use `chain = \"ethereum\"`";
-        self.reject(code::NOT_OFFERED, &at.key, message, "not supported on this chain", help)
+        self.reject(code::UNSUPPORTED, &at.key, message, "not supported on this chain", help)
     }
 
     /// Validates `0x`-prefixed hex and returns the digits without the prefix.

@@ -1,4 +1,4 @@
-//! Validates `corrupt`, which damages files of nodes that are down.
+//! Validates `corrupt_files`, which damages files of nodes that are down.
 
 use std::ops::Range;
 
@@ -15,8 +15,8 @@ use crate::select::Nodes;
 const DEFAULT_BYTES: u64 = 16;
 
 impl Checker<'_> {
-    pub(super) fn corrupt(&mut self, here: &StepContext, corrupt: &At<raw::Corrupt>) -> Option<Action> {
-        let raw::Corrupt {
+    pub(super) fn corrupt_files(&mut self, here: &StepContext, corrupt: &At<raw::CorruptFiles>) -> Option<Action> {
+        let raw::CorruptFiles {
             nodes,
             file,
             bytes,
@@ -30,7 +30,7 @@ impl Checker<'_> {
             let valid = Corrupt::is_path(file);
             if !valid {
                 let problem = Problem::new(
-                    code::CORRUPT,
+                    code::CORRUPT_FILES,
                     &file.at,
                     format!("\"{}\" is not a path inside the node's home directory", file.value),
                 )
@@ -45,8 +45,8 @@ impl Checker<'_> {
         if !self.require_started(&nodes, selectors) {
             return None;
         }
-        self.require_down(&nodes, &selectors.at, (code::CORRUPT, "corrupt the files"))?;
-        Some(Action::Corrupt(Corrupt {
+        self.require_down(&nodes, &selectors.at, (code::CORRUPT_FILES, "corrupt the files"))?;
+        Some(Action::CorruptFiles(Corrupt {
             id: here.id.clone(),
             nodes: self.names(&nodes),
             file: file?.value.clone(),

@@ -59,14 +59,14 @@ impl Checker<'_> {
             ports,
             peer,
             separator,
-            knock,
+            handshake,
             dialect,
             rpc,
-            engine,
+            consensus,
             depth,
             table: _,
         } = &custom.value;
-        self.plan.network.engine = self.consensus_model(engine.as_ref(), depth.as_ref());
+        self.plan.network.consensus = self.consensus_model(consensus.as_ref(), depth.as_ref());
         let dialect = self.dialect(custom, dialect.as_ref(), rpc.as_ref());
         let ports = self.ports(ports.as_ref());
         if self.plan.network.attach.is_some() {
@@ -101,15 +101,15 @@ impl Checker<'_> {
             ports,
             peer: text(peer, "{address}"),
             separator: text(separator, ","),
-            knock: text(knock, ""),
+            handshake: text(handshake, ""),
             dialect: dialect?,
         };
-        if let Some(knock) = knock
+        if let Some(handshake) = handshake
             && described.handshake_bytes().is_none()
         {
-            let message = format!("invalid hex string \"{}\"", knock.value);
+            let message = format!("invalid hex string \"{}\"", handshake.value);
             let help = "write `0x` followed by two hex digits per byte, or plain text without the prefix";
-            let _: Option<()> = self.reject(code::CUSTOM, &knock.at, message, "invalid hex data", help);
+            let _: Option<()> = self.reject(code::CUSTOM, &handshake.at, message, "invalid hex data", help);
         }
         self.check_peer_setup(custom, &described);
         for (path, _) in files.iter().flat_map(|files| &files.value.0) {
@@ -123,24 +123,25 @@ impl Checker<'_> {
         Some(())
     }
 
-    /// Resolves `engine` and `depth` to a consensus model.
-    fn consensus_model(&mut self, engine: Option<&At<raw::Consensus>>, depth: Option<&At<u64>>) -> ConsensusModel {
-        match (engine.map(|engine| (engine.0, &engine.at)), depth) {
+    /// Resolves `consensus` and `depth` to a consensus model.
+    fn consensus_model(&mut self, consensus: Option<&At<raw::Consensus>>, depth: Option<&At<u64>>) -> ConsensusModel {
+        match (consensus.map(|consensus| (consensus.0, &consensus.at)), depth) {
             (Some((ConsensusModel::LongestChain { .. }, _)), Some(_)) => ConsensusModel::LongestChain {
                 depth: self.number_in_range(depth, "depth", 1, 10_000).unwrap_or(1),
             },
-            (Some((engine @ ConsensusModel::LongestChain { .. }, at)), None) => {
-                let message = "`engine = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
+            (Some((consensus @ ConsensusModel::LongestChain { .. }, at)), None) => {
+                let message =
+                    "`consensus = \"longest-chain\"` requires `depth`, the number of confirmations for finality";
                 let _: Option<()> = self.reject(code::CUSTOM, at, message, "missing `depth`", "add `depth = 6`");
-                engine
+                consensus
             }
-            (engine, Some(depth)) => {
-                let message = "`depth` only applies to `engine = \"longest-chain\"`";
-                let help = "remove `depth`, or use `engine = \"longest-chain\"`";
+            (consensus, Some(depth)) => {
+                let message = "`depth` only applies to `consensus = \"longest-chain\"`";
+                let help = "remove `depth`, or use `consensus = \"longest-chain\"`";
                 let _: Option<()> = self.reject(code::CUSTOM, &depth.key, message, "no effect", help);
-                engine.map_or(ConsensusModel::Unknown, |(engine, _)| engine)
+                consensus.map_or(ConsensusModel::Unknown, |(consensus, _)| consensus)
             }
-            (engine, None) => engine.map_or(ConsensusModel::Unknown, |(engine, _)| engine),
+            (consensus, None) => consensus.map_or(ConsensusModel::Unknown, |(consensus, _)| consensus),
         }
     }
 
@@ -201,7 +202,7 @@ impl Checker<'_> {
         for (name, number) in ports.into_iter().flat_map(|ports| &ports.value.0) {
             // Kubernetes limits port names to 15 characters.
             let valid = self.check_name("port name", name, 15);
-            if valid && PLACEHOLDERS.iter().any(|(word, _)| *word == name.value) {
+            if valid && PLACEHOLDERS.iter().any(|(placeholder, _)| *placeholder == name.value) {
                 let message = format!("port name `{}` conflicts with a built-in placeholder", name.value);
                 let _: Option<()> = self.reject(
                     code::BAD_NAME,
@@ -229,11 +230,15 @@ impl Checker<'_> {
         let args = args.iter().flat_map(|args| &args.value);
         let env = env.iter().flat_map(|env| env.value.0.iter().map(|(_, text)| text));
         let ports = described.ports.keys().map(String::as_str);
-        let mut known: Vec<&str> = PLACEHOLDERS.iter().map(|(word, _)| *word).chain(ports).collect();
+        let mut known: Vec<&str> = PLACEHOLDERS
+            .iter()
+            .map(|(placeholder, _)| *placeholder)
+            .chain(ports)
+            .collect();
         for (key, _) in config.into_iter().flat_map(|config| &config.value.0) {
-            let word = key.value.as_str();
-            if known.contains(&word) {
-                let message = format!("`{{{word}}}` is already a placeholder");
+            let placeholder = key.value.as_str();
+            if known.contains(&placeholder) {
+                let message = format!("`{{{placeholder}}}` is already a placeholder");
                 let _: Option<()> = self.reject(
                     code::CONFIG,
                     &key.at,
@@ -241,22 +246,22 @@ impl Checker<'_> {
                     "name already in use",
                     "choose another name",
                 );
-            } else if used_placeholders(&described).all(|used| used != word) {
-                let message = format!("config key `{word}` is never used");
+            } else if used_placeholders(&described).all(|used| used != placeholder) {
+                let message = format!("config key `{placeholder}` is never used");
                 let help = "use the key as a placeholder, in braces, in `args`, `env` or `files` of \
                             `[network.custom]`; names may contain letters, digits, `_` and `-`";
                 let _: Option<()> = self.reject(code::CONFIG, &key.at, message, "unused key", help);
             }
-            known.push(word);
+            known.push(placeholder);
         }
-        let of_peers: Vec<&str> = PEER_PLACEHOLDERS.iter().map(|(word, _)| *word).collect();
+        let of_peers: Vec<&str> = PEER_PLACEHOLDERS.iter().map(|(placeholder, _)| *placeholder).collect();
         let texts = args.chain(env).map(|text| (text, &known));
         for (text, known) in texts.chain(peer.iter().map(|text| (text, &of_peers))) {
-            for word in placeholders(text).filter(|word| !known.contains(word)) {
-                let message = format!("unknown placeholder `{{{word}}}`");
+            for placeholder in placeholders(text).filter(|placeholder| !known.contains(placeholder)) {
+                let message = format!("unknown placeholder `{{{placeholder}}}`");
                 let problem = Problem::new(code::CUSTOM, &text.at, message)
                     .label("not defined here")
-                    .help(did_you_mean(word, known.iter().copied()));
+                    .help(did_you_mean(placeholder, known.iter().copied()));
                 self.problems.push(problem);
             }
         }
@@ -276,7 +281,8 @@ impl Checker<'_> {
 
     /// Checks that a `p2p` port and a peer placeholder are either both present or both absent.
     fn check_peer_setup(&mut self, custom: &At<raw::Custom>, described: &Custom) {
-        let uses_peers = used_placeholders(described).any(|word| word == "peer" || word == "peers");
+        let uses_peers =
+            used_placeholders(described).any(|placeholder| placeholder == "peer" || placeholder == "peers");
         if uses_peers == described.has_p2p() || self.plan.network.attach.is_some() {
             return;
         }
@@ -303,13 +309,13 @@ impl Checker<'_> {
         if unconnected
             && voting > 1
             && !matches!(
-                network.engine,
+                network.consensus,
                 ConsensusModel::Unknown | ConsensusModel::LongestChain { .. }
             )
         {
             let message =
                 format!("{voting} validators cannot form a quorum, because they are not connected to each other");
-            let help = "add a `p2p` port and use `{peers}` in `args` or `files`, or remove `engine`";
+            let help = "add a `p2p` port and use `{peers}` in `args` or `files`, or remove `consensus`";
             let _: Option<()> = self.reject(code::CUSTOM, at, message, "nodes have no peers", help);
         }
     }
@@ -355,9 +361,9 @@ impl Checker<'_> {
             table: _,
         } = &rpc.value;
         // An invalid query has already been reported; keep checking the others.
-        let [height, peers, syncing, version] = [height, peers, syncing, version].map(|question| {
-            let question = question.as_ref()?;
-            self.rpc_query(question)
+        let [height, peers, syncing, version] = [height, peers, syncing, version].map(|query| {
+            let query = query.as_ref()?;
+            self.rpc_query(query)
         });
         let block = block.as_ref().and_then(|block| self.block_query(block));
         for (name, value) in headers.iter().flat_map(|headers| &headers.value.0) {
@@ -380,48 +386,52 @@ impl Checker<'_> {
         })
     }
 
-    fn rpc_query(&mut self, question: &At<raw::RpcQuery>) -> Option<RpcQuery> {
-        let (text, params) = match &question.value {
+    fn rpc_query(&mut self, query: &At<raw::RpcQuery>) -> Option<RpcQuery> {
+        let (text, params) = match &query.value {
             raw::RpcQuery::Text(text) => (text, None),
-            raw::RpcQuery::Table(raw::RpcRequest { ask, params, table: _ }) => (&ask.as_ref()?.value, params.as_ref()),
+            raw::RpcQuery::Table(raw::RpcRequest {
+                request,
+                params,
+                table: _,
+            }) => (&request.as_ref()?.value, params.as_ref()),
         };
-        let (ask, at) = text.split_once('#').unwrap_or((text.as_str(), ""));
-        let at = self.json_pointer(at, &question.at)?;
+        let (request, at) = text.split_once('#').unwrap_or((text.as_str(), ""));
+        let at = self.json_pointer(at, &query.at)?;
         Some(RpcQuery {
-            ask: self.request(ask, &question.at, params)?,
+            request: self.request(request, &query.at, params)?,
             at,
         })
     }
 
     fn block_query(&mut self, block: &At<raw::Block>) -> Option<BlockQuery> {
         let raw::Block {
-            ask,
+            request: query,
             params,
             hash,
             parent,
             state,
             table: _,
         } = &block.value;
-        let ask = ask.as_ref()?;
-        let request = self.request(ask, &ask.at, params.as_ref())?;
+        let query = query.as_ref()?;
+        let parsed = self.request(query, &query.at, params.as_ref())?;
         let [hash, parent, state] =
             [hash, parent, state].map(|at| at.as_ref().and_then(|at| self.json_pointer(at, &at.at)));
         let names_it = |text: &str| text.contains("{height}");
-        let asks = match &request {
+        let uses_height = match &parsed {
             RpcRequest::Get(path) => names_it(path),
             RpcRequest::Call { params, .. } => names_it(&params.to_string()),
         };
-        if !asks {
+        if !uses_height {
             return self.reject(
                 code::CUSTOM,
-                &ask.at,
+                &query.at,
                 "the block query does not depend on the height",
                 "missing `{height}`",
                 "write `{height}` in the path, or in the parameters: `params = [\"{height}\"]`",
             );
         }
         Some(BlockQuery {
-            ask: request,
+            request: parsed,
             hash: hash.unwrap_or_default(),
             parent,
             state,
@@ -480,7 +490,7 @@ impl Checker<'_> {
             }
             RpcData::Validators => ("these nodes do not report the validator set", "remove this expectation"),
         };
-        self.reject(code::NOT_OFFERED, at, message, "not available over RPC", help)
+        self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
     }
 
     /// Reports a problem and returns `None` on a custom chain, where the nodes' consensus keys are unknown.
@@ -490,7 +500,7 @@ impl Checker<'_> {
         }
         let message = "the consensus keys of a custom chain's nodes are unknown";
         self.reject(
-            code::NOT_OFFERED,
+            code::UNSUPPORTED,
             at,
             message,
             "not supported on this chain",
@@ -506,7 +516,7 @@ impl Checker<'_> {
         }
         let message = "trialnet cannot build transactions for this custom chain";
         let help = "remove this, or send transactions with an external tool during the run";
-        self.reject(code::NOT_OFFERED, at, message, "not supported on this chain", help)
+        self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
     }
 }
 

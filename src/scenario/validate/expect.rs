@@ -30,7 +30,7 @@ const CONDITIONS: [&str; 12] = [
 /// The unvalidated time window of an expectation.
 struct WindowKeys<'a> {
     within: Option<&'a At<Time>>,
-    lasts: Option<&'a At<Time>>,
+    duration: Option<&'a At<Time>>,
     never: Option<&'a At<bool>>,
 }
 
@@ -100,7 +100,7 @@ impl Checker<'_> {
         }?;
         if expect.window == Window::Never && here.background {
             let problem = Problem::new(
-                code::POINTLESS,
+                code::NO_EFFECT,
                 &here.key,
                 "a `never` expectation already runs in the background",
             )
@@ -108,9 +108,26 @@ impl Checker<'_> {
             .help("remove `background`");
             self.problems.push(problem);
         }
-        if let Some((message, help)) = self.detect_vacuous(here, &expect) {
-            let at = condition.map_or(&here.key, |(_, at)| at);
+        let at = condition.map_or(&here.key, |(_, at)| at);
+        if let Some((message, help)) = self.detect_impossible(here, &expect) {
             return self.reject(code::BOUNDS, at, message, "same result in every run", &help);
+        }
+        if let Some((message, help)) = self.detect_vacuous(&expect) {
+            // With `never`, a condition that always holds always fails.
+            if expect.window == Window::Never {
+                return self.reject(
+                    code::BOUNDS,
+                    at,
+                    "this always fails: the forbidden condition holds in every run",
+                    "same result in every run",
+                    &help,
+                );
+            }
+            self.warn(
+                Problem::new(code::VACUOUS_EXPECTATION, at, message)
+                    .label("same result in every run")
+                    .help(help),
+            );
         }
         Some(Action::Expect(expect))
     }
@@ -146,20 +163,20 @@ impl Checker<'_> {
             at_most,
             nodes,
             within,
-            r#for: lasts,
+            r#for: duration,
             never,
             table: _,
         } = &height.value;
         let times = WindowKeys {
             within: within.as_ref(),
-            lasts: lasts.as_ref(),
+            duration: duration.as_ref(),
             never: never.as_ref(),
         };
         let bounds = self.bounds(height, &height.table, at_least.as_ref(), at_most.as_ref());
         let window = self.window(here, &times);
         let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
         Some(Expect {
-            what: Condition::Height(bounds?),
+            condition: Condition::Height(bounds?),
             nodes,
             window: window?,
         })
@@ -169,7 +186,7 @@ impl Checker<'_> {
         &mut self,
         here: &StepContext,
         numbers: &At<raw::ExpectNumber>,
-        what: fn(Bounds) -> Condition,
+        condition: fn(Bounds) -> Condition,
         queries_node: bool,
     ) -> Option<Expect> {
         let raw::ExpectNumber {
@@ -177,20 +194,20 @@ impl Checker<'_> {
             at_most,
             nodes,
             within,
-            r#for: lasts,
+            r#for: duration,
             never,
             table: _,
         } = &numbers.value;
         let times = WindowKeys {
             within: within.as_ref(),
-            lasts: lasts.as_ref(),
+            duration: duration.as_ref(),
             never: never.as_ref(),
         };
         let bounds = self.bounds(numbers, &numbers.table, at_least.as_ref(), at_most.as_ref());
         let window = self.window(here, &times);
         let nodes = self.checked_nodes(here, nodes.as_ref(), window, queries_node)?;
         Some(Expect {
-            what: what(bounds?),
+            condition: condition(bounds?),
             nodes,
             window: window?,
         })
@@ -205,7 +222,7 @@ impl Checker<'_> {
         let blocks = self.number_in_range(blocks.as_ref(), "blocks", 1, 1_000_000);
         let within = self.check_timeout(within.as_ref());
         Some(Expect {
-            what: Condition::Progress { blocks: blocks? },
+            condition: Condition::Progress { blocks: blocks? },
             nodes: None,
             window: Window::Within(within?),
         })
@@ -214,16 +231,16 @@ impl Checker<'_> {
     fn halt(&mut self, here: &StepContext, halt: &At<raw::Halt>) -> Option<Expect> {
         let raw::Halt {
             of,
-            r#for: lasts,
+            r#for: duration,
             table: _,
         } = &halt.value;
-        let lasts = self.positive_duration(lasts.as_ref());
-        if let Some(time) = lasts {
+        let duration = self.positive_duration(duration.as_ref());
+        if let Some(time) = duration {
             self.advance_time(here, time);
             // A healthy chain may also produce no block in such a short time.
             let block = self.plan.network.block_time;
             if self.nodes_known && self.plan.network.attach.is_none() && time.0 < 2 * block.0 {
-                let at = halt.value.r#for.as_ref().map_or(&halt.key, |lasts| &lasts.at);
+                let at = halt.value.r#for.as_ref().map_or(&halt.key, |duration| &duration.at);
                 let message = format!("{time} is too short to prove a halt: the block time is {block}");
                 let problem = Problem::new(code::BOUNDS, at, message)
                     .label("less than two block times")
@@ -234,9 +251,9 @@ impl Checker<'_> {
         let of = of.as_ref()?;
         self.resolve_ref(of, RefKind::HaltCause)?;
         Some(Expect {
-            what: Condition::Halt { of: of.value.clone() },
+            condition: Condition::Halt { of: of.value.clone() },
             nodes: None,
-            window: Window::For(lasts?),
+            window: Window::For(duration?),
         })
     }
 
@@ -257,7 +274,7 @@ impl Checker<'_> {
             }
         }
         Some(Expect {
-            what: Condition::Recovery { of: of.value.clone() },
+            condition: Condition::Recovery { of: of.value.clone() },
             nodes: None,
             window: Window::Within(within?),
         })
@@ -268,20 +285,20 @@ impl Checker<'_> {
             is,
             nodes,
             within,
-            r#for: lasts,
+            r#for: duration,
             never,
             table: _,
         } = &version.value;
         let times = WindowKeys {
             within: within.as_ref(),
-            lasts: lasts.as_ref(),
+            duration: duration.as_ref(),
             never: never.as_ref(),
         };
         let window = self.window(here, &times);
         let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
         let is = self.non_empty_text(is.as_ref()?)?;
         Some(Expect {
-            what: Condition::Version { is },
+            condition: Condition::Version { is },
             nodes,
             window: window?,
         })
@@ -293,13 +310,13 @@ impl Checker<'_> {
             powers,
             nodes,
             within,
-            r#for: lasts,
+            r#for: duration,
             never,
             table: keys,
         } = &validators.value;
         let times = WindowKeys {
             within: within.as_ref(),
-            lasts: lasts.as_ref(),
+            duration: duration.as_ref(),
             never: never.as_ref(),
         };
         if !keys.iter().any(|(key, _)| key == "count" || key == "powers") {
@@ -340,7 +357,7 @@ impl Checker<'_> {
         let window = self.window(here, &times);
         let nodes = self.checked_nodes(here, nodes.as_ref(), window, true)?;
         Some(Expect {
-            what: Condition::Validators {
+            condition: Condition::Validators {
                 count: counted?,
                 powers: powers?,
             },
@@ -369,7 +386,7 @@ impl Checker<'_> {
         } = &log.value;
         let times = WindowKeys {
             within: within.as_ref(),
-            lasts: None,
+            duration: None,
             never: never.as_ref(),
         };
         if !keys.iter().any(|(key, _)| key == "within" || key == "never") {
@@ -382,7 +399,7 @@ impl Checker<'_> {
         let nodes = self.checked_nodes(here, nodes.as_ref(), window, false)?;
         let contains = self.non_empty_text(contains.as_ref()?)?;
         Some(Expect {
-            what: Condition::Log { contains },
+            condition: Condition::Log { contains },
             nodes,
             window: window?,
         })
@@ -394,7 +411,7 @@ impl Checker<'_> {
         let of = of.as_ref()?;
         self.resolve_ref(of, RefKind::Tx)?;
         Some(Expect {
-            what: Condition::Tx { of: of.value.clone() },
+            condition: Condition::Tx { of: of.value.clone() },
             nodes: None,
             window: Window::Within(within?),
         })
@@ -414,27 +431,32 @@ impl Checker<'_> {
             return None;
         }
         let adapter = self.adapter?;
-        // A version without `reports` is assumed to be recent enough.
-        let reports = |version: &String| self.plan.versions.get(version).and_then(|known| known.reports.clone());
+        // A version without `reported_version` is assumed to be recent enough.
+        let reported_version = |version: &String| {
+            self.plan
+                .versions
+                .get(version)
+                .and_then(|known| known.reported_version.clone())
+        };
         let reported = self
             .node_versions
             .iter()
-            .map(|version| reports(version).unwrap_or_default());
+            .map(|version| reported_version(version).unwrap_or_default());
         let support = reported.map(|version| (adapter.reports_balances(&version), version));
         match support.into_iter().find(|(supported, _)| *supported != Some(true)) {
             None => {}
             Some((None, _)) => {
                 let message = "this chain has no account balances";
-                return self.reject(code::NOT_OFFERED, at, message, "not supported on this chain", help);
+                return self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help);
             }
             Some((Some(_), version)) => {
                 let message = format!("version {version} does not report account balances");
                 let help = "use a later version, or upgrade the nodes before this step";
-                return self.reject(code::NOT_OFFERED, at, message, "not available over RPC", help);
+                return self.reject(code::UNSUPPORTED, at, message, "not available over RPC", help);
             }
         }
         Some(Expect {
-            what: Condition::Balances,
+            condition: Condition::Balances,
             nodes: None,
             window: Window::Within(within?),
         })
@@ -527,11 +549,15 @@ impl Checker<'_> {
 
     /// Validates an expectation's time window.
     fn window(&mut self, here: &StepContext, times: &WindowKeys<'_>) -> Option<Window> {
-        let WindowKeys { within, lasts, never } = times;
+        let WindowKeys {
+            within,
+            duration,
+            never,
+        } = times;
         if let Some(never) = never
             && !never.value
         {
-            let problem = Problem::new(code::POINTLESS, &never.key, "`never = false` has no effect")
+            let problem = Problem::new(code::NO_EFFECT, &never.key, "`never = false` has no effect")
                 .label("no effect")
                 .help("remove `never`");
             self.problems.push(problem);
@@ -539,7 +565,7 @@ impl Checker<'_> {
         }
         let given: Vec<&Range<usize>> = [
             within.map(|time| &time.key),
-            lasts.map(|time| &time.key),
+            duration.map(|time| &time.key),
             never.map(|never| &never.key),
         ]
         .into_iter()
@@ -560,8 +586,8 @@ impl Checker<'_> {
         if let Some(within) = within {
             return self.check_timeout(Some(within)).map(Window::Within);
         }
-        if let Some(lasts) = lasts {
-            let time: Ms = self.positive_duration(Some(lasts))?;
+        if let Some(duration) = duration {
+            let time: Ms = self.positive_duration(Some(duration))?;
             self.advance_time(here, time);
             return Some(Window::For(time));
         }

@@ -23,12 +23,12 @@ struct WipeOptions<'a> {
 }
 
 /// Builds a fault that targets whole nodes and keeps their data.
-pub(super) fn basic_fault(here: &StepContext, kind: FaultKind, targets: Targets, lasts: FaultDuration) -> Fault {
+pub(super) fn basic_fault(here: &StepContext, kind: FaultKind, targets: Targets, duration: FaultDuration) -> Fault {
     Fault {
         id: here.id.clone(),
         kind,
         targets,
-        lasts,
+        duration,
         component: None,
         wipe: false,
         on_restart: OnRestart::Reapply,
@@ -37,10 +37,10 @@ pub(super) fn basic_fault(here: &StepContext, kind: FaultKind, targets: Targets,
 
 impl Checker<'_> {
     pub(super) fn kill(&mut self, here: &StepContext, kill: &At<raw::Kill>) -> Option<Action> {
-        if kill.how.is_none() && kill.table.iter().any(|(key, _)| key == "how") {
+        if kill.method.is_none() && kill.table.iter().any(|(key, _)| key == "method") {
             return None;
         }
-        match kill.how.as_ref().map_or(KillMethod::Process, |how| how.0) {
+        match kill.method.as_ref().map_or(KillMethod::Process, |method| method.0) {
             KillMethod::Process => self.kill_process(here, kill),
             pod => self.kill_pod(here, kill, pod),
         }
@@ -51,37 +51,41 @@ impl Checker<'_> {
             nodes,
             pick,
             down,
-            how: _,
+            restart,
+            method: _,
             grace,
             component,
             wipe,
-            refused,
+            expect_blocked,
             unsafe_double_sign,
             every,
             times,
             table: _,
         } = &kill.value;
-        let left_to_platform = down.as_ref().is_some_and(|down| down.value == Down::Platform);
-        if self.plan.network.attach.is_some() && !left_to_platform {
+        if self.plan.network.attach.is_some() && restart.is_none() {
             self.report_needs_supervisor("keeping a killed process down", &here.key);
             return None;
         }
         let mut valid = true;
+        if let (Some(down), Some(_)) = (down, restart) {
+            let message = "`down` and `restart` exclude each other: the kubelet decides when the node restarts";
+            valid = self.reject_kill(&down.key, message, "remove one of them");
+        }
         if let Some(grace) = grace {
-            let help = "remove `grace`, or use `stop` or `how = \"delete\"`";
+            let help = "remove `grace`, or use `stop` or `method = \"delete\"`";
             valid = self.reject_kill(
                 &grace.key,
                 "`grace` does not apply to a process kill, which is immediate",
                 help,
             );
         }
-        if let Some(refused) = refused {
-            let help = "remove `refused`, or set `how = \"evict\"`";
-            valid = self.reject_kill(&refused.key, "`refused` only applies to evictions", help);
+        if let Some(expect_blocked) = expect_blocked {
+            let help = "remove `expect_blocked`, or set `method = \"evict\"`";
+            valid = self.reject_kill(&expect_blocked.key, "`expect_blocked` only applies to evictions", help);
         }
-        let lasts = match down.as_ref().map(|down| (down.value, down)) {
-            None | Some((Down::UntilStart, _)) => Some(FaultDuration::UntilHealed),
-            Some((Down::Platform, _)) => Some(FaultDuration::Platform),
+        let duration = match down.as_ref().map(|down| (down.value, down)) {
+            None => Some(restart.as_ref().map_or(FaultDuration::UntilHealed, |restart| restart.0)),
+            Some((Down::UntilStart, _)) => Some(FaultDuration::UntilHealed),
             Some((Down::For(time), at)) => {
                 let at = At {
                     key: at.key.clone(),
@@ -101,12 +105,12 @@ impl Checker<'_> {
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: component.is_some(),
         };
-        let (targets, lasts) = (targets?, lasts?);
-        let wipe = self.check_data_loss(here, &FaultKind::Kill, lasts, &targets, &wipe_options)?;
+        let (targets, duration) = (targets?, duration?);
+        let wipe = self.check_data_loss(here, &FaultKind::Kill, duration, &targets, &wipe_options)?;
         let fault = Fault {
             component,
             wipe,
-            ..basic_fault(here, FaultKind::Kill, targets, lasts)
+            ..basic_fault(here, FaultKind::Kill, targets, duration)
         };
         let again = self.check_repetition(here, (every.as_ref(), times.as_ref()), &fault)?;
         valid.then(|| self.plan_with_repeats(fault, again))
@@ -118,26 +122,27 @@ impl Checker<'_> {
             nodes,
             pick,
             down,
-            how,
+            restart: _,
+            method: method_key,
             grace,
             component,
             wipe,
-            refused,
+            expect_blocked,
             unsafe_double_sign,
             every,
             times,
             table: _,
         } = &kill.value;
-        let how = how.as_ref()?;
+        let method_key = method_key.as_ref()?;
         if self.options.capabilities.unsupported.contains_key("pods") {
-            let word = self.source.get(how.at.clone()).unwrap_or_default();
-            let shown = format!("how = {word}");
-            self.report_unsupported_as("pods", &shown, &how.at);
+            let keyword = self.source.get(method_key.at.clone()).unwrap_or_default();
+            let shown = format!("method = {keyword}");
+            self.report_unsupported_as("pods", &shown, &method_key.at);
             return None;
         }
         let mut valid = true;
-        if let Some(down) = down.as_ref().filter(|down| down.value != Down::Platform) {
-            let help = "remove `down`; to keep a node down, kill its process (`how = \"process\"`)";
+        if let Some(down) = down {
+            let help = "remove `down`; to keep a node down, kill its process (`method = \"process\"`)";
             valid = self.reject_kill(
                 &down.key,
                 "a removed pod cannot be kept down: Kubernetes recreates it immediately",
@@ -145,7 +150,7 @@ impl Checker<'_> {
             );
         }
         if let Some(component) = component {
-            let help = "remove `component`, or kill the process (`how = \"process\"`)";
+            let help = "remove `component`, or kill the process (`method = \"process\"`)";
             valid = self.reject_kill(&component.key, "removing a pod terminates all of its components", help);
         }
         let removal = match method {
@@ -156,34 +161,36 @@ impl Checker<'_> {
         if let Some(grace) = grace
             && method != KillMethod::Delete
         {
-            let help = "remove `grace`, or set `how = \"delete\"`";
+            let help = "remove `grace`, or set `method = \"delete\"`";
             valid = self.reject_kill(&grace.key, "`grace` only applies to pod deletion", help);
         }
-        let refuses = refused.as_ref().is_some_and(|refused| refused.value);
-        if let Some(refused) = refused
+        let blocked = expect_blocked
+            .as_ref()
+            .is_some_and(|expect_blocked| expect_blocked.value);
+        if let Some(expect_blocked) = expect_blocked
             && method != KillMethod::Evict
         {
-            let help = "remove `refused`, or set `how = \"evict\"`";
-            valid = self.reject_kill(&refused.key, "`refused` only applies to evictions", help);
+            let help = "remove `expect_blocked`, or set `method = \"evict\"`";
+            valid = self.reject_kill(&expect_blocked.key, "`expect_blocked` only applies to evictions", help);
         }
         let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref())?;
-        if refuses {
+        if blocked {
             let Targets::Nodes(nodes) = targets else {
                 let at = pick.as_ref().map_or(&here.key, |pick| &pick.at);
                 self.reject_kill(
                     at,
-                    "`refused` cannot be combined with `pick = \"leader\"`",
+                    "`expect_blocked` cannot be combined with `pick = \"leader\"`",
                     "list the nodes in `nodes`",
                 );
                 return None;
             };
             if let Some(wipe) = wipe {
-                valid = self.reject_kill(&wipe.key, "`wipe` has no effect on a refused eviction", "remove `wipe`");
+                valid = self.reject_kill(&wipe.key, "`wipe` has no effect on a blocked eviction", "remove `wipe`");
             }
             if let Some(key) = every.as_ref().map(|at| &at.key).or(times.as_ref().map(|at| &at.key)) {
                 valid = self.reject_kill(
                     key,
-                    "a refused eviction cannot be repeated",
+                    "a blocked eviction cannot be repeated",
                     "remove `every` and `times`",
                 );
             }
@@ -196,10 +203,10 @@ impl Checker<'_> {
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let wipe = self.check_data_loss(here, &kind, FaultDuration::Platform, &targets, &wipe_options)?;
+        let wipe = self.check_data_loss(here, &kind, FaultDuration::UntilKubeletRestart, &targets, &wipe_options)?;
         let fault = Fault {
             wipe,
-            ..basic_fault(here, kind, targets, FaultDuration::Platform)
+            ..basic_fault(here, kind, targets, FaultDuration::UntilKubeletRestart)
         };
         let again = self.check_repetition(here, (every.as_ref(), times.as_ref()), &fault)?;
         valid.then(|| self.plan_with_repeats(fault, again))
@@ -236,7 +243,7 @@ impl Checker<'_> {
         let Some(grace) = grace else { return Some(None) };
         let Ms(millis) = grace.value.0;
         if millis == 0 {
-            let help = "use `how = \"force-delete\"` if that is intended; it can run two instances of a validator";
+            let help = "use `method = \"force-delete\"` if that is intended; it can run two instances of a validator";
             self.reject_kill(&grace.at, "a grace period of zero is a force deletion", help);
             return None;
         }
@@ -290,7 +297,7 @@ impl Checker<'_> {
         &mut self,
         here: &StepContext,
         kind: &FaultKind,
-        lasts: FaultDuration,
+        duration: FaultDuration,
         targets: &Targets,
         wipe_options: &WipeOptions<'_>,
     ) -> Option<bool> {
@@ -304,15 +311,15 @@ impl Checker<'_> {
             .collect();
         let voting = list(&validators, 6);
         let allowed = wipe_options.unsafe_double_sign.is_some_and(|allowed| allowed.value);
-        let left_to_platform = *kind == FaultKind::Kill && lasts == FaultDuration::Platform;
+        let kubelet_restarts = *kind == FaultKind::Kill && duration == FaultDuration::UntilKubeletRestart;
         let removed = matches!(kind, FaultKind::Remove(_) | FaultKind::Drain);
         let kept = network.persistence;
         let ephemeral = kept.is_lost(removed);
         let at = wipe.map_or(&here.key, |wipe| &wipe.key);
         let (message, help) = match wipe {
-            _ if left_to_platform && (ephemeral || wipe.is_some()) => (
-                "cannot wipe data with `down = \"platform\"`: trialnet does not control the restart".to_owned(),
-                "keep the node down (`down = \"5s\"`), delete the pod (`how = \"delete\"`), or use `persistence = \
+            _ if kubelet_restarts && (ephemeral || wipe.is_some()) => (
+                "cannot wipe data with `restart = \"kubelet\"`: trialnet does not control the restart".to_owned(),
+                "keep the node down (`down = \"5s\"`), delete the pod (`method = \"delete\"`), or use `persistence = \
                  \"volume\"` without `wipe`",
             ),
             _ if wipe_options.component && (ephemeral || wipe.is_some()) => (
@@ -359,13 +366,13 @@ impl Checker<'_> {
         let raw::TimedFault {
             nodes,
             pick,
-            r#for: lasts,
+            r#for: duration,
             every,
             times,
             on_restart,
             table: _,
         } = &fault.value;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
         if let Some(setting) = on_restart.as_ref().filter(|setting| setting.0 == OnRestart::Reapply) {
             let message = "`pause` cannot be reapplied to a replacement container";
@@ -381,12 +388,12 @@ impl Checker<'_> {
         let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, FaultKind::Pause, targets?, lasts?)
+            ..basic_fault(here, FaultKind::Pause, targets?, duration?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    /// Validates a `drain`, `cordon` or `machine` step.
+    /// Validates a `drain`, `cordon` or `node_failure` step.
     pub(super) fn kube_node_fault(&mut self, here: &StepContext, step: &raw::Step) -> Option<Action> {
         if let Some(drain) = &step.drain {
             return self.drain(here, drain);
@@ -394,30 +401,33 @@ impl Checker<'_> {
         if let Some(cordon) = &step.cordon {
             return self.cordon(here, cordon);
         }
-        self.machine(here, step.machine.as_ref()?)
+        self.node_failure(here, step.node_failure.as_ref()?)
     }
 
     fn drain(&mut self, here: &StepContext, drain: &At<raw::Drain>) -> Option<Action> {
         let raw::Drain {
             nodes,
             pick,
-            r#for: lasts,
-            refused,
+            r#for: duration,
+            expect_blocked,
             wipe,
             unsafe_double_sign,
             table: _,
         } = &drain.value;
         let (targets, mut valid) = self.kube_node_targets(here, nodes.as_ref(), pick.as_ref())?;
-        let ends = self.fault_duration(lasts.as_ref());
-        if refused.as_ref().is_some_and(|refused| refused.value) {
-            for at in [lasts.as_ref().map(|at| &at.key), wipe.as_ref().map(|at| &at.key)]
+        let ends = self.fault_duration(duration.as_ref());
+        if expect_blocked
+            .as_ref()
+            .is_some_and(|expect_blocked| expect_blocked.value)
+        {
+            for at in [duration.as_ref().map(|at| &at.key), wipe.as_ref().map(|at| &at.key)]
                 .into_iter()
                 .flatten()
             {
                 valid = self.reject_kube_node_fault(
                     at,
-                    "this key has no effect on a refused drain",
-                    "remove either this key or `refused`",
+                    "this key has no effect on a blocked drain",
+                    "remove either this key or `expect_blocked`",
                 );
             }
             let nodes = targets.nodes().to_vec();
@@ -436,35 +446,40 @@ impl Checker<'_> {
         let raw::Cordon {
             nodes,
             pick,
-            r#for: lasts,
+            r#for: duration,
             table: _,
         } = &cordon.value;
         let (targets, valid) = self.kube_node_targets(here, nodes.as_ref(), pick.as_ref())?;
-        let fault = basic_fault(here, FaultKind::Cordon, targets, self.fault_duration(lasts.as_ref())?);
+        let fault = basic_fault(
+            here,
+            FaultKind::Cordon,
+            targets,
+            self.fault_duration(duration.as_ref())?,
+        );
         valid.then(|| self.track_fault(fault))
     }
 
-    fn machine(&mut self, here: &StepContext, machine: &At<raw::NodeFailure>) -> Option<Action> {
+    fn node_failure(&mut self, here: &StepContext, failure: &At<raw::NodeFailure>) -> Option<Action> {
         let raw::NodeFailure {
-            how,
+            method,
             nodes,
             pick,
-            r#for: lasts,
+            r#for: duration,
             table: _,
-        } = &machine.value;
+        } = &failure.value;
         let (targets, valid) = self.kube_node_targets(here, nodes.as_ref(), pick.as_ref())?;
-        let ends = self.fault_duration(lasts.as_ref());
-        let outage = how.as_ref()?.0;
+        let ends = self.fault_duration(duration.as_ref());
+        let outage = method.as_ref()?.0;
         if outage == Outage::Stop && self.plan.network.persistence == Persistence::Memory {
             let message = "stopping a cluster node erases memory-backed volumes, including a validator's signing state";
             self.reject_kube_node_fault(
                 &here.key,
                 message,
-                "use `persistence = \"volume\"`, or `how = \"pause\"`",
+                "use `persistence = \"volume\"`, or `method = \"pause\"`",
             );
             return None;
         }
-        let fault = basic_fault(here, FaultKind::Machine(outage), targets, ends?);
+        let fault = basic_fault(here, FaultKind::NodeFailure(outage), targets, ends?);
         valid.then(|| self.track_fault(fault))
     }
 
@@ -476,13 +491,13 @@ impl Checker<'_> {
         nodes: Option<&At<Selectors>>,
         pick: Option<&At<String>>,
     ) -> Option<(Targets, bool)> {
-        if self.options.capabilities.unsupported.contains_key("machines") {
-            self.report_unsupported_as("machines", here.action, &here.key);
+        if self.options.capabilities.unsupported.contains_key("kube-nodes") {
+            self.report_unsupported_as("kube-nodes", here.action, &here.key);
             return None;
         }
         let mut valid = true;
         if self.plan.network.keys == Keys::InPlace {
-            let help = "use `keys = \"seed\"`, or target the pods instead (`kill` with `how`)";
+            let help = "use `keys = \"seed\"`, or target the pods instead (`kill` with `method`)";
             let message =
                 "with `keys = \"in-place\"`, volumes are bound before the pods can get dedicated cluster nodes";
             valid = self.reject_kube_node_fault(&here.key, message, help);
@@ -504,7 +519,7 @@ impl Checker<'_> {
 
     /// Reports a problem with a cluster node fault. Always returns `false`.
     fn reject_kube_node_fault(&mut self, at: &std::ops::Range<usize>, message: &str, help: &str) -> bool {
-        let _: Option<()> = self.reject(code::MACHINES, at, message, "cluster node conflict", help);
+        let _: Option<()> = self.reject(code::KUBE_NODES, at, message, "cluster node conflict", help);
         false
     }
 
@@ -512,21 +527,21 @@ impl Checker<'_> {
         let raw::Stop {
             nodes,
             pick,
-            r#for: lasts,
+            r#for: duration,
             wipe,
             unsafe_double_sign,
             every,
             times,
             table: _,
         } = &fault.value;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
         let wipe_options = WipeOptions {
             wipe: wipe.as_ref(),
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let fault = self.fault_with_wipe(here, FaultKind::Stop, targets?, lasts?, &wipe_options)?;
+        let fault = self.fault_with_wipe(here, FaultKind::Stop, targets?, duration?, &wipe_options)?;
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
@@ -544,7 +559,13 @@ impl Checker<'_> {
             unsafe_double_sign: unsafe_double_sign.as_ref(),
             component: false,
         };
-        let fault = self.fault_with_wipe(here, FaultKind::Restart, targets, FaultDuration::Itself, &wipe_options)?;
+        let fault = self.fault_with_wipe(
+            here,
+            FaultKind::Restart,
+            targets,
+            FaultDuration::Immediate,
+            &wipe_options,
+        )?;
         Some(self.track_fault(fault))
     }
 
@@ -554,13 +575,13 @@ impl Checker<'_> {
         here: &StepContext,
         kind: FaultKind,
         targets: Targets,
-        lasts: FaultDuration,
+        duration: FaultDuration,
         wipe_options: &WipeOptions<'_>,
     ) -> Option<Fault> {
-        let wipe = self.check_data_loss(here, &kind, lasts, &targets, wipe_options)?;
+        let wipe = self.check_data_loss(here, &kind, duration, &targets, wipe_options)?;
         Some(Fault {
             wipe,
-            ..basic_fault(here, kind, targets, lasts)
+            ..basic_fault(here, kind, targets, duration)
         })
     }
 
@@ -568,13 +589,13 @@ impl Checker<'_> {
         let raw::Isolate {
             nodes,
             pick,
-            r#for: lasts,
+            r#for: duration,
             every,
             times,
             on_restart,
             table: _,
         } = &isolate.value;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
         let on_restart = self.check_on_restart(on_restart.as_ref());
         if self.nodes_known && self.adapter.is_some() && self.plan.network.links.is_empty() {
@@ -588,23 +609,23 @@ impl Checker<'_> {
         }
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, FaultKind::Isolate, targets?, lasts?)
+            ..basic_fault(here, FaultKind::Isolate, targets?, duration?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
     pub(super) fn misbehave(&mut self, here: &StepContext, misbehave: &At<raw::Misbehave>) -> Option<Action> {
         let raw::Misbehave {
-            how,
+            behavior,
             nodes,
             pick,
-            r#for: lasts,
+            r#for: duration,
             table: _,
         } = &misbehave.value;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         if self.adapter.is_some() && self.plan.network.chain != ChainKind::Devnode {
             let problem = Problem::new(
-                code::NOT_OFFERED,
+                code::UNSUPPORTED,
                 &here.key,
                 "`misbehave` is only supported on devnodes",
             )
@@ -613,7 +634,10 @@ impl Checker<'_> {
             self.problems.push(problem);
             return None;
         }
-        if let Some(late) = how.as_ref().filter(|how| misbehave::applies_at_start(how)) {
+        if let Some(late) = behavior
+            .as_ref()
+            .filter(|behavior| misbehave::applies_at_start(behavior))
+        {
             let problem = Problem::new(
                 code::MISBEHAVE,
                 &late.at,
@@ -628,22 +652,24 @@ impl Checker<'_> {
             return None;
         }
         let names = self.plan.network.nodes.iter().map(|node| node.name.as_str());
-        let how = how.as_ref().and_then(|how| match misbehave::is_byzantine(how, names) {
-            Ok(byzantine) => Some(FaultKind::Misbehave {
-                how: how.value.clone(),
-                byzantine,
-            }),
-            Err((message, help)) => {
-                self.problems.push(
-                    Problem::new(code::MISBEHAVE, &how.at, message)
-                        .label("unknown behavior")
-                        .help(help),
-                );
-                None
-            }
-        });
+        let behavior = behavior
+            .as_ref()
+            .and_then(|behavior| match misbehave::is_byzantine(behavior, names) {
+                Ok(byzantine) => Some(FaultKind::Misbehave {
+                    behavior: behavior.value.clone(),
+                    byzantine,
+                }),
+                Err((message, help)) => {
+                    self.problems.push(
+                        Problem::new(code::MISBEHAVE, &behavior.at, message)
+                            .label("unknown behavior")
+                            .help(help),
+                    );
+                    None
+                }
+            });
         let targets = self.resolve_targets(here, nodes.as_ref(), pick.as_ref());
-        let fault = basic_fault(here, how?, targets?, lasts?);
+        let fault = basic_fault(here, behavior?, targets?, duration?);
         Some(self.track_fault(fault))
     }
 
@@ -651,23 +677,23 @@ impl Checker<'_> {
         let raw::Partition {
             sides,
             others,
-            r#for: lasts,
+            r#for: duration,
             direction,
             every,
             times,
             on_restart,
             table: _,
         } = &partition.value;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let one_way = direction.as_ref().filter(|direction| direction.0);
-        let lacks = self.options.capabilities.unsupported.contains_key("one-way");
-        let offered = match one_way {
-            Some(direction) if lacks => self.report_unsupported("one-way", &direction.at),
+        let unsupported = self.options.capabilities.unsupported.contains_key("one-way");
+        let supported = match one_way {
+            Some(direction) if unsupported => self.report_unsupported("one-way", &direction.at),
             _ => true,
         };
         let place = sides.as_ref()?;
         let sides = self.sides(place, others.as_ref().map(|others| others.0))?;
-        if one_way.is_some() && offered && sides.len() != 2 {
+        if one_way.is_some() && supported && sides.len() != 2 {
             let message = format!("a one-way partition requires exactly two sides, found {}", sides.len());
             let problem = Problem::new(code::PARTITION, &place.at, message)
                 .label("expected two sides")
@@ -699,7 +725,7 @@ impl Checker<'_> {
         let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, kind, targets, lasts.filter(|_| offered)?)
+            ..basic_fault(here, kind, targets, duration.filter(|_| supported)?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
@@ -769,13 +795,13 @@ impl Checker<'_> {
             between,
             regions,
             jitter,
-            r#for: lasts,
+            r#for: duration,
             every,
             times,
             on_restart,
             table: _,
         } = &delay.value;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let (kind, targets) = match (latency.as_ref()?, regions) {
             (
                 At {
@@ -846,25 +872,25 @@ impl Checker<'_> {
         let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, kind, targets, lasts?)
+            ..basic_fault(here, kind, targets, duration?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
 
-    pub(super) fn packet_loss(&mut self, here: &StepContext, loss: &At<raw::Loss>) -> Option<Action> {
-        let raw::Loss {
+    pub(super) fn packet_loss(&mut self, here: &StepContext, loss: &At<raw::PacketLoss>) -> Option<Action> {
+        let raw::PacketLoss {
             percent,
             nodes,
             pick,
             between,
-            r#for: lasts,
+            r#for: duration,
             every,
             times,
             on_restart,
             table: _,
         } = &loss.value;
         self.require_capability("loss", &here.key)?;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let percent = percent.as_ref().and_then(|percent| {
             if (1.0..=90.0).contains(&percent.value) {
                 return Some(percent.value);
@@ -877,14 +903,14 @@ impl Checker<'_> {
             None
         });
         let (links, targets) = self.affected_links(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
-        let kind = FaultKind::Loss {
+        let kind = FaultKind::PacketLoss {
             links,
             percent: percent?,
         };
         let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, kind, targets, lasts?)
+            ..basic_fault(here, kind, targets, duration?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
@@ -895,20 +921,20 @@ impl Checker<'_> {
             nodes,
             pick,
             between,
-            r#for: lasts,
+            r#for: duration,
             every,
             times,
             on_restart,
             table: _,
         } = &bandwidth.value;
         self.require_capability("bandwidth", &here.key)?;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         let (links, targets) = self.affected_links(here, nodes.as_ref(), pick.as_ref(), between.as_ref())?;
         let raw::Rate(rate) = rate.as_ref()?.value;
         let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, FaultKind::Bandwidth { links, rate }, targets, lasts?)
+            ..basic_fault(here, FaultKind::Bandwidth { links, rate }, targets, duration?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }
@@ -941,7 +967,7 @@ impl Checker<'_> {
         if links.is_empty() && self.adapter.is_some() {
             let at = between.map_or(&here.key, |between| &between.at);
             let message = match here.action {
-                "loss" => "there are no links to drop packets on",
+                "packet_loss" => "there are no links to drop packets on",
                 "bandwidth" => "there are no links to throttle",
                 _ => "there are no links to delay",
             };
@@ -1051,7 +1077,7 @@ impl Checker<'_> {
             since: self.timeline.elapsed,
             ended: false,
             repeat_span: Ms(0),
-            restart_timeout: self.plan.auto_restarts(&fault).then_some(self.plan.limits.start),
+            restart_timeout: self.plan.auto_restarts(&fault).then_some(self.plan.timeouts.start),
             fault: fault.clone(),
         });
         Action::Fault(fault)
@@ -1061,9 +1087,9 @@ impl Checker<'_> {
     /// none. A partition excludes all but the side with the most voting power.
     pub(super) fn impaired_nodes(&self, fault: &Fault, target_nodes: &Nodes) -> Nodes {
         match &fault.kind {
-            FaultKind::Fill(fill) if !fill.is_full() => Nodes::new(),
+            FaultKind::DiskFill(fill) if !fill.is_full() => Nodes::new(),
             FaultKind::Delay { .. }
-            | FaultKind::Loss { .. }
+            | FaultKind::PacketLoss { .. }
             | FaultKind::Bandwidth { .. }
             | FaultKind::Stress(_)
             | FaultKind::Cordon
@@ -1086,11 +1112,11 @@ impl Checker<'_> {
             FaultKind::Kill
             | FaultKind::Remove(_)
             | FaultKind::Drain
-            | FaultKind::Machine(_)
+            | FaultKind::NodeFailure(_)
             | FaultKind::Pause
             | FaultKind::Stop
-            | FaultKind::Fill(_)
-            | FaultKind::ReadOnly
+            | FaultKind::DiskFill(_)
+            | FaultKind::DiskReadOnly
             | FaultKind::Halt(_)
             | FaultKind::Isolate
             | FaultKind::Misbehave { .. } => target_nodes.clone(),

@@ -20,9 +20,9 @@ impl Checker<'_> {
         out: bool,
     ) -> Option<Action> {
         let keys = membership.table.iter();
-        let word = if out { "unjail" } else { "jailed" };
-        if let Some((other, at)) = keys.clone().find(|(key, _)| key != word && key != "within") {
-            let message = format!("`{word}` cannot be combined with `{other}`, only with `within`");
+        let keyword = if out { "unjail" } else { "jailed" };
+        if let Some((other, at)) = keys.clone().find(|(key, _)| key != keyword && key != "within") {
+            let message = format!("`{keyword}` cannot be combined with `{other}`, only with `within`");
             let help = "use a separate step for each change";
             return self.reject(code::VALIDATORS, at, message, "conflicting key", help);
         }
@@ -31,7 +31,7 @@ impl Checker<'_> {
             let help = "on a Cosmos SDK chain, shorten the signing window: set \
                  `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";
             return self.reject(
-                code::NOT_OFFERED,
+                code::UNSUPPORTED,
                 &selectors.key,
                 message,
                 "jailing is not available",
@@ -57,7 +57,7 @@ impl Checker<'_> {
         }
         let within = match &membership.within {
             Some(_) => self.check_timeout(membership.within.as_ref()),
-            None => Some(self.plan.limits.start),
+            None => Some(self.plan.timeouts.start),
         };
         let nodes = self.select(selectors)?;
         let mut changes = Vec::new();

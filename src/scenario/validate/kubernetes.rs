@@ -25,13 +25,13 @@ impl Checker<'_> {
             storage_class,
             storage,
             pull_policy,
-            own_image,
+            agent_image,
             pull_secrets,
             quota,
             link_faults,
             table: _,
         } = &table.value;
-        for text in [context, cluster, node_image, own_image].into_iter().flatten() {
+        for text in [context, cluster, node_image, agent_image].into_iter().flatten() {
             self.require_non_empty(text);
         }
         if let Some(name) = storage_class {
@@ -52,7 +52,7 @@ impl Checker<'_> {
         kubernetes.storage_class = text(storage_class);
         kubernetes.storage = storage;
         kubernetes.pull_policy = pull_policy.as_ref().map(|policy| policy.0);
-        kubernetes.own_image = text(own_image);
+        kubernetes.agent_image = text(agent_image);
         kubernetes.pull_secrets = pull_secrets;
         kubernetes.quota = quota;
         if let Some(method) = link_faults {
@@ -92,14 +92,14 @@ impl Checker<'_> {
             self.reject_if_attached(
                 &from.at,
                 message,
-                "use `from = \"here\"`, which leaves the namespace unchanged",
+                "use `from = \"host\"`, which leaves the namespace unchanged",
             );
         }
     }
 
     pub(super) fn api_outage(&mut self, here: &StepContext, time: &At<Time>) -> Option<Action> {
-        if self.options.capabilities.unsupported.contains_key("machines") {
-            self.report_unsupported_as("machines", "api_outage", &here.key);
+        if self.options.capabilities.unsupported.contains_key("kube-nodes") {
+            self.report_unsupported_as("kube-nodes", "api_outage", &here.key);
             return None;
         }
         let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
@@ -110,7 +110,7 @@ impl Checker<'_> {
         ) {
             return None;
         }
-        let lasts = self.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
+        let duration = self.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
         let conflict = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
             let help = "add `from = \"cluster\"` under [observe]";
             Some((
@@ -136,8 +136,8 @@ impl Checker<'_> {
         if let Some((message, help)) = conflict {
             return self.reject(code::API_OUTAGE, &here.key, message, "needs the API server", help);
         }
-        self.advance_time(here, lasts);
-        Some(Action::ApiOutage(lasts))
+        self.advance_time(here, duration);
+        Some(Action::ApiOutage(duration))
     }
 
     /// Validates pull secrets. They are copied into one namespace, so their names must be unique.

@@ -49,7 +49,7 @@ impl Checker<'_> {
         if adapter.membership_method().is_none() {
             let message = format!("validator set changes are not supported on {}", adapter.name());
             return self.reject(
-                code::NOT_OFFERED,
+                code::UNSUPPORTED,
                 &here.key,
                 message,
                 "not supported on this chain",
@@ -74,7 +74,7 @@ impl Checker<'_> {
         }
         let within = match within {
             Some(_) => self.check_timeout(within.as_ref()),
-            None => Some(self.plan.limits.start),
+            None => Some(self.plan.timeouts.start),
         };
         let equal_weights = adapter.engine().has_equal_votes();
         let added_power = match power {
@@ -92,10 +92,10 @@ impl Checker<'_> {
             None if equal_weights => 1,
             None => DEFAULT_POWER,
         };
-        let wanted = self.requested_changes(&membership.value, added_power, equal_weights)?;
+        let requested = self.requested_changes(&membership.value, added_power, equal_weights)?;
         let through = self.recipients(None, &here.key)?;
         let mut changes: Vec<PowerChange> = Vec::new();
-        for request in &wanted {
+        for request in &requested {
             let validator = self.plan.network.nodes[request.node].name.clone();
             if changes.iter().any(|change| change.validator == validator) {
                 let message = format!("`{validator}` appears twice in this step");
@@ -132,11 +132,11 @@ impl Checker<'_> {
             remove,
             ..
         } = membership;
-        let mut wanted = Vec::new();
+        let mut requested = Vec::new();
         if let Some(add) = add {
             let at = power.as_ref().map_or(&add.at, |power| &power.at);
             self.require_unit_power(added_power, equal_weights, at)?;
-            wanted.extend(self.select(add)?.into_iter().map(|node| RequestedChange {
+            requested.extend(self.select(add)?.into_iter().map(|node| RequestedChange {
                 node,
                 power: added_power,
                 at: add.at.clone(),
@@ -149,7 +149,7 @@ impl Checker<'_> {
             if power_of > 0 {
                 self.require_unit_power(power_of, equal_weights, &power.at)?;
             }
-            wanted.push(RequestedChange {
+            requested.push(RequestedChange {
                 node,
                 power: power_of,
                 at: power.at.clone(),
@@ -157,14 +157,14 @@ impl Checker<'_> {
             });
         }
         if let Some(remove) = remove {
-            wanted.extend(self.select(remove)?.into_iter().map(|node| RequestedChange {
+            requested.extend(self.select(remove)?.into_iter().map(|node| RequestedChange {
                 node,
                 power: 0,
                 at: remove.at.clone(),
                 key: "remove",
             }));
         }
-        Some(wanted)
+        Some(requested)
     }
 
     /// Rejects any power other than 1 on chains where all validators have equal weight.

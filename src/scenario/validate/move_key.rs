@@ -20,9 +20,10 @@ impl Checker<'_> {
     ) -> Option<Action> {
         let raw::MoveKey { from, to, table: _ } = &key.value;
         let (from_at, to_at) = (from.as_ref()?, to.as_ref()?);
-        let other = |(word, _): &&(String, _)| !["move", "within"].contains(&word.as_str());
-        if let Some((word, at)) = membership.table.iter().find(other) {
-            let message = format!("`{word}` cannot be combined with `move`, which does not change the validator set");
+        let other = |(other_key, _): &&(String, _)| !["move", "within"].contains(&other_key.as_str());
+        if let Some((other_key, at)) = membership.table.iter().find(other) {
+            let message =
+                format!("`{other_key}` cannot be combined with `move`, which does not change the validator set");
             return self.reject(
                 code::VALIDATORS,
                 at,
@@ -33,7 +34,7 @@ impl Checker<'_> {
         }
         let within = match &membership.within {
             Some(_) => self.check_timeout(membership.within.as_ref()),
-            None => Some(self.plan.limits.start),
+            None => Some(self.plan.timeouts.start),
         };
         self.require_movable_key(&key.key)?;
         let (from, to) = (self.resolve_node(from_at)?, self.resolve_node(to_at)?);
@@ -94,7 +95,7 @@ impl Checker<'_> {
             batches: vec![batch(&here.id, 0, &names)],
             pause: Ms(0),
             gate: Gate {
-                grow: DEFAULT_GATE_BLOCKS,
+                blocks: DEFAULT_GATE_BLOCKS,
                 within: within?,
             },
             on_failure: OnFailure::Stop,
@@ -113,7 +114,7 @@ impl Checker<'_> {
                  could double-sign",
                 adapter.name()
             );
-            return self.reject(code::NOT_OFFERED, at, message, "not supported on this chain", help);
+            return self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help);
         }
         if self.plan.network.keys == Keys::InPlace {
             let message = "cannot move a key with `keys = \"in-place\"`: the only copy is on its node's volume";

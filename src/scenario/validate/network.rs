@@ -42,7 +42,7 @@ impl Checker<'_> {
             let adapter = (self.options.adapter)(chain.0);
             self.adapter = Some(adapter);
             self.plan.network.chain = chain.0;
-            self.plan.network.engine = adapter.engine();
+            self.plan.network.consensus = adapter.engine();
             self.plan.network.jails = adapter.has_jailing();
             self.plan.network.block_time = adapter.default_block_time();
             adapter.default_version().clone_into(&mut self.plan.network.version);
@@ -241,7 +241,7 @@ impl Checker<'_> {
         }
         if key_source.0 == Keys::InPlace && self.adapter.is_some_and(|adapter| !adapter.can_generate_keys()) {
             let problem = Problem::new(
-                code::NOT_OFFERED,
+                code::UNSUPPORTED,
                 &key_source.at,
                 "`keys = \"in-place\"` is only supported on CometBFT",
             )
@@ -388,14 +388,14 @@ impl Checker<'_> {
         if sync.0 != SyncMode::State {
             return;
         }
-        let offered = self.adapter.is_none_or(|adapter| adapter.state_sync().is_some());
-        let problem = if !offered {
-            Problem::new(code::NOT_OFFERED, &sync.at, "this chain does not support state sync")
+        let supported = self.adapter.is_none_or(|adapter| adapter.state_sync().is_some());
+        let problem = if !supported {
+            Problem::new(code::UNSUPPORTED, &sync.at, "this chain does not support state sync")
                 .label("not supported on this chain")
                 .help("remove `sync`; state sync is available on Cosmos SDK chains")
         } else if start == Start::Auto {
             Problem::new(
-                code::POINTLESS,
+                code::NO_EFFECT,
                 &sync.at,
                 "nodes that start with the network cannot use state sync",
             )
@@ -419,7 +419,7 @@ impl Checker<'_> {
             }
             return vec![0; nodes];
         }
-        let equal_weights = self.plan.network.engine.has_equal_votes();
+        let equal_weights = self.plan.network.consensus.has_equal_votes();
         let Some(power) = power else {
             return vec![if equal_weights { 1 } else { DEFAULT_POWER }; nodes];
         };
@@ -487,7 +487,7 @@ impl Checker<'_> {
                 image,
                 program,
                 user,
-                reports,
+                reported_version,
                 table: keys,
             } = &version.value;
             if name.trim().is_empty() || name.len() > 60 || name.contains(char::is_whitespace) {
@@ -500,7 +500,7 @@ impl Checker<'_> {
                 .help("use 1 to 60 characters without whitespace, for example `[versions.\"0.38.26\"]`");
                 self.problems.push(problem);
             }
-            for text in [binary, image, program, reports].into_iter().flatten() {
+            for text in [binary, image, program, reported_version].into_iter().flatten() {
                 if text.trim().is_empty() {
                     let problem = Problem::new(code::OUT_OF_RANGE, &text.at, "this value must not be empty")
                         .label("empty")
@@ -535,7 +535,7 @@ impl Checker<'_> {
                 image: text("image", image, known.image).filter(|_| !images || image.is_some() || binary.is_none()),
                 program: text("program", program, known.program),
                 user: user.and_then(|user| u32::try_from(user).ok()),
-                reports: text("reports", reports, known.reports),
+                reported_version: text("reported_version", reported_version, known.reported_version),
             };
             self.plan.versions.insert(name.value.clone(), version);
         }
@@ -593,8 +593,8 @@ impl Checker<'_> {
                 self.problems.push(problem);
             }
         }
-        let needs_program = self.plan.network.chain != ChainKind::Devnode && self.options.backend == BackendKind::Local;
-        if needs_program && self.plan.versions[&name.value].binary.is_none() {
+        let needs_binary = self.plan.network.chain != ChainKind::Devnode && self.options.backend == BackendKind::Local;
+        if needs_binary && self.plan.versions[&name.value].binary.is_none() {
             let problem = Problem::new(
                 code::UNKNOWN_VERSION,
                 &name.at,

@@ -217,15 +217,15 @@ mod tests {
                 }
             }
             let text = format!(
-                "format = 1\nname = \"r\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
+                "format = 2\nname = \"r\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
                  \"validator\"\ncount = 6\n[[steps]]\n[steps.delay.regions]\n{regions}[steps.delay.latency]\n{latency}"
             );
-            let asked = |a: usize, b: usize| match (region_of[a], region_of[b]) {
+            let requested = |a: usize, b: usize| match (region_of[a], region_of[b]) {
                 (Some(one), Some(other)) => Ms(table[slot(one, other)]),
                 _ => Ms(0),
             };
             let pairs = || (0..6).flat_map(|a| (a + 1..6).map(move |b| (a, b)));
-            let some = pairs().any(|(a, b)| asked(a, b) > Ms(0));
+            let some = pairs().any(|(a, b)| requested(a, b) > Ms(0));
             let plan = match load(&text) {
                 Ok(plan) => plan,
                 Err(wrong) => {
@@ -236,8 +236,8 @@ mod tests {
             let Action::Fault(fault) = &plan.steps[0].action else { panic!("a delay is a fault") };
             let name = |node: usize| format!("validator-{node}");
             for (a, b) in pairs() {
-                prop_assert_eq!(fault.kind.latency(&name(a), &name(b)), asked(a, b), "{} to {} of {}", a, b, text);
-                prop_assert_eq!(fault.kind.latency(&name(b), &name(a)), asked(a, b));
+                prop_assert_eq!(fault.kind.latency(&name(a), &name(b)), requested(a, b), "{} to {} of {}", a, b, text);
+                prop_assert_eq!(fault.kind.latency(&name(b), &name(a)), requested(a, b));
             }
         }
     }

@@ -53,24 +53,24 @@ impl Checker<'_> {
                 );
             }
         };
-        if let Some(why) = here.no_repeat_reason {
+        if let Some(reason) = here.no_repeat_reason {
             return self.reject_repeat(
                 &every.key,
-                &format!("cannot repeat a fault here: {why}"),
+                &format!("cannot repeat a fault here: {reason}"),
                 "remove `every` and `times`",
             );
         }
         let at_most = self.number_in_range(Some(times), "times", 2, MAX_TIMES);
         let apart = self.duration_in_range(Some(every), Ms(1), MAX_DURATION)?;
-        let own = match fault.lasts {
-            FaultDuration::For(lasts) => lasts,
+        let own = match fault.duration {
+            FaultDuration::For(duration) => duration,
             _ if self.plan.auto_restarts(fault) => Ms(0),
             _ => {
-                let how = if here.action == "kill" { "down" } else { "for" };
+                let duration_key = if here.action == "kill" { "down" } else { "for" };
                 return self.reject_repeat(
                     &every.key,
                     "a repeated fault must have a limited duration",
-                    &format!("set the duration of each injection: `{how} = \"2s\"`"),
+                    &format!("set the duration of each injection: `{duration_key} = \"2s\"`"),
                 );
             }
         };
@@ -83,19 +83,19 @@ impl Checker<'_> {
             return self.reject_repeat(&every.at, &message, "increase `every`, or shorten the fault");
         }
         let more = u32::try_from(at_most? - 1).ok()?;
-        let (run, passed) = (self.plan.limits.run, self.timeline.elapsed);
+        let (run, passed) = (self.plan.timeouts.run, self.timeline.elapsed);
         let whole = Ms(apart.0.saturating_mul(u64::from(more))) + own;
         if passed + whole > run {
             let mut problem = Problem::new(
-                code::RUN_LIMIT,
+                code::RUN_TIMEOUT,
                 &every.key,
                 format!(
-                    "the last repetition ends {} after the network is ready, but `limits.run` is {run}",
+                    "the last repetition ends {} after the network is ready, but `timeouts.run` is {run}",
                     passed + whole
                 ),
             )
             .label("exceeds the run timeout")
-            .help("increase `run` under [limits], or reduce `times`");
+            .help("increase `run` under [timeouts], or reduce `times`");
             if let Some(limit) = &self.run_limit {
                 problem = problem.related(limit, "run timeout set here");
             }

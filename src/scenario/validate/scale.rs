@@ -25,8 +25,8 @@ impl Checker<'_> {
             }
         };
         let members = self.select(&place(vec![format!("group:{}", group.value)]))?;
-        let wanted = self.number_in_range(Some(to), "to", 0, members.len() as u64)?;
-        let wanted = usize::try_from(wanted).ok()?;
+        let desired = self.number_in_range(Some(to), "to", 0, members.len() as u64)?;
+        let desired = usize::try_from(desired).ok()?;
         let kept_down = self
             .timeline
             .active_faults()
@@ -34,12 +34,12 @@ impl Checker<'_> {
         let kept_down: Nodes = kept_down.flat_map(|tracked| tracked.targets.iter().copied()).collect();
         let runs = |node: &usize| self.timeline.started.contains(node) && !kept_down.contains(node);
         let (up, down): (Vec<usize>, Vec<usize>) = members.into_iter().partition(runs);
-        if wanted == up.len() {
+        if desired == up.len() {
             if self.may_have_rejected(&["kill", "stop", "start", "scale"]) {
                 return None;
             }
             let message = format!(
-                "{wanted} nodes of group `{}` are already running at this step",
+                "{desired} nodes of group `{}` are already running at this step",
                 group.value
             );
             let help = "remove this step, or change `to`";
@@ -50,13 +50,13 @@ impl Checker<'_> {
             at: scale.at.clone(),
             value,
         };
-        if wanted > up.len() {
-            let next: Nodes = down.into_iter().take(wanted - up.len()).collect();
+        if desired > up.len() {
+            let next: Nodes = down.into_iter().take(desired - up.len()).collect();
             let nodes = Some(place(self.names(&next)));
             let table = Vec::new();
             return self.start(&within(raw::StartNodes { nodes, table }));
         }
-        let last: Nodes = up.into_iter().skip(wanted).collect();
+        let last: Nodes = up.into_iter().skip(desired).collect();
         let stop = raw::Stop {
             nodes: Some(place(self.names(&last))),
             pick: None,

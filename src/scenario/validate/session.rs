@@ -80,8 +80,8 @@ impl Checker<'_> {
                 targets: target_nodes,
                 since: self.timeline.elapsed,
                 repeat_span: Ms(0),
-                ended: fault.lasts == FaultDuration::Itself,
-                restart_timeout: self.plan.auto_restarts(&fault).then_some(self.plan.limits.start),
+                ended: fault.duration == FaultDuration::Immediate,
+                restart_timeout: self.plan.auto_restarts(&fault).then_some(self.plan.timeouts.start),
                 fault,
             });
         }
@@ -121,17 +121,17 @@ impl Checker<'_> {
     }
 
     fn session_step(&mut self, step: &At<raw::Step>, id: Option<&str>) {
-        let Some((word, key)) = self.action_key(step) else {
+        let Some((keyword, key)) = self.action_key(step) else {
             return;
         };
         // `bandwidth` works locally because the link proxies belong to the local supervisor, which outlives this
         // command.
         let in_pods = self.plan.backend != BackendKind::Local;
-        let help_for = |word: &str| match word {
+        let help_for = |keyword: &str| match keyword {
             "heal" => "use `trialnet heal`".to_owned(),
             _ => {
                 let mut here = SESSION_ACTIONS.to_vec();
-                here.retain(|word| !(in_pods && *word == "bandwidth"));
+                here.retain(|keyword| !(in_pods && *keyword == "bandwidth"));
                 format!(
                     "write a scenario and `trialnet run` it; actions available on a running network: {}",
                     list(&here, here.len())
@@ -139,14 +139,14 @@ impl Checker<'_> {
             }
         };
         for (found, at) in &step.table {
-            let refused = if ACTIONS.contains(&found.as_str()) {
+            let unsupported = if ACTIONS.contains(&found.as_str()) {
                 !SESSION_ACTIONS.contains(&found.as_str())
             } else {
                 found != "id" && found != "name"
             };
-            if refused {
+            if unsupported {
                 let problem = Problem::new(
-                    code::NOT_OFFERED,
+                    code::UNSUPPORTED,
                     at,
                     format!("`{found}` is only supported in scenario files"),
                 )
@@ -160,7 +160,7 @@ impl Checker<'_> {
         }
         let at = step.id.as_ref().map_or_else(|| key.clone(), |id| id.at.clone());
         let named = step.id.as_ref().map(|id| id.value.clone()).or(id.map(str::to_owned));
-        let id = named.unwrap_or_else(|| self.unused_id(word));
+        let id = named.unwrap_or_else(|| self.unused_id(keyword));
         let name = At {
             key: at.clone(),
             at: at.clone(),
@@ -182,7 +182,7 @@ impl Checker<'_> {
         }
         let here = StepContext {
             id: id.clone(),
-            action: word,
+            action: keyword,
             key,
             background: false,
             continue_on_failure: false,
@@ -197,7 +197,7 @@ impl Checker<'_> {
         };
         if let Some((message, help)) = self.reason_to_require_run(&action, &ran) {
             let help = help.map_or_else(|| help_for(here.action), str::to_owned);
-            let problem = Problem::new(code::NOT_OFFERED, &here.key, message)
+            let problem = Problem::new(code::UNSUPPORTED, &here.key, message)
                 .label("not supported in a session")
                 .help(help);
             self.problems.push(problem);
@@ -209,7 +209,7 @@ impl Checker<'_> {
             id,
             name: step.name.as_ref().map(|name| name.value.clone()),
             when: None,
-            go_on: false,
+            continue_on_failure: false,
             background: false,
             line: 1,
             action,
@@ -217,9 +217,9 @@ impl Checker<'_> {
     }
 
     /// Returns the first unused ID of the form `kill-1`, `kill-2`, …
-    fn unused_id(&self, word: &str) -> String {
+    fn unused_id(&self, keyword: &str) -> String {
         let free = |id: &String| !self.ids.iter().any(|other| other.id == *id);
-        let mut ids = (1..).map(|number| format!("{word}-{number}"));
+        let mut ids = (1..).map(|number| format!("{keyword}-{number}"));
         ids.find(free).unwrap_or_default()
     }
 }

@@ -26,16 +26,16 @@ pub(super) const ACTIONS: [&str; 31] = [
     "partition",
     "isolate",
     "delay",
-    "loss",
+    "packet_loss",
     "bandwidth",
     "stress",
-    "fill",
-    "read_only",
+    "disk_fill",
+    "disk_read_only",
     "drain",
     "cordon",
-    "machine",
+    "node_failure",
     "api_outage",
-    "corrupt",
+    "corrupt_files",
     "snapshot",
     "restore",
     "heal",
@@ -56,14 +56,14 @@ const FAULTS: [&str; 16] = [
     "partition",
     "isolate",
     "delay",
-    "loss",
+    "packet_loss",
     "bandwidth",
     "stress",
-    "fill",
-    "read_only",
+    "disk_fill",
+    "disk_read_only",
     "drain",
     "cordon",
-    "machine",
+    "node_failure",
     "misbehave",
 ];
 
@@ -88,7 +88,7 @@ impl Checker<'_> {
             let next = steps.get(index + 1).map_or(usize::MAX, |next| next.at.start);
             self.step_has_parse_error = self.parse_errors.iter().any(|at| (step.at.start..next).contains(at));
             self.step(index, step);
-            if !too_long && self.timeline.elapsed > self.plan.limits.run {
+            if !too_long && self.timeline.elapsed > self.plan.timeouts.run {
                 too_long = true;
                 self.report_run_limit(step);
             }
@@ -101,8 +101,8 @@ impl Checker<'_> {
         let planned = |index: usize| self.plan.steps.iter().any(|step| step.index == index);
         // A rejected step may be the missing `start`, and it has already been reported.
         let unclear = steps.iter().enumerate().any(|(index, step)| {
-            let word = step.table.iter().find(|(key, _)| ACTIONS.contains(&key.as_str()));
-            word.is_none_or(|(word, _)| ["start", "scale"].contains(&word.as_str())) && !planned(index)
+            let keyword = step.table.iter().find(|(key, _)| ACTIONS.contains(&key.as_str()));
+            keyword.is_none_or(|(keyword, _)| ["start", "scale"].contains(&keyword.as_str())) && !planned(index)
         });
         let nodes = &self.plan.network.nodes;
         if unclear || !self.nodes_known || nodes.iter().all(|node| node.start == Start::Manual) {
@@ -140,15 +140,15 @@ impl Checker<'_> {
     /// Collects all step IDs up front, to distinguish forward references from unknown IDs.
     fn collect_ids(&mut self, steps: &[At<raw::Step>]) {
         for (index, step) in steps.iter().enumerate() {
-            let Some((word, key)) = step.table.iter().find(|(key, _)| ACTIONS.contains(&key.as_str())) else {
+            let Some((keyword, key)) = step.table.iter().find(|(key, _)| ACTIONS.contains(&key.as_str())) else {
                 continue;
             };
             let never = step
                 .expect
                 .as_ref()
                 .is_some_and(|expect| super::expect::is_never(expect));
-            let referable = FAULTS.contains(&word.as_str())
-                || ["load", "tx", "upgrade", "rollback", "validators", "snapshot", "scale"].contains(&word.as_str());
+            let referable = FAULTS.contains(&keyword.as_str())
+                || ["load", "tx", "upgrade", "rollback", "validators", "snapshot", "scale"].contains(&keyword.as_str());
             let (id, at) = match &step.id {
                 Some(id) => {
                     self.check_name("ID", id, 40);
@@ -169,7 +169,7 @@ impl Checker<'_> {
                 id,
                 at,
                 index,
-                action: word.clone(),
+                action: keyword.clone(),
                 background,
                 never,
             });
@@ -177,7 +177,7 @@ impl Checker<'_> {
     }
 
     fn step(&mut self, index: usize, step: &At<raw::Step>) {
-        let Some((word, key)) = self.action_key(step) else {
+        let Some((keyword, key)) = self.action_key(step) else {
             self.rejected_actions.insert("");
             return;
         };
@@ -191,7 +191,7 @@ impl Checker<'_> {
                 .id
                 .as_ref()
                 .map_or_else(|| format!("step-{}", index + 1), |id| id.value.clone()),
-            action: word,
+            action: keyword,
             key,
             background,
             continue_on_failure,
@@ -203,7 +203,7 @@ impl Checker<'_> {
             return;
         }
         let Some(action) = self.action(&here, step) else {
-            self.rejected_actions.insert(word);
+            self.rejected_actions.insert(keyword);
             return;
         };
         let id = match &action {
@@ -220,7 +220,7 @@ impl Checker<'_> {
             id,
             name: step.name.as_ref().map(|name| name.value.clone()),
             when,
-            go_on: continue_on_failure,
+            continue_on_failure,
             background,
             line: self.line(&step.at),
             action,
@@ -233,8 +233,8 @@ impl Checker<'_> {
             .table
             .iter()
             .filter_map(|(key, at)| {
-                let word = ACTIONS.into_iter().find(|word| word == key)?;
-                Some((word, at.clone()))
+                let keyword = ACTIONS.into_iter().find(|keyword| keyword == key)?;
+                Some((keyword, at.clone()))
             })
             .collect();
         let unknown = step
@@ -290,7 +290,7 @@ impl Checker<'_> {
         }
         if here.continue_on_failure && !["expect", "upgrade", "rollback"].contains(&here.action) {
             let problem = Problem::new(
-                code::POINTLESS,
+                code::NO_EFFECT,
                 &at(&step.r#continue),
                 format!(
                     "`continue` only applies to `expect` and `upgrade`, not to `{}`",
@@ -384,7 +384,7 @@ impl Checker<'_> {
             pause,
             drain,
             cordon,
-            machine,
+            node_failure,
             api_outage,
             stop,
             start,
@@ -396,12 +396,12 @@ impl Checker<'_> {
             partition,
             isolate,
             delay,
-            loss,
+            packet_loss,
             bandwidth,
             stress,
-            fill,
-            read_only,
-            corrupt,
+            disk_fill,
+            disk_read_only,
+            corrupt_files,
             snapshot,
             restore,
             heal,
@@ -418,7 +418,7 @@ impl Checker<'_> {
             self.kill(here, kill)
         } else if let Some(pause) = pause {
             self.pause(here, pause)
-        } else if drain.is_some() || cordon.is_some() || machine.is_some() {
+        } else if drain.is_some() || cordon.is_some() || node_failure.is_some() {
             self.kube_node_fault(here, step)
         } else if let Some(stop) = stop {
             self.stop(here, stop)
@@ -434,20 +434,20 @@ impl Checker<'_> {
             self.delay(here, delay)
         } else if let Some(misbehave) = misbehave {
             self.misbehave(here, misbehave)
-        } else if let Some(loss) = loss {
-            self.packet_loss(here, loss)
+        } else if let Some(packet_loss) = packet_loss {
+            self.packet_loss(here, packet_loss)
         } else if let Some(bandwidth) = bandwidth {
             self.bandwidth(here, bandwidth)
         } else if let Some(stress) = stress {
             self.stress(here, stress)
-        } else if let Some(read_only) = read_only {
-            self.read_only(here, read_only)
-        } else if let Some(fill) = fill {
-            self.fill(here, fill)
+        } else if let Some(disk_read_only) = disk_read_only {
+            self.disk_read_only(here, disk_read_only)
+        } else if let Some(disk_fill) = disk_fill {
+            self.disk_fill(here, disk_fill)
         } else if let Some(time) = api_outage {
             self.api_outage(here, time)
-        } else if let Some(corrupt) = corrupt {
-            self.corrupt(here, corrupt)
+        } else if let Some(corrupt_files) = corrupt_files {
+            self.corrupt_files(here, corrupt_files)
         } else if let Some(snapshot) = snapshot {
             self.snapshot(here, snapshot)
         } else if let Some(restore) = restore {
@@ -512,15 +512,15 @@ impl Checker<'_> {
 
     fn report_run_limit(&mut self, step: &At<raw::Step>) {
         let mut problem = Problem::new(
-            code::RUN_LIMIT,
+            code::RUN_TIMEOUT,
             &step.at,
             format!(
-                "the steps up to here take at least {}, but `limits.run` is {}",
-                self.timeline.elapsed, self.plan.limits.run
+                "the steps up to here take at least {}, but `timeouts.run` is {}",
+                self.timeline.elapsed, self.plan.timeouts.run
             ),
         )
         .label("exceeds the run timeout")
-        .help("increase `run` under [limits], or shorten the steps");
+        .help("increase `run` under [timeouts], or shorten the steps");
         if let Some(limit) = &self.run_limit {
             problem = problem.related(limit, "run timeout set here");
         }
@@ -599,7 +599,7 @@ impl Checker<'_> {
     fn load(&mut self, here: &StepContext, load: &At<raw::Load>) -> Option<Action> {
         let raw::Load {
             rate,
-            r#for: lasts,
+            r#for: duration,
             size,
             nodes,
             call,
@@ -607,9 +607,9 @@ impl Checker<'_> {
             table: keys,
         } = &load.value;
         self.require_transactions(&here.key)?;
-        let lasts = self.positive_duration(lasts.as_ref());
-        if let Some(lasts) = lasts {
-            self.advance_time(here, lasts);
+        let duration = self.positive_duration(duration.as_ref());
+        if let Some(duration) = duration {
+            self.advance_time(here, duration);
         }
         self.check_call_input(input.as_ref(), keys)?;
         if let (Some(call), Some(size)) = (call, size) {
@@ -625,7 +625,7 @@ impl Checker<'_> {
         };
         let load = self.common_load(&here.id, rate.as_ref(), size.as_ref(), nodes.as_ref(), &here.key)?;
         Some(Action::Load(Load {
-            lasts: Some(lasts?),
+            duration: Some(duration?),
             size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
             call,
             ..load
@@ -671,7 +671,7 @@ impl Checker<'_> {
             id: Some(load.id.clone()),
             name: None,
             when: None,
-            go_on: false,
+            continue_on_failure: false,
             background: true,
             line: self.line(&at.key),
             action: Action::Load(load),
@@ -707,7 +707,7 @@ impl Checker<'_> {
         Some(Load {
             id: id.to_owned(),
             rate: rate?,
-            lasts: None,
+            duration: None,
             size: usize::try_from(size?).expect("a size within its range fits"),
             call: None,
             nodes: self.names(&nodes),
@@ -830,9 +830,9 @@ impl Checker<'_> {
             to,
             table: _,
         } = &power.value;
-        if self.plan.network.engine.has_equal_votes() {
+        if self.plan.network.consensus.has_equal_votes() {
             let message = "a transaction cannot change this chain's validators: sealers are voted in and out";
-            let problem = Problem::new(code::NOT_OFFERED, &power.key, message)
+            let problem = Problem::new(code::UNSUPPORTED, &power.key, message)
                 .label("not supported on this chain")
                 .help("use a `validators` step: `validators = { add = [\"full-0\"] }`");
             self.problems.push(problem);
@@ -903,9 +903,9 @@ impl Checker<'_> {
     }
 
     /// Resolves an ID to the index of an earlier step of the required kind.
-    pub(crate) fn resolve_ref(&mut self, id: &At<String>, wanted: RefKind) -> Option<usize> {
+    pub(crate) fn resolve_ref(&mut self, id: &At<String>, expected: RefKind) -> Option<usize> {
         let current = self.current;
-        let what = match wanted {
+        let what = match expected {
             RefKind::Fault => "a fault",
             RefKind::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
             RefKind::Healable => "a fault that can be healed",
@@ -916,7 +916,7 @@ impl Checker<'_> {
             RefKind::Snapshot => "a `snapshot`",
         };
         let is_fault = |id: &str| self.plan.faults().any(|(_, fault)| fault.id == id);
-        let fits = |known: &NamedStep| match wanted {
+        let fits = |known: &NamedStep| match expected {
             // `scale` is a fault only if it stops nodes.
             RefKind::Fault | RefKind::Healable if known.action == "scale" => is_fault(&known.id),
             RefKind::Fault => FAULTS.contains(&known.action.as_str()),
@@ -969,7 +969,7 @@ impl Checker<'_> {
                     known.action
                 ),
             )
-            .label(if wanted == RefKind::Healable && known.action == "restart" {
+            .label(if expected == RefKind::Healable && known.action == "restart" {
                 "a restart ends on its own"
             } else {
                 "wrong kind of step"
@@ -985,8 +985,16 @@ impl Checker<'_> {
     /// Returns whether the action is supported on this network. Attached pods have no supervisor, so this reports
     /// actions that need one and that the node agent cannot perform.
     pub(super) fn check_attach_support(&mut self, here: &StepContext) -> bool {
-        let by_agents =
-            ["pause", "partition", "isolate", "delay", "loss", "bandwidth", "stress"].contains(&here.action);
+        let by_agents = [
+            "pause",
+            "partition",
+            "isolate",
+            "delay",
+            "packet_loss",
+            "bandwidth",
+            "stress",
+        ]
+        .contains(&here.action);
         let needs_none = [
             "kill",
             "api_outage",
@@ -1002,11 +1010,11 @@ impl Checker<'_> {
         if by_agents || needs_none || self.plan.network.attach.is_none() {
             return true;
         }
-        if ["drain", "cordon", "machine"].contains(&here.action) {
+        if ["drain", "cordon", "node_failure"].contains(&here.action) {
             self.reject_if_attached(
                 &here.key,
                 "cannot target the cluster nodes of attached pods: they may host other workloads",
-                "evict the pods (`kill` with `how = \"evict\"`), or let trialnet create the nodes",
+                "evict the pods (`kill` with `method = \"evict\"`), or let trialnet create the nodes",
             );
             return false;
         }
@@ -1017,43 +1025,45 @@ impl Checker<'_> {
     /// Reports that `what` needs a supervisor, which attached pods do not have.
     pub(super) fn report_needs_supervisor(&mut self, what: &str, at: &Range<usize>) {
         let problem = Problem::new(
-            code::NOT_OFFERED,
+            code::UNSUPPORTED,
             at,
             format!("{what} requires trialnet's supervisor in the pod, which attached pods do not have"),
         )
         .label("not supported with `attach`")
         .help(
-            "attached pods support `kill` (with `how` or `down = \"platform\"`), `pause`, link faults and CPU \
+            "attached pods support `kill` (with `method` or `restart = \"kubelet\"`), `pause`, link faults and CPU \
              `stress`; for anything else, let trialnet create the nodes",
         );
         self.problems.push(problem);
     }
 
     /// Reports a problem and returns `None` if the backend lacks a capability.
-    pub(super) fn require_capability(&mut self, word: &str, at: &Range<usize>) -> Option<()> {
-        if self.options.capabilities.unsupported.contains_key(word) {
-            self.report_unsupported(word, at);
+    pub(super) fn require_capability(&mut self, capability: &str, at: &Range<usize>) -> Option<()> {
+        if self.options.capabilities.unsupported.contains_key(capability) {
+            self.report_unsupported(capability, at);
             return None;
         }
         Some(())
     }
 
     /// Reports that the backend lacks a capability, with the backend's reason. Always returns `false`.
-    pub(super) fn report_unsupported(&mut self, word: &str, at: &Range<usize>) -> bool {
-        let shown = match word {
+    pub(super) fn report_unsupported(&mut self, capability: &str, at: &Range<usize>) -> bool {
+        let shown = match capability {
             "one-way" => "direction = \"one-way\"",
-            "read-only" => "read_only",
-            word => word,
+            "read-only" => "disk_read_only",
+            "fill" => "disk_fill",
+            "loss" => "packet_loss",
+            other => other,
         };
-        self.report_unsupported_as(word, shown, at)
+        self.report_unsupported_as(capability, shown, at)
     }
 
     /// Reports a missing capability under the name `shown`, as it is written in the scenario. Always returns `false`.
-    pub(super) fn report_unsupported_as(&mut self, word: &str, shown: &str, at: &Range<usize>) -> bool {
+    pub(super) fn report_unsupported_as(&mut self, capability: &str, shown: &str, at: &Range<usize>) -> bool {
         let capabilities = self.options.capabilities;
-        let (code, reason) = match capabilities.unsupported.get(word) {
-            Some(reason) => (code::NOT_OFFERED, *reason),
-            None => (code::NOT_YET, "no backend implements this yet"),
+        let (code, reason) = match capabilities.unsupported.get(capability) {
+            Some(reason) => (code::UNSUPPORTED, *reason),
+            None => (code::NOT_IMPLEMENTED, "no backend implements this yet"),
         };
         let message = format!("the {} backend does not support `{shown}`", capabilities.backend);
         self.problems
@@ -1063,8 +1073,8 @@ impl Checker<'_> {
 }
 
 /// Returns the indefinite article for a word.
-fn article(word: &str) -> &'static str {
-    if word.starts_with(['a', 'e', 'i', 'o', 'u']) {
+fn article(keyword: &str) -> &'static str {
+    if keyword.starts_with(['a', 'e', 'i', 'o', 'u']) {
         "an"
     } else {
         "a"

@@ -21,14 +21,14 @@ impl Checker<'_> {
             pick,
             cpu,
             memory,
-            r#for: lasts,
+            r#for: duration,
             every,
             times,
             on_restart,
             table,
         } = &stress.value;
         self.require_capability("stress", &here.key)?;
-        let lasts = self.fault_duration(lasts.as_ref());
+        let duration = self.fault_duration(duration.as_ref());
         if !table.iter().any(|(key, _)| ["cpu", "memory"].contains(&key.as_str())) {
             let help =
                 "set the number of busy threads (`cpu = 2`), the memory to allocate (`memory = \"128Mi\"`), or both";
@@ -68,7 +68,7 @@ impl Checker<'_> {
         let on_restart = self.check_on_restart(on_restart.as_ref());
         let fault = Fault {
             on_restart: on_restart?,
-            ..basic_fault(here, FaultKind::Stress(stress), targets, lasts?)
+            ..basic_fault(here, FaultKind::Stress(stress), targets, duration?)
         };
         self.plan_repeatable(here, (every.as_ref(), times.as_ref()), fault)
     }

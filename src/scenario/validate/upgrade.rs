@@ -268,7 +268,7 @@ impl Checker<'_> {
                 let version = keeps_version && on.last() == Some(&upgrade.id);
                 let settings = on.contains(&upgrade.id) && !upgrade.settings.is_empty();
                 let first = (upgrade.batches.first()).is_some_and(|batch| batch.nodes().contains(&name));
-                step.go_on && !(first && upgrade.on_failure == OnFailure::Stop) && (version || settings)
+                step.continue_on_failure && !(first && upgrade.on_failure == OnFailure::Stop) && (version || settings)
             })?;
             let id = &upgrade.id;
             Some(match upgrade.on_failure {
@@ -382,7 +382,7 @@ impl Checker<'_> {
             let message = format!("{} does not support upgrades through governance", adapter.name());
             let help = "remove `plan`; it only applies to Cosmos SDK chains";
             return self.reject(
-                code::NOT_OFFERED,
+                code::UNSUPPORTED,
                 &plan.key,
                 message,
                 "not supported on this chain",
@@ -453,7 +453,7 @@ impl Checker<'_> {
             let help =
                 "use another strategy, for example \"all-at-once\" with `when = { height = 40, within = \"1m\" }`";
             return self.reject(
-                code::NOT_OFFERED,
+                code::UNSUPPORTED,
                 &here.key,
                 message,
                 "not supported on this chain",
@@ -521,15 +521,20 @@ impl Checker<'_> {
     }
 
     fn gate(&mut self, gate: Option<&At<raw::Gate>>) -> Option<Gate> {
-        let start = self.plan.limits.start;
-        let Some(raw::Gate { grow, within, table: _ }) = gate.map(|gate| &gate.value) else {
+        let start = self.plan.timeouts.start;
+        let Some(raw::Gate {
+            blocks,
+            within,
+            table: _,
+        }) = gate.map(|gate| &gate.value)
+        else {
             return Some(Gate {
-                grow: DEFAULT_GATE_BLOCKS,
+                blocks: DEFAULT_GATE_BLOCKS,
                 within: start,
             });
         };
-        let grow = match grow {
-            Some(_) => self.number_in_range(grow.as_ref(), "grow", 1, MAX_COUNT),
+        let blocks = match blocks {
+            Some(_) => self.number_in_range(blocks.as_ref(), "blocks", 1, MAX_COUNT),
             None => Some(DEFAULT_GATE_BLOCKS),
         };
         let within = match within {
@@ -537,7 +542,7 @@ impl Checker<'_> {
             None => Some(start),
         };
         Some(Gate {
-            grow: grow?,
+            blocks: blocks?,
             within: within?,
         })
     }
@@ -580,8 +585,8 @@ impl Checker<'_> {
             return Some(given.value.clone());
         }
         let version = self.plan.versions.get(&to.value)?;
-        if let Some(reports) = &version.reports {
-            return Some(reports.clone());
+        if let Some(reported_version) = &version.reported_version {
+            return Some(reported_version.clone());
         }
         if self.step_has_parse_error {
             return None;
@@ -591,7 +596,7 @@ impl Checker<'_> {
             to.value
         );
         let help = format!(
-            "add `reports = \"…\"` to [versions.\"{}\"], or `expect_version = \"…\"` here",
+            "add `reported_version = \"…\"` to [versions.\"{}\"], or `expect_version = \"…\"` here",
             to.value
         );
         self.reject(code::UPGRADE, &to.at, message, "reported version unknown", &help)
@@ -705,14 +710,14 @@ pub(super) fn batch(id: &str, at: usize, nodes: &[NodeName]) -> Batch {
         id,
         kind: FaultKind::Upgrade,
         targets: Targets::Nodes(nodes.to_vec()),
-        lasts: FaultDuration::Itself,
+        duration: FaultDuration::Immediate,
         component: None,
         wipe: false,
         on_restart: OnRestart::default(),
     };
     Batch {
-        forth: fault(format!("{id}.{}", at + 1)),
-        back: fault(format!("{id}.back.{}", at + 1)),
+        forward: fault(format!("{id}.{}", at + 1)),
+        rollback: fault(format!("{id}.back.{}", at + 1)),
     }
 }
 
@@ -734,7 +739,7 @@ mod tests {
         let canary = batches("roll", Strategy::Canary, &names[..1], 1);
         assert_eq!(canary.len(), 1, "a canary may be the only node");
         assert_eq!(
-            (canary[0].forth.id.as_str(), canary[0].back.id.as_str()),
+            (canary[0].forward.id.as_str(), canary[0].rollback.id.as_str()),
             ("roll.1", "roll.back.1")
         );
     }

@@ -1,5 +1,5 @@
-//! Detects vacuous expectations. They have the same result in every run, so they cannot tell a healthy network from a
-//! broken one.
+//! Detects impossible and vacuous expectations. They have the same result in every run, so they cannot tell a healthy
+//! network from a broken one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,14 @@ use super::{Checker, StepContext};
 use crate::diag::{Problem, list};
 
 impl Checker<'_> {
-    /// Returns a message and help if the expectation can never pass or never fail.
-    pub(super) fn detect_vacuous(&self, here: &StepContext, expect: &Expect) -> Option<(String, String)> {
+    /// Returns a message and help if the expectation can never pass.
+    pub(super) fn detect_impossible(&self, here: &StepContext, expect: &Expect) -> Option<(String, String)> {
         if !self.nodes_known || self.plan.network.attach.is_some() {
             return None;
         }
         // Later steps can also affect the result.
         let later = here.background || expect.window == Window::Never;
-        let first = self.plan.network.initial_height.unwrap_or(1);
-        match &expect.what {
+        match &expect.condition {
             Condition::Peers(Bounds {
                 at_least: Some(least), ..
             }) => {
@@ -28,6 +27,27 @@ impl Checker<'_> {
                     (message, "lower `at_least`".to_owned())
                 })
             }
+            Condition::Lag(bounds) | Condition::Restarts(bounds) if expect.window == Window::Never => {
+                (bounds.at_least.unwrap_or(0) == 0).then(|| {
+                    (
+                        "this always fails: every node starts at 0, which `never` forbids here".to_owned(),
+                        "set `at_least` to the lowest forbidden value".to_owned(),
+                    )
+                })
+            }
+            Condition::Version { is } if !later => self.impossible_version(is, expect.nodes.as_deref()),
+            Condition::Validators { count, powers } if !later => self.impossible_validator_set(*count, powers),
+            _ => None,
+        }
+    }
+
+    /// Returns a message and help if the expectation can never fail.
+    pub(super) fn detect_vacuous(&self, expect: &Expect) -> Option<(String, String)> {
+        if !self.nodes_known || self.plan.network.attach.is_some() {
+            return None;
+        }
+        let first = self.plan.network.initial_height.unwrap_or(1);
+        match &expect.condition {
             Condition::Peers(Bounds {
                 at_least: None,
                 at_most: Some(most),
@@ -46,21 +66,11 @@ impl Checker<'_> {
                 format!("this can never fail: a ready network already has height {first}"),
                 format!("use a height of {} or more, or expect `progress`", first + 1),
             )),
-            Condition::Lag(bounds) | Condition::Restarts(bounds) if expect.window == Window::Never => {
-                (bounds.at_least.unwrap_or(0) == 0).then(|| {
-                    (
-                        "this always fails: every node starts at 0, which `never` forbids here".to_owned(),
-                        "set `at_least` to the lowest forbidden value".to_owned(),
-                    )
-                })
-            }
-            Condition::Version { is } if !later => self.impossible_version(is, expect.nodes.as_deref()),
-            Condition::Validators { count, powers } if !later => self.impossible_validator_set(*count, powers),
             _ => None,
         }
     }
 
-    /// Reports `never` expectations on a version that no node can report, which is probably a typo. Call it after all
+    /// Warns of `never` expectations on a version that no node can report, which is probably a typo. Call it after all
     /// steps are planned.
     pub(super) fn check_never_versions(&mut self) {
         if self.plan.network.attach.is_some() || self.may_misbehave() {
@@ -75,7 +85,7 @@ impl Checker<'_> {
         let mut problems = Vec::new();
         for step in &self.plan.steps {
             let Action::Expect(Expect {
-                what: Condition::Version { is },
+                condition: Condition::Version { is },
                 window: Window::Never,
                 ..
             }) = &step.action
@@ -86,7 +96,7 @@ impl Checker<'_> {
                 let at = self.spans.get(step.index).cloned().unwrap_or(0..0);
                 let names: Vec<String> = reported.iter().cloned().collect();
                 let problem = Problem::new(
-                    code::BOUNDS,
+                    code::VACUOUS_EXPECTATION,
                     &at,
                     format!("this can never fail: no node can report version \"{is}\""),
                 )
@@ -95,7 +105,9 @@ impl Checker<'_> {
                 problems.push(problem);
             }
         }
-        self.problems.append(&mut problems);
+        for problem in problems {
+            self.warn(problem);
+        }
     }
 
     /// Returns whether a node may misbehave and report false values.
@@ -113,11 +125,16 @@ impl Checker<'_> {
         if self.may_misbehave() {
             return None;
         }
-        let reports = self.plan.versions.get(is).and_then(|version| version.reports.as_ref());
-        let fits = |names: &BTreeSet<String>| names.contains(is) || reports.is_some_and(|name| names.contains(name));
+        let reported_version = self
+            .plan
+            .versions
+            .get(is)
+            .and_then(|version| version.reported_version.as_ref());
+        let fits =
+            |names: &BTreeSet<String>| names.contains(is) || reported_version.is_some_and(|name| names.contains(name));
         let never = |node: usize| self.possible_versions(node).filter(|names| !fits(names));
         let all: Vec<Option<BTreeSet<String>>> = (0..network.nodes.len()).map(never).collect();
-        let (words, names) = match all.iter().cloned().collect::<Option<Vec<_>>>() {
+        let (phrases, names) = match all.iter().cloned().collect::<Option<Vec<_>>>() {
             Some(all) => (
                 ["no node can", "possible versions"].map(str::to_owned),
                 all.into_iter().flatten().collect(),
@@ -132,7 +149,7 @@ impl Checker<'_> {
             })?,
         };
         let names: Vec<String> = names.into_iter().collect();
-        let [subject, heading] = words;
+        let [subject, heading] = phrases;
         Some((
             format!("{subject} report version \"{is}\" at this step"),
             format!("{heading}: {}", list(&names, 6)),
@@ -151,7 +168,7 @@ impl Checker<'_> {
             }
         }
         for version in versions {
-            names.insert(self.plan.versions.get(version)?.reports.clone()?);
+            names.insert(self.plan.versions.get(version)?.reported_version.clone()?);
         }
         Some(names)
     }

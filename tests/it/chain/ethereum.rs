@@ -12,7 +12,7 @@ fn step(index: usize, action: Action) -> Step {
         id: None,
         name: None,
         when: None,
-        go_on: false,
+        continue_on_failure: false,
         background: false,
         line: 1,
         action,
@@ -23,7 +23,7 @@ fn load() -> Load {
     Load {
         id: "load".into(),
         rate: 10.0,
-        lasts: Some(Ms::secs(1)),
+        duration: Some(Ms::secs(1)),
         size: 100,
         call: None,
         nodes: vec!["validator-0".into()],

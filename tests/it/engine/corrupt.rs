@@ -5,7 +5,7 @@ use trialnet_model::record::NodeEvent;
 use super::*;
 
 fn corruption_plan(file: &str, rest: Vec<(&'static str, Action)>) -> Plan {
-    let corrupt = Action::Corrupt(Corrupt {
+    let corrupt = Action::CorruptFiles(Corrupt {
         id: "rot".to_owned(),
         nodes: vec!["validator-1".to_owned()],
         file: file.to_owned(),

@@ -16,7 +16,7 @@ use super::{EndedRun, expect, plan, progress, two_against_two};
 async fn run_with_manual_heal(plan: Plan) -> (EndedRun, Vec<Result<(), String>>) {
     let plan = Arc::new(plan);
     let (memory, reports, events) = Memory::new(Arc::clone(&plan), Tamper::None);
-    let (healer, asked) = trialnet_engine::heal_channel();
+    let (healer, requests) = trialnet_engine::heal_channel();
     let (sender, mut responses) = mpsc::unbounded_channel();
     let records = Mutex::new(Vec::new());
     let mut sink = |event: Event| {
@@ -40,7 +40,7 @@ async fn run_with_manual_heal(plan: Plan) -> (EndedRun, Vec<Result<(), String>>)
         events,
         adapter: trialnet_chain::adapter(ChainKind::Devnode),
         cancel: Cancel::default(),
-        heal_requests: asked,
+        heal_requests: requests,
         sink: &mut sink,
         keep: Keep::Never,
     })
@@ -77,14 +77,23 @@ async fn a_manual_heal_makes_a_halt_expectation_inconclusive() {
         "the heal returns once the revert is verified"
     );
     ended.assert_verdict(Verdict::Inconclusive);
-    let Finding { code, seen, step, .. } = &ended.finished.report.findings[0];
-    assert_eq!((code.as_str(), *step), ("evidence/not-evaluated", Some(2)), "{seen}");
-    assert!(seen.contains("ended before the chain was observed to halt"), "{seen}");
+    let Finding {
+        code, observed, step, ..
+    } = &ended.finished.report.findings[0];
+    assert_eq!(
+        (code.as_str(), *step),
+        ("evidence/not-evaluated", Some(2)),
+        "{observed}"
+    );
+    assert!(
+        observed.contains("ended before the chain was observed to halt"),
+        "{observed}"
+    );
     let states = [
         FaultState::Planned,
         FaultState::Injected,
         FaultState::Verified,
-        FaultState::ByHand,
+        FaultState::ManualHeal,
         FaultState::Reverted,
         FaultState::RevertVerified,
     ];
@@ -96,7 +105,7 @@ async fn a_manual_heal_makes_a_halt_expectation_inconclusive() {
     assert_eq!((late.len(), lifecycle.as_slice()), (1, states.as_slice()));
     let lifecycle = &ended.finished.report.faults[0];
     assert!(
-        lifecycle.by_hand_ms.is_some() && lifecycle.recovery_ms.is_some(),
+        lifecycle.manual_heal_ms.is_some() && lifecycle.recovery_ms.is_some(),
         "{lifecycle:?}"
     );
 }

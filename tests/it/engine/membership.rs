@@ -25,7 +25,7 @@ async fn a_change_that_never_takes_effect_is_detected() {
     let ended = run_power_change(20).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("membership/not-in-force", None)]);
-    let observed = &ended.finished.report.findings[0].seen;
+    let observed = &ended.finished.report.findings[0].observed;
     assert!(observed.contains("validator-3=10"), "{observed}");
 }
 

@@ -77,10 +77,10 @@ impl Deployer for ObserverBackend {
 
     fn reserve<'a>(
         &'a self,
-        wanted: &'a [NodeRequest],
+        requests: &'a [NodeRequest],
         links: &'a [LinkId],
     ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
-        self.memory.reserve(wanted, links)
+        self.memory.reserve(requests, links)
     }
 
     fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
@@ -113,8 +113,8 @@ impl Deployer for ObserverBackend {
         self.memory.ops()
     }
 
-    fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>> {
-        self.memory.destroy(how)
+    fn destroy(&self, teardown: Teardown) -> BoxFuture<'_, Vec<String>> {
+        self.memory.destroy(teardown)
     }
 }
 

@@ -18,7 +18,7 @@ fn isolate(node: &str) -> Action {
 }
 
 fn delete(node: &str) -> Action {
-    fault("gone", DELETE_POD, &[node], FaultDuration::Platform)
+    fault("gone", DELETE_POD, &[node], FaultDuration::UntilKubeletRestart)
 }
 
 /// Returns the targets and the detail of each `Dropped` record of a fault.
@@ -71,7 +71,7 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
     assert_eq!(targets, &["validator-1"]);
     assert!(observed.contains("pod"), "{observed}");
     let behind = Action::Expect(Expect {
-        what: Condition::Lag(Bounds {
+        condition: Condition::Lag(Bounds {
             at_least: Some(5),
             at_most: None,
         }),
@@ -87,7 +87,12 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
 async fn a_dropped_pause_is_not_probed_after_the_container_restarts() {
     let kind = || fault("frozen", FaultKind::Pause, &["validator-1"], FaultDuration::UntilHealed);
     let steps = |pause: Action| {
-        let dead = fault("dead", FaultKind::Kill, &["validator-1"], FaultDuration::Platform);
+        let dead = fault(
+            "dead",
+            FaultKind::Kill,
+            &["validator-1"],
+            FaultDuration::UntilKubeletRestart,
+        );
         let steps = vec![
             ("frozen", pause),
             ("dead", dead),

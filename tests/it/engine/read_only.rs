@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn read_only(lasts: FaultDuration) -> Action {
-    fault("locked", FaultKind::ReadOnly, &["validator-1"], lasts)
+fn read_only(duration: FaultDuration) -> Action {
+    fault("locked", FaultKind::DiskReadOnly, &["validator-1"], duration)
 }
 
 fn heal() -> Action {
@@ -14,11 +14,11 @@ fn heal() -> Action {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_exits_on_a_read_only_volume_restarts_on_revert() {
-    for (lasts, healed) in [
+    for (duration, healed) in [
         (FaultDuration::UntilHealed, true),
         (FaultDuration::For(Ms::secs(2)), false),
     ] {
-        let mut steps = vec![("locked", read_only(lasts)), ("", progress(3))];
+        let mut steps = vec![("locked", read_only(duration)), ("", progress(3))];
         if healed {
             steps.push(("", heal()));
         }
@@ -40,7 +40,7 @@ async fn a_volume_that_stays_writable_is_an_infra_error() {
     ended.assert_verdict(Verdict::Infrastructure);
     let (code, node) = ended.codes()[0];
     assert_eq!((code, node), ("infra/fault-no-effect", Some("validator-1")));
-    let observed = &ended.finished.report.findings[0].seen;
+    let observed = &ended.finished.report.findings[0].observed;
     assert!(
         observed.contains("mounted writable, and a file can be created"),
         "{observed}"

@@ -5,8 +5,8 @@ use trialnet_engine::backend::Deployer as _;
 
 use super::*;
 
-fn isolate(id: &str, node: &str, lasts: FaultDuration) -> Action {
-    fault(id, FaultKind::Isolate, &[node], lasts)
+fn isolate(id: &str, node: &str, duration: FaultDuration) -> Action {
+    fault(id, FaultKind::Isolate, &[node], duration)
 }
 
 fn heal(id: &str) -> Action {
@@ -31,9 +31,9 @@ async fn run_then(plan: Plan, then: impl Fn(&Memory) + Send + Sync) -> EndedRun 
     .await
 }
 
-fn details(ended: &EndedRun, fault: &str, wanted: FaultState) -> Vec<String> {
+fn details(ended: &EndedRun, fault: &str, expected: FaultState) -> Vec<String> {
     let detail = |stamped: &TimedRecord| match &stamped.record {
-        Record::Fault { id, state, detail, .. } if id == fault && *state == wanted => Some(detail.clone()),
+        Record::Fault { id, state, detail, .. } if id == fault && *state == expected => Some(detail.clone()),
         _ => None,
     };
     ended.records.iter().filter_map(detail).collect()
@@ -126,7 +126,7 @@ async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
         let ended = run(plan(vec![("", progress(2)), ("f", step.clone())]), tamper).await;
         ended.assert_verdict(Verdict::Infrastructure);
         let mut findings = ended.finished.report.findings.iter();
-        let finding = findings.find(|finding| finding.code == "infra/fault-stronger");
+        let finding = findings.find(|finding| finding.code == "infra/fault-exceeded-scope");
         let finding = finding.unwrap_or_else(|| panic!("{tamper:?}: {:?}", ended.codes()));
         assert!(
             affected.contains(&finding.node.as_deref().unwrap()),
@@ -185,7 +185,7 @@ async fn a_halt_is_confirmed_when_all_nodes_are_down() {
 #[tokio::test(start_paused = true)]
 async fn chaos_restarts_respect_the_fault_budget() {
     let restart = |id: &str, node: &str| {
-        let Action::Fault(fault) = fault(id, FaultKind::Restart, &[node], FaultDuration::Itself) else {
+        let Action::Fault(fault) = fault(id, FaultKind::Restart, &[node], FaultDuration::Immediate) else {
             unreachable!("it is a fault")
         };
         ScheduledFault { at: Ms(100), fault }
@@ -194,8 +194,8 @@ async fn chaos_restarts_respect_the_fault_budget() {
     plan.chaos = Some(Chaos {
         schedule: vec![restart("chaos-1", "validator-1"), restart("chaos-2", "validator-2")],
         recovery: Ms::secs(5),
-        halts: false,
-        most: None,
+        allow_halt: false,
+        max_targets: None,
         margin: Ms(0),
     });
     let ended = run(plan, Tamper::None).await;
@@ -207,11 +207,15 @@ async fn chaos_restarts_respect_the_fault_budget() {
 #[tokio::test(start_paused = true)]
 async fn a_chaos_fault_on_unobservable_targets_is_an_infra_error() {
     // These faults are verified by comparison with the target's state before the injection.
-    for (kind, lasts, backend) in [
-        (FaultKind::Restart, FaultDuration::Itself, BackendKind::Memory),
-        (FaultKind::Kill, FaultDuration::Platform, BackendKind::Kubernetes),
+    for (kind, duration, backend) in [
+        (FaultKind::Restart, FaultDuration::Immediate, BackendKind::Memory),
+        (
+            FaultKind::Kill,
+            FaultDuration::UntilKubeletRestart,
+            BackendKind::Kubernetes,
+        ),
     ] {
-        let Action::Fault(fault) = fault("chaos-1", kind, &["validator-1"], lasts) else {
+        let Action::Fault(fault) = fault("chaos-1", kind, &["validator-1"], duration) else {
             unreachable!("it is a fault")
         };
         let mut plan = plan(vec![("", progress(2))]);
@@ -219,8 +223,8 @@ async fn a_chaos_fault_on_unobservable_targets_is_an_infra_error() {
         plan.chaos = Some(Chaos {
             schedule: vec![ScheduledFault { at: Ms(100), fault }],
             recovery: Ms::secs(5),
-            halts: false,
-            most: None,
+            allow_halt: false,
+            max_targets: None,
             margin: Ms(0),
         });
         let ended = run_with(plan, Tamper::None, |memory, _, event| {

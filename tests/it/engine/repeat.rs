@@ -4,8 +4,8 @@ use super::*;
 
 /// Builds a plan whose first step kills `validator-1` repeatedly. `after` holds the offsets from the first kill, in
 /// milliseconds.
-fn repeated(lasts: FaultDuration, after: &[u64], rest: Vec<(&'static str, Action)>) -> Plan {
-    let first = fault("crash", FaultKind::Kill, &["validator-1"], lasts);
+fn repeated(duration: FaultDuration, after: &[u64], rest: Vec<(&'static str, Action)>) -> Plan {
+    let first = fault("crash", FaultKind::Kill, &["validator-1"], duration);
     let Action::Fault(again) = first.clone() else {
         unreachable!("it is a fault")
     };
@@ -30,12 +30,11 @@ fn recovery() -> Action {
 }
 
 /// Returns the time at which a fault reached a state.
-fn time_of(ended: &EndedRun, fault: &str, wanted: FaultState) -> Ms {
-    let found = ended
-        .records
-        .iter()
-        .find(|stamped| matches!(&stamped.record, Record::Fault { id, state, .. } if id == fault && *state == wanted));
-    found.unwrap_or_else(|| panic!("{fault} was never {wanted:?}")).at
+fn time_of(ended: &EndedRun, fault: &str, expected: FaultState) -> Ms {
+    let found = ended.records.iter().find(
+        |stamped| matches!(&stamped.record, Record::Fault { id, state, .. } if id == fault && *state == expected),
+    );
+    found.unwrap_or_else(|| panic!("{fault} was never {expected:?}")).at
 }
 
 const DOWNTIME: FaultDuration = FaultDuration::For(Ms(300));
@@ -80,14 +79,14 @@ async fn a_heal_ends_the_series() {
         &[1_500, 9_000],
         vec![("", wait), ("", heal), ("", recovery())],
     );
-    plan.repeats[0].fault.lasts = FaultDuration::For(Ms::secs(60));
+    plan.repeats[0].fault.duration = FaultDuration::For(Ms::secs(60));
     let ended = run(plan, Tamper::None).await;
     ended.assert_verdict(Verdict::Passed);
     assert_eq!(ended.states("crash"), FULL_LIFECYCLE);
     assert_eq!(ended.states("crash.2"), FULL_LIFECYCLE);
     assert_eq!(ended.states("crash.3"), [FaultState::Skipped]);
-    let why = ended.finished.report.faults[2].skipped.clone();
-    assert_eq!(why.as_deref(), Some("the series was healed before this occurrence"));
+    let reason = ended.finished.report.faults[2].skipped.clone();
+    assert_eq!(reason.as_deref(), Some("the series was healed before this occurrence"));
 }
 
 #[tokio::test(start_paused = true)]

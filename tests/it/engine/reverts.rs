@@ -99,10 +99,10 @@ async fn an_ineffective_wipe_is_an_infra_error() {
 #[tokio::test(start_paused = true)]
 async fn a_fault_that_ends_with_the_network_is_not_recorded_as_reverted() {
     let misbehave = FaultKind::Misbehave {
-        how: "freeze".to_owned(),
+        behavior: "freeze".to_owned(),
         byzantine: false,
     };
-    for kind in [FaultKind::Kill, FaultKind::ReadOnly, misbehave] {
+    for kind in [FaultKind::Kill, FaultKind::DiskReadOnly, misbehave] {
         let held = fault("held", kind, &["validator-3"], FaultDuration::UntilHealed);
         let too_many = expect(Condition::Progress { blocks: 1000 }, Window::Within(Ms(500)));
         let ended = run(plan(vec![("held", held), ("", too_many)]), Tamper::None).await;
@@ -114,7 +114,7 @@ async fn a_fault_that_ends_with_the_network_is_not_recorded_as_reverted() {
 async fn a_docker_failure_is_not_recorded_as_an_ineffective_fault() {
     let off = fault(
         "off",
-        FaultKind::Machine(Outage::Stop),
+        FaultKind::NodeFailure(Outage::Stop),
         &["validator-1"],
         FaultDuration::UntilHealed,
     );
@@ -126,7 +126,7 @@ async fn a_docker_failure_is_not_recorded_as_an_ineffective_fault() {
 #[tokio::test(start_paused = true)]
 async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
     let freeze = FaultKind::Misbehave {
-        how: "freeze".to_owned(),
+        behavior: "freeze".to_owned(),
         byzantine: false,
     };
     let on = |id, kind, secs| {
@@ -143,8 +143,9 @@ async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
     run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
 }
 
-fn time_of(ended: &EndedRun, fault: &str, wanted: FaultState) -> Ms {
-    let is_it = |record: &Record| matches!(record, Record::Fault { id, state, .. } if id == fault && *state == wanted);
+fn time_of(ended: &EndedRun, fault: &str, expected: FaultState) -> Ms {
+    let is_it =
+        |record: &Record| matches!(record, Record::Fault { id, state, .. } if id == fault && *state == expected);
     ended.records.iter().find(|stamped| is_it(&stamped.record)).unwrap().at
 }
 

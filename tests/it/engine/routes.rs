@@ -48,7 +48,7 @@ async fn a_bypassed_fault_is_never_verified() {
             ended.assert_verdict(Verdict::Infrastructure);
             assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-3"))]);
             assert!(!ended.states("link").contains(&FaultState::Verified));
-            let observed = &ended.finished.report.findings[0].seen;
+            let observed = &ended.finished.report.findings[0].observed;
             assert!(
                 observed.contains("-> validator-3") && observed.contains("link_faults"),
                 "{observed}"

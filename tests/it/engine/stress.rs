@@ -145,7 +145,7 @@ async fn a_node_that_exits_on_a_full_volume_restarts_on_revert() {
             percent: 100,
             size: 64 << 20,
         };
-        fault("full", FaultKind::Fill(fill), nodes, FaultDuration::UntilHealed)
+        fault("full", FaultKind::DiskFill(fill), nodes, FaultDuration::UntilHealed)
     };
     let recovery = expect(
         Condition::Recovery { of: "full".to_owned() },
@@ -165,7 +165,9 @@ async fn a_node_that_exits_on_a_full_volume_restarts_on_revert() {
         "the volume is 100 % full in node of validator-0"
     );
     let exited = |stamped: &TimedRecord| match &stamped.record {
-        Record::Node { node, event } => matches!(event, NodeEvent::Exited { asked: false, .. }).then(|| node.clone()),
+        Record::Node { node, event } => {
+            matches!(event, NodeEvent::Exited { requested: false, .. }).then(|| node.clone())
+        }
         _ => None,
     };
     let gone: BTreeSet<_> = ended.records.iter().filter_map(exited).collect();

@@ -172,14 +172,14 @@ async fn load_is_sent_through_the_adapter_and_must_be_committed() {
     let load = Action::Load(Load {
         id: "load".to_owned(),
         rate: 10.0,
-        lasts: Some(Ms(1000)),
+        duration: Some(Ms(1000)),
         size: 16,
         call: None,
         nodes: vec!["validator-0".to_owned()],
     });
     let ended = run_toy(&["validator-1"], load).await;
     assert_eq!(ended.codes(), [("expect/load", None)]);
-    let observed = &ended.finished.report.steps[1].seen;
+    let observed = &ended.finished.report.steps[1].observed;
     assert!(observed.ends_with("0 of 2 tracked were committed"), "{observed}");
 }
 
@@ -190,8 +190,8 @@ async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
     let ended = run_with_adapter(&Toy, plan, Tamper::None, |_, _, _| {}).await;
     assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);
     let report = &ended.finished.report;
-    assert_eq!(report.findings[0].seen, "it reports: rules of 0.1.0");
+    assert_eq!(report.findings[0].observed, "it reports: rules of 0.1.0");
     let moves = report.upgrades[0].nodes.iter();
-    let reported: Vec<_> = moves.map(|one| (one.back, one.genesis.as_deref())).collect();
+    let reported: Vec<_> = moves.map(|one| (one.rollback, one.genesis.as_deref())).collect();
     assert_eq!(reported, [(false, None), (true, Some("rules of 0.1.0"))]);
 }

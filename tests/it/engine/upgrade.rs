@@ -14,14 +14,14 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         id,
         kind: FaultKind::Upgrade,
         targets: Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
-        lasts: FaultDuration::Itself,
+        duration: FaultDuration::Immediate,
         component: None,
         wipe: false,
         on_restart: trialnet_model::OnRestart::default(),
     };
     let batch = |(at, nodes): (usize, &&[usize])| Batch {
-        forth: fault(format!("roll.{}", at + 1), nodes),
-        back: fault(format!("roll.back.{}", at + 1), nodes),
+        forward: fault(format!("roll.{}", at + 1), nodes),
+        rollback: fault(format!("roll.back.{}", at + 1), nodes),
     };
     Action::Upgrade(Upgrade {
         id: "roll".to_owned(),
@@ -35,7 +35,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         batches: batches.iter().enumerate().map(batch).collect(),
         pause: Ms(20),
         gate: Gate {
-            grow: 2,
+            blocks: 2,
             within: Ms::secs(2),
         },
         on_failure,
@@ -47,10 +47,10 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
 /// Builds a plan that upgrades, continues even if the upgrade fails, and then expects progress.
 pub(super) fn upgrade_plan(batches: &[&[usize]], on_failure: OnFailure) -> Plan {
     let mut plan = plan(vec![("roll", upgrade(batches, on_failure)), ("", progress(5))]);
-    plan.steps[0].go_on = true;
+    plan.steps[0].continue_on_failure = true;
     for name in ["0.1.0", NEW] {
         let version = Version {
-            reports: Some(name.to_owned()),
+            reported_version: Some(name.to_owned()),
             ..Version::default()
         };
         plan.versions.insert(name.to_owned(), version);
@@ -72,7 +72,7 @@ async fn run_with_ready_hook(plan: Plan, on_ready: impl Fn(&Memory) + Send + Syn
 fn version_changes(ended: &EndedRun) -> Vec<(&str, &str, bool, bool)> {
     let nodes = ended.finished.report.upgrades.iter().flat_map(|upgrade| &upgrade.nodes);
     nodes
-        .map(|one| (one.node.as_str(), one.to.as_str(), one.back, one.gated_ms.is_some()))
+        .map(|one| (one.node.as_str(), one.to.as_str(), one.rollback, one.gated_ms.is_some()))
         .collect()
 }
 
@@ -82,8 +82,8 @@ async fn a_rolling_upgrade_replaces_one_batch_at_a_time() {
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::Passed, "{:?}", report.findings);
     let all: Vec<_> = (0..4).map(|node| format!("validator-{node}")).collect();
-    let wanted: Vec<_> = all.iter().map(|node| (node.as_str(), NEW, false, true)).collect();
-    assert_eq!(version_changes(&ended), wanted);
+    let expected: Vec<_> = all.iter().map(|node| (node.as_str(), NEW, false, true)).collect();
+    assert_eq!(version_changes(&ended), expected);
     for node in &all {
         assert_eq!(ended.memory.version(node).as_deref(), Some(NEW));
         assert_eq!(report.versions[node], NEW);
@@ -94,10 +94,10 @@ async fn a_rolling_upgrade_replaces_one_batch_at_a_time() {
         nodes.windows(2).all(|two| two[0].gated_ms <= Some(two[1].begun_ms)),
         "{nodes:?}"
     );
-    assert_eq!(report.mixed.len(), 1, "{:?}", report.mixed);
-    assert_eq!(report.mixed[0].versions, ["0.1.0", NEW]);
-    assert!(report.mixed[0].to_ms > Some(report.mixed[0].from_ms));
-    assert_eq!(report.steps[0].seen, "4 of 4 nodes upgraded to 0.2.0");
+    assert_eq!(report.mixed_versions.len(), 1, "{:?}", report.mixed_versions);
+    assert_eq!(report.mixed_versions[0].versions, ["0.1.0", NEW]);
+    assert!(report.mixed_versions[0].to_ms > Some(report.mixed_versions[0].from_ms));
+    assert_eq!(report.steps[0].observed, "4 of 4 nodes upgraded to 0.2.0");
     // Check the version that the backend actually started, not the requested one.
     let started = |stamped: &TimedRecord| match &stamped.record {
         Record::Node {
@@ -117,9 +117,9 @@ async fn upgrading_all_nodes_at_once_ends_the_mixed_version_period() {
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::Passed, "{:?}", report.findings);
     assert!(
-        report.mixed.iter().all(|mixed| mixed.to_ms.is_some()),
+        report.mixed_versions.iter().all(|mixed| mixed.to_ms.is_some()),
         "{:?}",
-        report.mixed
+        report.mixed_versions
     );
 }
 
@@ -134,7 +134,7 @@ async fn a_version_that_exits_at_startup_is_rolled_back() {
         let finding = &report.findings[0];
         assert_eq!((finding.code.as_str(), finding.step), ("upgrade/exited", Some(0)));
         assert_eq!(finding.node.as_deref(), Some("validator-0"));
-        assert!(finding.seen.contains("exited with code 1"), "{finding:?}");
+        assert!(finding.observed.contains("exited with code 1"), "{finding:?}");
         assert_eq!(
             version_changes(&ended),
             [("validator-0", NEW, false, false), ("validator-0", "0.1.0", true, true)]
@@ -160,13 +160,13 @@ async fn upgraded_nodes_are_rolled_back_in_reverse_order() {
     .await;
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::ExpectationFailed, "{:?}", report.findings);
-    assert_eq!(report.findings[0].code, "upgrade/silent", "{:?}", report.findings);
-    let back: Vec<_> = version_changes(&ended)
+    assert_eq!(report.findings[0].code, "upgrade/unreachable", "{:?}", report.findings);
+    let rollback: Vec<_> = version_changes(&ended)
         .into_iter()
-        .filter(|(_, _, back, _)| *back)
+        .filter(|(_, _, rollback, _)| *rollback)
         .collect();
     assert_eq!(
-        back,
+        rollback,
         [
             ("validator-0", "0.1.1", true, true),
             ("validator-1", "0.1.0", true, true),
@@ -186,7 +186,7 @@ async fn a_rollback_step_affects_only_nodes_on_the_new_version() {
         for fault in undo
             .batches
             .iter_mut()
-            .flat_map(|batch| [&mut batch.forth, &mut batch.back])
+            .flat_map(|batch| [&mut batch.forward, &mut batch.rollback])
         {
             fault.id = fault.id.replace("roll", "undo");
         }
@@ -195,8 +195,8 @@ async fn a_rollback_step_affects_only_nodes_on_the_new_version() {
         plan.steps[1].action = Action::Upgrade(undo);
         let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Dies)).await;
         assert_eq!(ended.codes(), [("upgrade/exited", Some("validator-0"))]);
-        let back = ("validator-0", "0.1.0", on_failure == OnFailure::Rollback, true);
-        assert_eq!(version_changes(&ended), [("validator-0", NEW, false, false), back]);
+        let rollback = ("validator-0", "0.1.0", on_failure == OnFailure::Rollback, true);
+        assert_eq!(version_changes(&ended), [("validator-0", NEW, false, false), rollback]);
         assert_eq!(ended.finished.report.steps[1].state, StepEnd::Ok);
     }
 }
@@ -204,7 +204,7 @@ async fn a_rollback_step_affects_only_nodes_on_the_new_version() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_node_fails_its_gate() {
     let mut plan = upgrade_plan(&[&[0], &[1]], OnFailure::Stop);
-    plan.steps[0].go_on = false;
+    plan.steps[0].continue_on_failure = false;
     let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Stalls)).await;
     let report = &ended.finished.report;
     assert_eq!(report.verdict, Verdict::ExpectationFailed, "{:?}", report.findings);
@@ -223,7 +223,7 @@ async fn an_unreplaced_node_is_detected_by_its_reported_version() {
     let report = &ended.finished.report;
     let finding = &report.findings[0];
     assert_eq!(finding.code, "upgrade/version", "{finding:?}");
-    assert!(finding.seen.contains("it reports 0.1.0"), "{finding:?}");
+    assert!(finding.observed.contains("it reports 0.1.0"), "{finding:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -244,7 +244,7 @@ async fn a_failed_rollback_is_reported() {
         "{:?}",
         report.findings
     );
-    let failed = |stamped: &&TimedRecord| matches!(&stamped.record, Record::Upgrade { back: true, state: UpgradeState::Failed { code, .. }, .. } if code == "upgrade/rollback-failed");
+    let failed = |stamped: &&TimedRecord| matches!(&stamped.record, Record::Upgrade { rollback: true, state: UpgradeState::Failed { code, .. }, .. } if code == "upgrade/rollback-failed");
     assert_eq!(ended.records.iter().filter(failed).count(), 1);
 }
 
@@ -273,7 +273,7 @@ async fn run_with_gate_hook(plan: Plan, on_gated: impl Fn(&Memory) + Send + Sync
 #[tokio::test(start_paused = true)]
 async fn an_exit_after_the_gate_is_a_liveness_failure() {
     let mut plan = upgrade_plan(&[&[0]], OnFailure::Rollback);
-    plan.limits.settle = Ms::secs(1);
+    plan.timeouts.settle = Ms::secs(1);
     let ended = run_with_gate_hook(plan, |memory| memory.die("validator-0", 3)).await;
     ended.assert_verdict(Verdict::LivenessFailed);
     let finding = &ended.finished.report.findings[0];
@@ -293,7 +293,7 @@ async fn an_exit_after_the_gate_is_a_liveness_failure() {
 #[tokio::test(start_paused = true)]
 async fn a_stall_after_the_gate_is_a_liveness_failure() {
     let mut plan = upgrade_plan(&[&[0]], OnFailure::Rollback);
-    plan.limits.settle = Ms::secs(1);
+    plan.timeouts.settle = Ms::secs(1);
     // An unchanged sample is recorded once per second, and the lag finding needs three samples.
     plan.steps[1].action = progress(120);
     let ended = run_with_gate_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Stalls)).await;
@@ -315,8 +315,8 @@ fn at_height(height: u64) -> Plan {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_exit_at_the_halt_height_is_detected() {
     let mut plan = at_height(10);
-    plan.limits.start = Ms::secs(1);
-    plan.steps[0].go_on = false;
+    plan.timeouts.start = Ms::secs(1);
+    plan.steps[0].continue_on_failure = false;
     let ended = run_with_ready_hook(plan, |_| {}).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
     let codes = ended.codes();
@@ -398,7 +398,7 @@ async fn a_key_moves_with_its_signing_state() {
         let report = &ended.finished.report;
         assert_eq!(report.verdict, Verdict::Passed, "{chain:?}: {:?}", report.findings);
         assert_eq!(
-            report.steps[0].seen,
+            report.steps[0].observed,
             "validator-3 validates with the key of validator-0"
         );
         let signed = |node| ended.memory.signed(node).unwrap();

@@ -164,6 +164,6 @@ fn long_lines_and_overflowing_durations_are_rendered_or_rejected() {
         "block_time = \"18446744073709551615s 1000ms\"".to_owned(),
     ] {
         let network = "[network]\nchain = \"cometbft\"\ngroups.validator = { role = \"validator\" }";
-        read_scenario(format!("format = 1\nname = \"x\"\n{network}\n{setting}\n[[steps]]\nwait = \"1s\"\n").as_bytes());
+        read_scenario(format!("format = 2\nname = \"x\"\n{network}\n{setting}\n[[steps]]\nwait = \"1s\"\n").as_bytes());
     }
 }

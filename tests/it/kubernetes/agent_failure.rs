@@ -39,7 +39,7 @@ async fn killing_agents_at_random_times_never_causes_a_false_pass() {
     let mut rng = rng();
     // Each trial takes a minute.
     for trial in 0..repetitions(2, 10) {
-        let mut run = Run::start(&api, &four_devnodes(&steps, "[limits]\nstart = \"3m\"\n"));
+        let mut run = Run::start(&api, &four_devnodes(&steps, "[timeouts]\nstart = \"3m\"\n"));
         run.wait_for_record("\"verified\"").await;
         let namespace = run.namespaces().await[0].name_any();
         let mut tip = None;
@@ -102,7 +102,7 @@ async fn a_fault_stays_active_when_agent_pods_are_replaced() {
     );
     let mut run = Run::start_with(
         &api,
-        &four_devnodes(&steps, "[limits]\nstart = \"3m\"\n"),
+        &four_devnodes(&steps, "[timeouts]\nstart = \"3m\"\n"),
         |command, _| {
             // On a busy host, starting a pod takes longer than the default lease.
             command.env("TRIALNET_LEASE", "30");
@@ -128,8 +128,8 @@ async fn a_pause_interrupted_by_agent_exit_is_an_infrastructure_error() {
     let api = cluster().await;
     let network = ExternalNetwork::up(&api).await;
     let (keys, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let credentials = network.credentials(keys.path(), &["--packets"]);
-    let scenario = std::fs::read_to_string(attached::fixture("struck.toml")).unwrap();
+    let credentials = network.credentials(keys.path(), &["--node-agent"]);
+    let scenario = std::fs::read_to_string(attached::fixture("faults.toml")).unwrap();
     let scenario = scenario.replace("NAMESPACE", &network.namespace);
     let head = scenario.split("[[steps]]").next().unwrap();
     let steps = "[[steps]]\npause = { nodes = [\"full\"] }\n[[steps]]\nwait = \"9m\"\n";

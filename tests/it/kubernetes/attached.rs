@@ -69,12 +69,12 @@ impl ExternalNetwork {
     /// with the extra arguments `more`.
     pub(super) fn credentials(&self, dir: &Path, more: &[&str]) -> PathBuf {
         let space = self.namespace.as_str();
-        let account = format!("{space}/rehearsal");
+        let account = format!("{space}/tester");
         let role = ["rbac", "--attach", space, "--service-account", &account];
         let role = support::trialnet(dir).args(role).args(more).output().unwrap().stdout;
-        self.kubectl(&["-n", space, "create", "serviceaccount", "rehearsal"], "");
+        self.kubectl(&["-n", space, "create", "serviceaccount", "tester"], "");
         self.kubectl(&["apply", "-f", "-"], &String::from_utf8(role).unwrap());
-        let token = self.kubectl(&["-n", space, "create", "token", "rehearsal"], "");
+        let token = self.kubectl(&["-n", space, "create", "token", "tester"], "");
         let config = self.kubectl(&["config", "view", "--raw", "--flatten", "--minify", "-o", "json"], "");
         let mut config: Value = serde_json::from_str(&config).unwrap();
         config["users"][0]["user"] = serde_json::json!({ "token": token.trim() });
@@ -153,7 +153,9 @@ impl Drop for ExternalNetwork {
 }
 
 pub(super) fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/found").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("fixtures/attached")
+        .join(name)
 }
 
 pub(super) fn command(dir: &Path, scenario: &str, kubeconfig: &Path) -> Command {
@@ -226,7 +228,7 @@ async fn run_during_rollout(invariants: &str) -> (Value, String) {
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
 async fn a_node_follows_its_new_pod_after_an_allowed_rollout() {
-    let (verdict, records) = run_during_rollout("[invariants]\noff = [\"restarts\"]\n").await;
+    let (verdict, records) = run_during_rollout("[invariants]\ndisabled = [\"restarts\"]\n").await;
     assert!(!verdict.to_string().contains("infra/pod-deleted"), "{verdict:#}");
     // The second generation of the node is the new revision's pod, and it is the one that is observed.
     let (_, after) = records
@@ -247,10 +249,10 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     let api = cluster().await;
     let network = ExternalNetwork::up(&api).await;
     let keys = tempfile::tempdir().unwrap();
-    let credentials = network.credentials(keys.path(), &["--packets"]);
+    let credentials = network.credentials(keys.path(), &["--node-agent"]);
     let (objects, pods) = (network.objects(), network.pods().await);
     let dir = tempfile::tempdir().unwrap();
-    let scenario = fs::read_to_string(fixture("struck.toml")).unwrap();
+    let scenario = fs::read_to_string(fixture("faults.toml")).unwrap();
     let scenario = scenario.replace("NAMESPACE", &network.namespace);
     let (code, text) = run(dir.path(), &scenario, &credentials);
     println!("{text}");
@@ -262,7 +264,7 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     );
     assert_eq!(network.pods().await, pods, "no pod may be replaced");
     let dir = tempfile::tempdir().unwrap();
-    let chaos = fs::read_to_string(fixture("rehearsed.toml")).unwrap();
+    let chaos = fs::read_to_string(fixture("chaos.toml")).unwrap();
     let (code, text) = run(
         dir.path(),
         &chaos.replace("NAMESPACE", &network.namespace),
@@ -278,7 +280,7 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
             .await
             .unwrap();
         all.iter()
-            .any(|namespace| namespace.name_any().starts_with("trialnet-struck-"))
+            .any(|namespace| namespace.name_any().starts_with("trialnet-faults-"))
     };
     assert!(!has_run_namespace().await, "the run's own namespace must be deleted");
 
@@ -296,7 +298,7 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     let (code, text) = run(other.path(), &scenario, &credentials);
     assert_eq!(code, Some(96), "{text}");
     assert!(
-        text.contains("infra/found-pods") && text.contains("tm-0 is targeted by run"),
+        text.contains("infra/attach-pods") && text.contains("tm-0 is targeted by run"),
         "{text}"
     );
 
@@ -390,7 +392,7 @@ async fn a_wrong_node_count_or_namespace_fails_without_changes() {
     let dir = tempfile::tempdir().unwrap();
     let (code, text) = run(dir.path(), &scenario.replace("count = 1", "count = 2"));
     assert_eq!(code, Some(96), "{text}");
-    assert!(text.contains("infra/found-pods") && text.contains("tm-3"), "{text}");
+    assert!(text.contains("infra/attach-pods") && text.contains("tm-3"), "{text}");
     let dir = tempfile::tempdir().unwrap();
     let (code, text) = run(dir.path(), &scenario.replace(&network.namespace, "no-such-namespace"));
     assert_eq!(code, Some(96), "{text}");

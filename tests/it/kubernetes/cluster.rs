@@ -506,10 +506,10 @@ async fn a_dead_reaper_is_reported_and_trialnet_deletes_the_namespace() {
     let (reaper, mut reported) = spawn_reaper(&ns, &state).await;
     ns.create(&expires_in(Ms::secs(600))).await;
     kill(reaper.pid());
-    let Some(Record::Trouble { code, .. }) = reported.recv().await else {
+    let Some(Record::InfraError { code, .. }) = reported.recv().await else {
         panic!("nothing reported")
     };
-    assert_eq!(code, "infra/guard-died");
+    assert_eq!(code, "infra/supervisor-exited");
     assert_eq!(reaper.teardown(teardown::DEFAULT_TIMEOUT).await, [""; 0]);
     assert!(!ns.exists().await);
     assert!(registry::list_runs_in(state.path()).is_empty());
@@ -528,7 +528,7 @@ async fn the_reaper_reports_external_deletion_of_its_namespace() {
         teardown::remove(&api, &ns.name, teardown::DEFAULT_TIMEOUT).await,
         [""; 0]
     );
-    let Some(Record::Trouble { code, .. }) = reported.recv().await else {
+    let Some(Record::InfraError { code, .. }) = reported.recv().await else {
         panic!("nothing reported")
     };
     assert_eq!(code, "infra/namespace-gone");
@@ -552,7 +552,7 @@ struct ReaperWithParent {
 
 impl ReaperWithParent {
     fn start(ns: &RunNamespace, state: &tempfile::TempDir) -> Self {
-        let request_file = state.path().join("question.json");
+        let request_file = state.path().join("request.json");
         let script = format!("read -r _; cat {}; exec sleep 600", request_file.display());
         let mut parent = Command::new("sh")
             .args(["-c", &script])
@@ -560,10 +560,10 @@ impl ReaperWithParent {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let request = json!({ "id": 1, "ask": { "Setup": setup(ns, state, parent.id()) } });
+        let request = json!({ "id": 1, "request": { "Setup": setup(ns, state, parent.id()) } });
         std::fs::write(&request_file, format!("{request}\n")).unwrap();
         let reaper = opt_in::trialnet(state.path())
-            .args(["guard-kubernetes", "--protocol", "1"])
+            .args(["guard-kubernetes", "--protocol", "2"])
             .stdin(parent.stdout.take().unwrap())
             .stdout(Stdio::piped())
             .spawn()

@@ -98,7 +98,7 @@ async fn responds(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
 }
 
 async fn deploy_network(backend: &Kubernetes) -> Result<(), InfraError> {
-    let wanted = NODES.map(|node| NodeRequest {
+    let requests = NODES.map(|node| NodeRequest {
         node: node.to_owned(),
         ports: SERVICES.map(|(name, number)| Port::new(name, number)).to_vec(),
         volumes: vec!["home".to_owned()],
@@ -108,7 +108,7 @@ async fn deploy_network(backend: &Kubernetes) -> Result<(), InfraError> {
         to: NODES[1].to_owned(),
         port: "network".to_owned(),
     };
-    let addresses = backend.reserve(&wanted, std::slice::from_ref(&link)).await?;
+    let addresses = backend.reserve(&requests, std::slice::from_ref(&link)).await?;
     let specs = NODES.map(|node| NodeSpec {
         name: node.to_owned(),
         placement: Placement::default(),

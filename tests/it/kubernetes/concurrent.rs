@@ -20,30 +20,31 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
     let foreign = ForeignObjects::create(&api).await;
     let dir = tempfile::tempdir().unwrap();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut files: Vec<PathBuf> = std::fs::read_dir(root.join("scenarios"))
+    let mut files: Vec<PathBuf> = std::fs::read_dir(root.join("scenarios/devnode"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
-        // `rehearsal` and `flapping` inject faults on a fixed schedule regardless of load, and `rehearsal` has seven
-        // nodes. `sizes` expands to several runs, and `narrow-links` measures throughput.
+        // `chaos` and `flapping` inject faults on a fixed schedule regardless of load, and `chaos` has seven
+        // nodes. `matrix` expands to several runs, and `bandwidth-limit` measures throughput.
         .filter(|path| {
             let stem = path.file_stem().unwrap();
-            !["rehearsal", "flapping", "sizes", "narrow-links"]
+            !["chaos", "flapping", "matrix", "bandwidth-limit"]
                 .iter()
                 .any(|other| stem == *other)
         })
+        .chain([root.join("scenarios/quickstart.toml")])
         .collect();
     files.sort();
     assert_eq!(files.len(), 10, "{files:?}");
     // Forty pods run at once on a host that may have only two CPUs. Longer timeouts and slower blocks prevent
     // starvation; this test does not measure speed.
     let pace = ("chain = \"devnode\"\n", "chain = \"devnode\"\nblock_time = \"500ms\"\n");
-    let limits = "\n[limits]\nstart = \"4m\"\nsettle = \"60s\"\n";
+    let limits = "\n[timeouts]\nstart = \"4m\"\nsettle = \"60s\"\n";
     let files: Vec<PathBuf> = files
         .iter()
         .map(|file| {
             let text = std::fs::read_to_string(file).unwrap();
-            assert!(!text.contains("[limits]"), "{file:?} already sets `[limits]`");
+            assert!(!text.contains("[timeouts]"), "{file:?} already sets `[timeouts]`");
             assert!(
                 text.contains(pace.0) && !text.contains("block_time"),
                 "{file:?} sets `block_time` or does not use the devnode"

@@ -34,9 +34,9 @@ pub(super) struct Process {
 
 impl Process {
     /// Whether its command line contains these consecutive arguments.
-    pub(super) fn has_args(&self, wanted: &[&str]) -> bool {
+    pub(super) fn has_args(&self, expected: &[&str]) -> bool {
         let args: Vec<&str> = self.args.split(' ').collect();
-        args.windows(wanted.len()).any(|window| window == wanted)
+        args.windows(expected.len()).any(|window| window == expected)
     }
 
     /// Sends a signal. Returns false if the process has exited.
@@ -98,8 +98,8 @@ pub(super) fn supervisor_in(pod: &Pod) -> Process {
     single_process(pod, "supervisor", |process| process.has_args(&SUPERVISE))
 }
 
-fn single_process(pod: &Pod, what: &str, wanted: impl Fn(&Process) -> bool) -> Process {
-    let (mut found, others): (Vec<_>, Vec<_>) = processes_in(pod).into_iter().partition(wanted);
+fn single_process(pod: &Pod, what: &str, predicate: impl Fn(&Process) -> bool) -> Process {
+    let (mut found, others): (Vec<_>, Vec<_>) = processes_in(pod).into_iter().partition(predicate);
     assert!(
         found.len() == 1,
         "expected one {what} process, found {found:#?} besides {others:#?}"

@@ -28,7 +28,7 @@ impl Run {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("created.toml");
         let text = four_devnodes("[[steps]]\nwait = \"10m\"\n", "").replace("NAME", "created");
-        fs::write(&file, format!("{text}\n[limits]\nrun = \"20m\"\n")).unwrap();
+        fs::write(&file, format!("{text}\n[timeouts]\nrun = \"20m\"\n")).unwrap();
         let log = fs::File::create(dir.path().join("said")).unwrap();
         let mut command = trialnet(dir.path());
         command
@@ -167,7 +167,7 @@ fn gc_terminates_kind_and_deletes_the_cluster_of_a_killed_reaper() {
     let child = run.wait_until("kind is running", |run| {
         Some(run.read("asked.child")).filter(|pid| pid.ends_with('\n'))
     });
-    let reaper = run.entry().unwrap()["guard"]["pid"].as_u64().unwrap();
+    let reaper = run.entry().unwrap()["supervisor"]["pid"].as_u64().unwrap();
     kill_both(u64::from(run.child.id()), reaper);
     run.child.wait().unwrap();
     assert!(

@@ -126,7 +126,7 @@ fn an_existing_cluster_uses_named_images_and_copied_pull_secrets() {
     run_tool("kubectl", &[&create[..], &login[..]].concat());
 
     // Run the quickstart scenario, changing only the cluster settings.
-    let settings = format!("own_image = \"{image}\"\npull_secrets = [\"{namespace}/registry\"]");
+    let settings = format!("agent_image = \"{image}\"\npull_secrets = [\"{namespace}/registry\"]");
     let file = scenario(dir, &format!("it-named-{random}"), &settings);
     run_ok(dir, &["run", &file, "--backend", "kubernetes"]);
 
@@ -170,11 +170,11 @@ fn missing_image_names_and_pull_secrets_fail_before_deployment() {
         let started = Instant::now();
         let output = trialnet(dir, &["run", &file, "--backend", "kubernetes"]);
         let took = started.elapsed();
-        let said = output_text(&output);
-        assert_eq!(output.status.code(), Some(96), "{said}");
+        let printed = output_text(&output);
+        assert_eq!(output.status.code(), Some(96), "{printed}");
         assert!(
-            fragments.iter().all(|fragment| said.contains(fragment)),
-            "{fragments:?} in\n{said}"
+            fragments.iter().all(|fragment| printed.contains(fragment)),
+            "{fragments:?} in\n{printed}"
         );
         assert!(took < FAIL_FAST_TIMEOUT, "{took:?}");
         let spaces = run_tool("kubectl", &["get", "namespaces", "-o", "name"]);
@@ -185,21 +185,21 @@ fn missing_image_names_and_pull_secrets_fail_before_deployment() {
         "nameless",
         "",
         unchanged,
-        &["infra/image-name", "own_image", "trialnet image --name"],
+        &["infra/image-name", "agent_image", "trialnet image --name"],
     );
     assert_rejected(
         "no-secret",
-        "own_image = \"registry.test/x:1\"\npull_secrets = [\"registry-that-nobody-made\"]",
+        "agent_image = \"registry.test/x:1\"\npull_secrets = [\"missing-registry\"]",
         unchanged,
         &[
             "infra/pull-secret",
-            "default/registry-that-nobody-made",
+            "default/missing-registry",
             "create secret docker-registry",
         ],
     );
     assert_rejected(
         "version",
-        "own_image = \"registry.test/x:1\"\n[versions.old]\nbinary = \"trialnet-no-such\"\n",
+        "agent_image = \"registry.test/x:1\"\n[versions.old]\nbinary = \"trialnet-no-such\"\n",
         ("chain = \"devnode\"", "chain = \"cometbft\"\nversion = \"old\""),
         &["infra/image-name", "trialnet image trialnet-no-such --as cometbft"],
     );

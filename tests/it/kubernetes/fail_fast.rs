@@ -30,7 +30,7 @@ fn detection_timeout() -> Duration {
 /// Returns a scenario with two CometBFT validators; `version` is the body of their version table.
 fn scenario_with_version(version: &str, more: &str) -> String {
     format!(
-        "format = 1\nname = \"NAME\"\n[versions.\"0.38.17\"]\n{version}\n{more}\n\
+        "format = 2\nname = \"NAME\"\n[versions.\"0.38.17\"]\n{version}\n{more}\n\
          [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\n\
          [network.groups.validator]\nrole = \"validator\"\ncount = 2\n\
          [[steps]]\nexpect.height = {{ at_least = 2, within = \"60s\" }}\n"
@@ -39,7 +39,7 @@ fn scenario_with_version(version: &str, more: &str) -> String {
 
 /// Asserts that the run starts tearing down within [`detection_timeout`] of a Kubernetes event that contains `fact`,
 /// and ends with an infrastructure verdict with this code.
-async fn assert_fails_fast(api: &Api, mut run: Run, cause: &str, code: &str, words: &[&str]) {
+async fn assert_fails_fast(api: &Api, mut run: Run, cause: &str, code: &str, fragments: &[&str]) {
     let started = Instant::now();
     let mut observed = None;
     let quoted_code = format!("\"{code}\"");
@@ -62,7 +62,7 @@ async fn assert_fails_fast(api: &Api, mut run: Run, cause: &str, code: &str, wor
     let took = observed.map(|observed| observed.elapsed()).unwrap_or_default();
     println!("{code}: {took:?} after {cause:?}");
     assert!(took < detection_timeout(), "{took:?}");
-    assert_infra_verdict(&mut run, code, words).await;
+    assert_infra_verdict(&mut run, code, fragments).await;
 }
 
 /// Returns whether the message or reason of an event in the run's namespace contains `fact`.
@@ -71,8 +71,8 @@ async fn has_event(api: &Api, run: &Run, cause: &str) -> bool {
         let name = namespace.name_any();
         let events = api.list::<Event>(Some(&name), "").await.unwrap_or_default();
         let mentions_fact = |event: &Event| {
-            let words = event.message.clone().unwrap_or_default() + &event.reason.clone().unwrap_or_default();
-            words.contains(cause)
+            let text = event.message.clone().unwrap_or_default() + &event.reason.clone().unwrap_or_default();
+            text.contains(cause)
         };
         if events.iter().any(mentions_fact) {
             return true;
@@ -83,7 +83,7 @@ async fn has_event(api: &Api, run: &Run, cause: &str) -> bool {
 
 /// Asserts exit code 96, an infrastructure verdict whose first finding has this code and these fragments, and a
 /// complete cleanup.
-async fn assert_infra_verdict(run: &mut Run, code: &str, words: &[&str]) {
+async fn assert_infra_verdict(run: &mut Run, code: &str, fragments: &[&str]) {
     let exit = run.wait_for_exit(RUN_TIMEOUT).await;
     let verdict = run.verdict();
     let finding = &verdict["findings"][0];
@@ -95,9 +95,9 @@ async fn assert_infra_verdict(run: &mut Run, code: &str, words: &[&str]) {
     );
     assert_eq!(finding["code"], code, "{finding}");
     assert_eq!(finding["class"], "infrastructure", "{finding}");
-    let message = finding["seen"].as_str().unwrap().to_owned() + finding["expected"].as_str().unwrap();
-    for word in words {
-        assert!(message.contains(word), "{message:?} does not contain {word:?}");
+    let message = finding["observed"].as_str().unwrap().to_owned() + finding["expected"].as_str().unwrap();
+    for fragment in fragments {
+        assert!(message.contains(fragment), "{message:?} does not contain {fragment:?}");
     }
     run.assert_cleaned_up().await;
 }
@@ -106,19 +106,19 @@ async fn assert_infra_verdict(run: &mut Run, code: &str, words: &[&str]) {
 #[ignore = "needs a cluster"]
 async fn a_missing_image_fails_fast() {
     let api = cluster().await;
-    let image = "image = \"localhost:1/nobody/nothing:1\"";
+    let image = "image = \"localhost:1/missing/image:1\"";
     let run = Run::start(&api, &scenario_with_version(image, ""));
-    let words = [
-        "localhost:1/nobody/nothing:1",
+    let fragments = [
+        "localhost:1/missing/image:1",
         "kubectl --context",
         " -n trialnet-shown-",
         "describe pod",
         "objects/pod.validator-",
     ];
-    assert_fails_fast(&api, run, "Failed to pull image", "infra/image", &words).await;
+    assert_fails_fast(&api, run, "Failed to pull image", "infra/image", &fragments).await;
     let never = scenario_with_version(image, "[backend.kubernetes]\npull_policy = \"never\"");
     let run = Run::start(&api, &never);
-    assert_fails_fast(&api, run, "ErrImageNeverPull", "infra/image", &words).await;
+    assert_fails_fast(&api, run, "ErrImageNeverPull", "infra/image", &fragments).await;
 }
 
 /// The run must not wait for the new revision's pod, which never starts.
@@ -129,17 +129,17 @@ async fn an_upgrade_to_a_missing_image_fails_fast() {
     require_binary("cometbft-0.38.17");
     let steps = "[[steps]]\nupgrade = { to = \"0.38.26\", nodes = [\"full-0\"] }\n";
     let scenario = format!(
-        "format = 1\nname = \"NAME\"\n[versions.\"0.38.26\"]\nimage = \"localhost:1/nobody/nothing:2\"\n\
+        "format = 2\nname = \"NAME\"\n[versions.\"0.38.26\"]\nimage = \"localhost:1/missing/image:2\"\n\
          [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\n\
          groups = {{ validator.role = \"validator\", full.role = \"full\" }}\n{steps}"
     );
-    let words = ["localhost:1/nobody/nothing:2", "objects/pod.full-0"];
+    let fragments = ["localhost:1/missing/image:2", "objects/pod.full-0"];
     assert_fails_fast(
         &api,
         Run::start(&api, &scenario),
         "Failed to pull image",
         "infra/image",
-        &words,
+        &fragments,
     )
     .await;
 }

@@ -54,7 +54,7 @@ pub(super) fn four_devnodes(steps: &str, more: &str) -> String {
         "[invariants]\nmax_stall = \"30s\"\n"
     };
     format!(
-        "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n\
+        "format = 2\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n\
          [network.groups.validator]\nrole = \"validator\"\ncount = 4\n{more}\n{invariants}\
          [[steps]]\nexpect.height = {{ at_least = 2, within = \"60s\" }}\n{steps}"
     )

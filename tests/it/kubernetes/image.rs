@@ -32,12 +32,12 @@ struct TestNamespace {
 impl TestNamespace {
     async fn new(client: &Client, purpose: &str) -> Self {
         let name = format!("images-it-{purpose}-{:08x}", rand::random::<u32>());
-        let made: Namespace = serde_json::from_value(json!({ "metadata": { "name": name, "labels": {
+        let namespace: Namespace = serde_json::from_value(json!({ "metadata": { "name": name, "labels": {
             "pod-security.kubernetes.io/enforce": "restricted",
         } } }))
         .unwrap();
         Api::all(client.clone())
-            .create(&PostParams::default(), &made)
+            .create(&PostParams::default(), &namespace)
             .await
             .unwrap();
         Self {
@@ -47,7 +47,7 @@ impl TestNamespace {
     }
 
     /// Runs a command in an image as user 1000. Returns its exit code and output.
-    async fn run(&self, name: &str, made: &BuiltImage, command: &[String]) -> (i32, String) {
+    async fn run(&self, name: &str, built: &BuiltImage, command: &[String]) -> (i32, String) {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &self.name);
         let pod: Pod = serde_json::from_value(json!({
             "metadata": { "name": name },
@@ -60,7 +60,7 @@ impl TestNamespace {
                     "seccompProfile": { "type": "RuntimeDefault" },
                 },
                 "containers": [{
-                    "name": "main", "image": made.tag, "imagePullPolicy": "Never", "command": command,
+                    "name": "main", "image": built.tag, "imagePullPolicy": "Never", "command": command,
                     "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
                 }],
             },
@@ -99,7 +99,7 @@ impl Drop for TestNamespace {
     }
 }
 
-/// Retries until `ask` succeeds. Panics with the last error after [`TIMEOUT`].
+/// Retries until `attempt` succeeds. Panics with the last error after [`TIMEOUT`].
 async fn retry<T, F: Future<Output = Result<T, String>>>(what: &str, attempt: impl Fn() -> F) -> T {
     let mut last = String::new();
     let polling = async {
@@ -116,8 +116,8 @@ async fn retry<T, F: Future<Output = Result<T, String>>>(what: &str, attempt: im
     result.unwrap_or_else(|_| panic!("waited {TIMEOUT:?} until {what}; last: {last}"))
 }
 
-fn to_strings(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn to_strings(args: &[&str]) -> Vec<String> {
+    args.iter().map(|arg| (*arg).to_owned()).collect()
 }
 
 /// Compiles a test binary with random content, so that no cluster node has its image yet.
@@ -183,15 +183,15 @@ async fn images_built_from_binaries_run_in_pods() {
 #[ignore = "needs a cluster and chain binaries"]
 async fn a_chain_binary_from_the_host_runs_in_a_pod() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
-    let made = image::from_binary(&require_binary("cometbft-0.38.17")).unwrap();
-    image::load(&cluster, std::slice::from_ref(&made)).await.unwrap();
+    let built = image::from_binary(&require_binary("cometbft-0.38.17")).unwrap();
+    image::load(&cluster, std::slice::from_ref(&built)).await.unwrap();
     let ns = TestNamespace::new(&client, "chain").await;
-    let (code, stdout) = ns.run("chain", &made, &to_strings(&[&made.program, "version"])).await;
+    let (code, stdout) = ns.run("chain", &built, &to_strings(&[&built.program, "version"])).await;
     assert!(code == 0 && stdout.starts_with("0.38.17"), "{code}: {stdout}");
 }
 
 /// Starts importing an image into a cluster node.
-fn import(node: &str, made: &BuiltImage) -> std::process::Child {
+fn import(node: &str, built: &BuiltImage) -> std::process::Child {
     let args = [
         "exec",
         "-i",
@@ -213,8 +213,8 @@ fn import(node: &str, made: &BuiltImage) -> std::process::Child {
         .stderr(piped())
         .spawn()
         .unwrap();
-    let (made, stdin) = (made.clone(), child.stdin.take().unwrap());
-    std::thread::spawn(move || made.write(stdin).ok());
+    let (built, stdin) = (built.clone(), child.stdin.take().unwrap());
+    std::thread::spawn(move || built.write(stdin).ok());
     child
 }
 
@@ -223,8 +223,8 @@ fn import(node: &str, made: &BuiltImage) -> std::process::Child {
 async fn concurrent_loads_of_the_same_image_succeed() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
     let dir = tempfile::tempdir().unwrap();
-    let made = image::from_binary(&compile_unique_binary(dir.path(), "twice", &["-static"])).unwrap();
-    let images = [made.clone()];
+    let built = image::from_binary(&compile_unique_binary(dir.path(), "twice", &["-static"])).unwrap();
+    let images = [built.clone()];
     try_join_all((0..4).map(|_| image::load(&cluster, &images)))
         .await
         .unwrap();
@@ -242,7 +242,7 @@ async fn concurrent_loads_of_the_same_image_succeed() {
         image::load(&cluster, &[other]).await.unwrap();
     }
     let ns = TestNamespace::new(&client, "twice").await;
-    assert_eq!(ns.run("twice", &made, &to_strings(&[&made.program])).await.0, 3);
+    assert_eq!(ns.run("twice", &built, &to_strings(&[&built.program])).await.0, 3);
 }
 
 #[tokio::test]
@@ -259,18 +259,18 @@ async fn image_load_errors_name_the_cause() {
         created: false,
         node_image: None,
     };
-    let made = image::from_trialnet(Path::new(env!("CARGO_BIN_EXE_trialnet")))
+    let built = image::from_trialnet(Path::new(env!("CARGO_BIN_EXE_trialnet")))
         .unwrap()
         .image;
-    let error = image::load(&cluster, std::slice::from_ref(&made)).await.unwrap_err();
+    let error = image::load(&cluster, std::slice::from_ref(&built)).await.unwrap_err();
     assert_eq!(error.code, "infra/image-load");
-    assert!(error.seen.contains("no-such-cluster"), "{error}");
+    assert!(error.observed.contains("no-such-cluster"), "{error}");
     let existing = Cluster {
         provider: Provider::Existing,
         ..cluster
     };
-    let error = image::load(&existing, &[made]).await.unwrap_err();
-    assert!(error.seen.contains("`image`"), "{error}");
+    let error = image::load(&existing, &[built]).await.unwrap_err();
+    assert!(error.observed.contains("`image`"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -290,13 +290,13 @@ async fn trialnet_creates_and_deletes_its_own_cluster() {
         let client = cluster.client().await?;
         provider::server_version(&client, provider::API_SERVER_TIMEOUT).await?;
         access::require(&client, "trialnet-any").await?;
-        let made = provider::list_created().await;
-        let (name, made) = made
+        let created = provider::list_created().await;
+        let (name, created) = created
             .iter()
             .find(|(name, _)| *name == cluster.name)
             .expect("the created cluster is listed");
         assert!(
-            !provider::is_abandoned(name, *made, "app.kubernetes.io/managed-by=trialnet", |_| true).await,
+            !provider::is_abandoned(name, *created, "app.kubernetes.io/managed-by=trialnet", |_| true).await,
             "a new cluster is not abandoned: a run may be about to use it"
         );
         image::check_loading(&cluster).await
@@ -440,22 +440,24 @@ async fn the_permission_check_names_a_missing_verb() {
     let forbidden = retry("the roles take effect", || async {
         access::require(&enough, "trialnet-not-there-yet")
             .await
-            .map_err(|error| error.seen)?;
+            .map_err(|error| error.observed)?;
         let short = access::require(&short, "trialnet-not-there-yet")
             .await
             .err()
             .ok_or("everything is allowed")?;
-        if short.seen.contains("pods") {
-            Err(short.seen)
+        if short.observed.contains("pods") {
+            Err(short.observed)
         } else {
             Ok(short)
         }
     })
     .await;
     assert_eq!(forbidden.code, "infra/cluster-forbidden");
-    assert!(forbidden.seen.contains("patch statefulsets.apps"), "{forbidden}");
+    assert!(forbidden.observed.contains("patch statefulsets.apps"), "{forbidden}");
     let missing = retry("the last role takes effect", || async {
-        let missing = access::check(&extra_missing, None).await.map_err(|error| error.seen)?;
+        let missing = access::check(&extra_missing, None)
+            .await
+            .map_err(|error| error.observed)?;
         if missing.len() == 1 {
             Ok(missing)
         } else {

@@ -39,7 +39,7 @@ fn scenario(trial: u64) -> String {
                 "kill = { nodes = [\"validator-3\"] }",
                 "pause = { nodes = [\"validator-3\"] }",
             )
-            .replace("delay = {", "loss = {")
+            .replace("delay = {", "packet_loss = {")
             .replace("latency = \"20ms\"", "percent = 20"),
     }
 }
@@ -94,13 +94,13 @@ async fn sigkill_of_the_reaper_is_an_infra_error_and_faults_are_reverted() {
         run.wait_for_record("\"injected\"").await;
         let delay = Duration::from_millis(rng.random_range(0..5000));
         tokio::time::sleep(delay).await;
-        let reaper = run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap();
+        let reaper = run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap();
         send_signal(reaper, Signal::SIGKILL);
         println!("{}: the reaper was killed {delay:?} after the first fault", run.name);
         assert_eq!(run.wait_for_exit(CLEANUP_TIMEOUT).await, Some(96), "{}", run.output());
         let verdict = run.verdict();
         assert!(
-            verdict["findings"].to_string().contains("infra/guard-died"),
+            verdict["findings"].to_string().contains("infra/supervisor-exited"),
             "{verdict}"
         );
         for fault in verdict["faults"].as_array().unwrap() {
@@ -130,7 +130,7 @@ async fn gc_removes_an_expired_run_after_sigkill_of_trialnet_and_the_reaper() {
         }
         wait_random_delay(&mut run, 0, &mut rng).await;
         let entry = run.registry_entry().unwrap();
-        let reaper = entry["guard"]["pid"].as_u64().unwrap();
+        let reaper = entry["supervisor"]["pid"].as_u64().unwrap();
         kill_both(u64::from(run.child.id()), reaper);
         run.child.wait().unwrap();
         // Use an empty registry, as on another host after the run's host is lost.

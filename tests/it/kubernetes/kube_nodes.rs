@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use trialnet_agent::{HOLD_MACHINES, process_table};
+use trialnet_agent::{HOLD_KUBE_NODES, process_table};
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::kube_nodes::{CORDONED, STOPPED_BY, reserve_kube_nodes};
 use trialnet_kubernetes::objects::{NODE, pod_name};
@@ -34,12 +34,12 @@ async fn multi_node_cluster() -> Api {
     api
 }
 
-/// Returns the PID of the run's lease holder, the `hold-machines` process.
+/// Returns the PID of the run's lease holder, the `hold-kube-nodes` process.
 fn lease_holder_pid(run: &Run) -> u64 {
     let is_holder = |pid: &u32| {
         let args = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         args.split(|byte| *byte == 0)
-            .any(|arg| arg == HOLD_MACHINES[0].as_bytes())
+            .any(|arg| arg == HOLD_KUBE_NODES[0].as_bytes())
     };
     let found = process_table::descendants(run.child.id()).into_iter().find(is_holder);
     u64::from(found.unwrap_or_else(|| panic!("the run has no lease holder:\n{}", run.output())))
@@ -96,16 +96,16 @@ async fn wait_for_kube_nodes_restored(api: &Api) {
     }
 }
 
-/// Returns a shipped scenario with `NAME` as its name, and a longer start timeout unless it has `[limits]`.
+/// Returns a shipped scenario with `NAME` as its name, and a longer start timeout unless it has `[timeouts]`.
 fn shipped_scenario(path: &str) -> String {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(path)).unwrap();
     // The first `name` is the scenario's; steps have names too.
     let name_line = text.lines().find(|line| line.starts_with("name = ")).unwrap();
     let text = text.replacen(name_line, "name = \"NAME\"", 1);
-    if text.contains("[limits]") {
+    if text.contains("[timeouts]") {
         return text;
     }
-    format!("{text}\n[limits]\nstart = \"3m\"\n")
+    format!("{text}\n[timeouts]\nstart = \"3m\"\n")
 }
 
 /// Returns the `detail` of every record in which `fault` enters `state`.
@@ -124,7 +124,7 @@ const DRAIN_STEP: &str = "[[steps]]\nid = \"away\"\ndrain = { nodes = [\"validat
 
 fn long_drain_scenario() -> String {
     let steps = format!("{DRAIN_STEP}[[steps]]\nwait = \"5m\"\n");
-    four_devnodes(&steps, "[limits]\nstart = \"3m\"\nrun = \"15m\"\n")
+    four_devnodes(&steps, "[timeouts]\nstart = \"3m\"\nrun = \"15m\"\n")
 }
 
 #[tokio::test]
@@ -132,7 +132,7 @@ fn long_drain_scenario() -> String {
 async fn cometbft_progresses_during_a_drain_and_a_second_drain_is_blocked() {
     let api = multi_node_cluster().await;
     require_binary("cometbft-0.38.17");
-    let mut run = Run::start(&api, &shipped_scenario("machines/kubernetes-drain.toml"));
+    let mut run = Run::start(&api, &shipped_scenario("cluster/kubernetes-drain.toml"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 2).await;
     assert_eq!(code, Some(0), "{}", run.output());
     for fault in ["first", "second"] {
@@ -158,18 +158,18 @@ async fn a_drain_that_would_break_the_quorum_is_blocked() {
     let api = multi_node_cluster().await;
     // The quorum analysis accepts this, because no expectation applies while both nodes may be down.
     let steps = "[[steps]]\ndrain = { nodes = [\"validator-1\", \"validator-2\"] }\n";
-    let mut run = Run::start(&api, &four_devnodes(steps, "[limits]\nstart = \"3m\"\n"));
+    let mut run = Run::start(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 2).await;
     assert_eq!(code, Some(96), "{}", run.output());
     assert!(run.output().contains("infra/eviction-refused"), "{}", run.output());
     run.assert_cleaned_up().await;
     wait_for_kube_nodes_restored(&api).await;
     // Expecting a blocked eviction fails if the eviction is allowed.
-    let steps = "[[steps]]\ndrain = { nodes = [\"validator-1\"], refused = true }\n";
-    let mut run = Run::start(&api, &four_devnodes(steps, "[limits]\nstart = \"3m\"\n"));
+    let steps = "[[steps]]\ndrain = { nodes = [\"validator-1\"], expect_blocked = true }\n";
+    let mut run = Run::start(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 2).await;
     assert_eq!(code, Some(100), "{}", run.output());
-    assert!(run.output().contains("expect/not-refused"), "{}", run.output());
+    assert!(run.output().contains("expect/not-blocked"), "{}", run.output());
     run.assert_cleaned_up().await;
     wait_for_kube_nodes_restored(&api).await;
 }
@@ -178,9 +178,9 @@ async fn a_drain_that_would_break_the_quorum_is_blocked() {
 #[ignore = "needs a cluster with three workers"]
 async fn a_drained_node_without_a_volume_moves_to_a_free_kube_node() {
     let api = multi_node_cluster().await;
-    let scenario = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\npersistence = \"ephemeral\"\n\
+    let scenario = "format = 2\nname = \"NAME\"\n[network]\nchain = \"devnode\"\npersistence = \"ephemeral\"\n\
         [network.groups.validator]\nrole = \"validator\"\ncount = 1\n\
-        [network.groups.full]\nrole = \"full\"\ncount = 1\n[limits]\nstart = \"3m\"\n\
+        [network.groups.full]\nrole = \"full\"\ncount = 1\n[timeouts]\nstart = \"3m\"\n\
         [[steps]]\nexpect.height = { at_least = 2, within = \"60s\" }\n\
         [[steps]]\nid = \"away\"\ndrain = { nodes = [\"full-0\"], wipe = true }\n\
         [[steps]]\nwait = \"15s\"\n[[steps]]\nheal = [\"away\"]\n\
@@ -207,7 +207,7 @@ async fn a_drained_node_without_a_volume_moves_to_a_free_kube_node() {
 async fn an_external_uncordon_during_a_drain_is_an_infrastructure_error() {
     let api = multi_node_cluster().await;
     let steps = format!("{DRAIN_STEP}[[steps]]\nwait = \"5s\"\n[[steps]]\nheal = [\"away\"]\n");
-    let mut run = Run::start(&api, &four_devnodes(&steps, "[limits]\nstart = \"3m\"\n"));
+    let mut run = Run::start(&api, &four_devnodes(&steps, "[timeouts]\nstart = \"3m\"\n"));
     run.wait_for_record("\"ready\"").await;
     let kube_node = kube_node_of(&api, &run, "validator-1").await.unwrap();
     run.wait_for_record("is cordoned and runs no pod of the network").await;
@@ -230,7 +230,7 @@ async fn an_external_uncordon_during_a_drain_is_an_infrastructure_error() {
 async fn a_cordon_keeps_pods_running_and_reverts_on_heal_or_lease_expiry() {
     let api = cluster().await;
     let single_validator =
-        |steps: &str| four_devnodes(steps, "[limits]\nstart = \"3m\"\n").replace("count = 4", "count = 1");
+        |steps: &str| four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n").replace("count = 4", "count = 1");
     let cordon_steps = "[[steps]]\nid = \"closed\"\ncordon = { nodes = [\"validator-0\"] }\n\
          [[steps]]\nexpect.progress = { blocks = 3, within = \"40s\" }\n";
     let mut run = Run::start(
@@ -293,7 +293,7 @@ async fn a_drain_is_reverted_after_sigkill_of_trialnet_and_reaper() {
         }
         kill_both(
             u64::from(run.child.id()),
-            run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap(),
+            run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap(),
         );
         run.child.wait().unwrap();
         if kill_holder {
@@ -332,7 +332,7 @@ async fn cometbft_is_partitioned_across_kube_nodes() {
 async fn cometbft_is_slower_over_links_of_400_ms() {
     let api = multi_node_cluster().await;
     require_binary("cometbft-0.38.17");
-    let scenario = "format = 1\nname = \"NAME\"\n[limits]\nstart = \"3m\"\n\
+    let scenario = "format = 2\nname = \"NAME\"\n[timeouts]\nstart = \"3m\"\n\
         [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\nblock_time = \"500ms\"\n\
         [network.groups.validator]\nrole = \"validator\"\ncount = 4\n\
         [[steps]]\nexpect.progress = { blocks = 10, within = \"90s\" }\n\
@@ -342,8 +342,8 @@ async fn cometbft_is_slower_over_links_of_400_ms() {
     let code = run.wait_for_exit(RUN_TIMEOUT * 2).await;
     assert_eq!(code, Some(0), "{}", run.output());
     let records = regions::read_records(&run.run_dir());
-    let at = |wanted: &dyn Fn(&Record) -> bool| records.iter().find(|stamped| wanted(&stamped.record)).unwrap().at;
-    let fault = |wanted: FaultState| at(&|record| matches!(record, Record::Fault { state, .. } if *state == wanted));
+    let at = |test: &dyn Fn(&Record) -> bool| records.iter().find(|stamped| test(&stamped.record)).unwrap().at;
+    let fault = |target: FaultState| at(&|record| matches!(record, Record::Fault { state, .. } if *state == target));
     let before = regions::mean_block_interval(
         &records,
         at(&|record| *record == Record::Ready),
@@ -368,7 +368,7 @@ async fn cometbft_is_slower_over_links_of_400_ms() {
 async fn packet_loss_works_across_kube_nodes() {
     let api = multi_node_cluster().await;
     require_binary("cometbft-0.38.17");
-    for path in ["packets/kubernetes-one-way.toml", "packets/kubernetes-rain.toml"] {
+    for path in ["network/kubernetes-one-way.toml", "network/kubernetes-packet-loss.toml"] {
         let run = assert_passes_multi_node(&api, path).await;
         wait_for_deregistration(&api, &run).await;
     }
@@ -379,7 +379,7 @@ async fn packet_loss_works_across_kube_nodes() {
 async fn cometbft_progresses_during_kube_node_failures() {
     let api = multi_node_cluster().await;
     require_binary("cometbft-0.38.17");
-    let mut run = Run::start(&api, &shipped_scenario("machines/kubernetes-outage.toml"));
+    let mut run = Run::start(&api, &shipped_scenario("cluster/kubernetes-node-failure.toml"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 4).await;
     assert_eq!(code, Some(0), "{}", run.output());
     for (fault, state) in [("off", "exited"), ("stuck", "paused")] {
@@ -410,10 +410,10 @@ fn container_status(kube_node: &str) -> String {
 #[ignore = "needs a cluster with three workers"]
 async fn a_stopped_kube_node_is_restarted_after_sigkill_of_trialnet() {
     let api = multi_node_cluster().await;
-    let steps =
-        "[[steps]]\nid = \"off\"\nmachine = { how = \"stop\", nodes = [\"validator-1\"] }\n[[steps]]\nwait = \"5m\"\n";
+    let steps = "[[steps]]\nid = \"off\"\nnode_failure = { method = \"stop\", nodes = [\"validator-1\"] }\n[[steps]]\n\
+                 wait = \"5m\"\n";
     for kill_reaper in [false, true] {
-        let limits = "[limits]\nstart = \"3m\"\nrun = \"15m\"\n";
+        let limits = "[timeouts]\nstart = \"3m\"\nrun = \"15m\"\n";
         let mut run = Run::start(&api, &four_devnodes(steps, limits));
         run.wait_for_record("\"ready\"").await;
         let kube_node = kube_node_of(&api, &run, "validator-1").await.unwrap();
@@ -421,7 +421,10 @@ async fn a_stopped_kube_node_is_restarted_after_sigkill_of_trialnet() {
         assert_eq!(container_status(&kube_node), "exited");
         let child = u64::from(run.child.id());
         if kill_reaper {
-            kill_both(child, run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap());
+            kill_both(
+                child,
+                run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap(),
+            );
         } else {
             send_signal(child, Signal::SIGKILL);
         }
@@ -435,8 +438,8 @@ async fn a_stopped_kube_node_is_restarted_after_sigkill_of_trialnet() {
                 .any(|one| one.type_ == "Ready" && one.status == "True")
         };
         wait_until("all cluster nodes are ready", async || {
-            let machines = api.list::<Node>(None, "").await.unwrap();
-            machines.iter().all(ready)
+            let kube_nodes = api.list::<Node>(None, "").await.unwrap();
+            kube_nodes.iter().all(ready)
         })
         .await;
         if kill_reaper {
@@ -476,11 +479,11 @@ async fn agents_run_only_where_pods_are_and_follow_a_pod_that_moves() {
         pods.filter_map(|pod| Some((pod.spec?.node_name?, pod.metadata.uid?)))
             .collect()
     };
-    let steps = "[[steps]]\nid = \"rain\"\nloss = { percent = 10 }\n[[steps]]\nwait = \"10s\"\n\
+    let steps = "[[steps]]\nid = \"rain\"\npacket_loss = { percent = 10 }\n[[steps]]\nwait = \"10s\"\n\
          [[steps]]\nid = \"gone\"\n\
-         kill = { nodes = [\"validator-0\"], how = \"delete\", wipe = true, unsafe_double_sign = true }\n\
+         kill = { nodes = [\"validator-0\"], method = \"delete\", wipe = true, unsafe_double_sign = true }\n\
          [[steps]]\nheal = [\"gone\"]\n[[steps]]\nheal = [\"rain\"]\n";
-    let scenario = four_devnodes(steps, "[limits]\nstart = \"3m\"\n");
+    let scenario = four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n");
     let scenario = scenario.replace("[network]\n", "[network]\npersistence = \"ephemeral\"\n");
     workers.schedule_only_on(0);
     let mut run = Run::start(&api, &scenario);

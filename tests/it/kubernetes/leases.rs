@@ -28,7 +28,7 @@ const FAULT_STEPS: [&str; 6] = [
     "[[steps]]\nstop = { nodes = [\"validator-2\"] }\n[[steps]]\nstress = { nodes = [\"validator-0\", \
      \"validator-1\"], memory = \"BYTES\" }\n[[steps]]\nwait = \"5m\"\n",
     "[[steps]]\nkill = { nodes = [\"validator-0\"] }\n\
-     [[steps]]\nloss = { nodes = [\"all\", \"!validator-0\"], percent = 20 }\n[[steps]]\nwait = \"5m\"\n",
+     [[steps]]\npacket_loss = { nodes = [\"all\", \"!validator-0\"], percent = 20 }\n[[steps]]\nwait = \"5m\"\n",
     "[[steps]]\nisolate = { nodes = [\"validator-1\"] }\n\
      [[steps]]\nbandwidth = { nodes = [\"all\", \"!validator-1\"], rate = \"200kbit\" }\n[[steps]]\nwait = \"5m\"\n",
     "[[steps]]\nid = \"mute\"\npartition = { sides = [[\"validator-0\", \"validator-1\"], [\"validator-2\", \
@@ -97,7 +97,7 @@ async fn faults_expire_with_their_lease() {
         tokio::time::sleep(delay).await;
         let namespace = run.namespaces().await[0].name_any();
         let addresses = addresses(&api, &namespace).await;
-        let reaper = run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap();
+        let reaper = run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap();
         kill_both(u64::from(run.child.id()), reaper);
         let killed_at = Instant::now();
         // Some steps need no agents.
@@ -119,7 +119,9 @@ async fn faults_expire_with_their_lease() {
         .await;
         let tip = tip.unwrap();
         // TCP retransmits with exponential backoff, so the chain resumes a few seconds after packets pass again.
-        let lossy = ["loss", "one-way", "bandwidth"].iter().any(|word| steps.contains(word));
+        let lossy = ["packet_loss", "one-way", "bandwidth"]
+            .iter()
+            .any(|keyword| steps.contains(keyword));
         let mut expired_after = None;
         let mut observed = String::new();
         loop {

@@ -49,7 +49,7 @@ async fn volumes_are_writable_and_outlive_their_pod() {
     let steps = r#"
 [[steps]]
 id = "deleted"
-kill = { nodes = ["validator-1"], how = "delete", grace = "1s" }
+kill = { nodes = ["validator-1"], method = "delete", grace = "1s" }
 [[steps]]
 expect.recovery = { of = "deleted", within = "2m" }
 "#;

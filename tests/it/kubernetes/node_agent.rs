@@ -42,7 +42,7 @@ partition = { sides = [["validator-0", "validator-1"], ["validator-2", "validato
 /// Returns a scenario that keeps [`ONE_WAY_PARTITION`] active for five minutes.
 fn long_partition() -> String {
     let steps = format!("{ONE_WAY_PARTITION}[[steps]]\nexpect.halt = {{ of = \"deaf\", for = \"5m\" }}\n");
-    four_devnodes(&steps, "[limits]\nstart = \"3m\"\nrun = \"15m\"\n")
+    four_devnodes(&steps, "[timeouts]\nstart = \"3m\"\nrun = \"15m\"\n")
 }
 
 /// Returns the namespaces of the runs registered with the node agents, by run ID, or `None` if the agents' namespace
@@ -121,10 +121,10 @@ pub(super) async fn height(api: &Api, namespace: &str, node: &str) -> Option<u64
 async fn cometbft_halts_under_a_one_way_partition() {
     let api = cluster().await;
     require_binary("cometbft-0.38.17");
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/packets/kubernetes-one-way.toml");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/network/kubernetes-one-way.toml");
     let text = std::fs::read_to_string(path).unwrap();
     let text = text.replace("name = \"packets-one-way\"", "name = \"NAME\"");
-    let mut run = Run::start(&api, &format!("{text}\n[limits]\nstart = \"3m\"\n"));
+    let mut run = Run::start(&api, &format!("{text}\n[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 2).await;
     assert_eq!(code, Some(0), "{}", run.output());
     run.assert_cleaned_up().await;
@@ -154,7 +154,7 @@ async fn bandwidth_limits_apply_only_to_the_targeted_links() {
                  [\"validator-1\"]] }\n[[steps]]\nid = \"slower\"\nbandwidth = { rate = \"400kbit\", nodes = \
                  [\"validator-1\"] }\n[[steps]]\nheal = [\"slower\"]\n[[steps]]\nexpect.progress = { blocks = 3, \
                  within = \"40s\" }\n";
-    let mut run = Run::start(&api, &four_devnodes(steps, "[limits]\nstart = \"3m\"\n"));
+    let mut run = Run::start(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT * 2).await;
     assert_eq!(code, Some(0), "{}", run.output());
     let (slow, slower) = (
@@ -174,11 +174,11 @@ async fn bandwidth_limits_apply_only_to_the_targeted_links() {
 async fn packet_loss_applies_to_a_replacement_pod() {
     let api = cluster().await;
     // The final probe before the heal checks the loss rate in every direction, including those of the new pod.
-    let steps = "[[steps]]\nid = \"rain\"\nloss = { percent = 40 }\n\
-         [[steps]]\nid = \"gone\"\nkill = { nodes = [\"validator-0\"], how = \"force-delete\" }\n\
+    let steps = "[[steps]]\nid = \"rain\"\npacket_loss = { percent = 40 }\n\
+         [[steps]]\nid = \"gone\"\nkill = { nodes = [\"validator-0\"], method = \"force-delete\" }\n\
          [[steps]]\nheal = [\"gone\"]\n[[steps]]\nheal = [\"rain\"]\n\
          [[steps]]\nexpect.progress = { blocks = 3, within = \"60s\" }\n";
-    let mut run = Run::start(&api, &four_devnodes(steps, "[limits]\nstart = \"3m\"\n"));
+    let mut run = Run::start(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(0), "{}", run.output());
     assert!(fault_detail(&run, "rain", "revert-verified").contains("0.0 % lost in 12 directions"));
@@ -190,13 +190,13 @@ async fn packet_loss_applies_to_a_replacement_pod() {
 #[ignore = "needs a cluster"]
 async fn an_agent_that_injects_nothing_is_detected() {
     let api = cluster().await;
-    let loss = "[[steps]]\nid = \"rain\"\nloss = { percent = 30 }\n[[steps]]\nwait = \"1s\"\n";
+    let loss = "[[steps]]\nid = \"rain\"\npacket_loss = { percent = 30 }\n[[steps]]\nwait = \"1s\"\n";
     let partition = format!("{ONE_WAY_PARTITION}[[steps]]\nexpect.halt = {{ of = \"deaf\", for = \"5s\" }}\n");
     let bandwidth = "[[steps]]\nid = \"narrow\"\nbandwidth = { rate = \"1mbit\" }\n[[steps]]\nwait = \"1s\"\n";
     for steps in [partition.as_str(), loss, bandwidth] {
         let mut run = Run::start_with(
             &api,
-            &four_devnodes(steps, "[limits]\nstart = \"3m\"\n"),
+            &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"),
             |command, _| {
                 command.env("TRIALNET_GUARD_TAMPER", "cut-nothing");
             },
@@ -224,7 +224,7 @@ impl<'a> ForeignPod<'a> {
         let set = api.get::<DaemonSet>(Some(SYSTEM), NAME).await.unwrap().unwrap();
         let container = set.spec.unwrap().template.spec.unwrap().containers.remove(0);
         let mut command = container.command.unwrap();
-        command.truncate(command.iter().position(|word| word == "agent").unwrap());
+        command.truncate(command.iter().position(|arg| arg == "agent").unwrap());
         command.extend(["testnode", "--dial", address].map(str::to_owned));
         let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": foreign_pod.name } });
         let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "stranger", "namespace": foreign_pod.name },
@@ -313,7 +313,7 @@ async fn agents_reject_unauthorized_clients() {
 
     // Connect as a client that may port-forward but does not know the key.
     let hello = |protocol: u32| json!({ "Hello": { "protocol": protocol, "run": "cafe", "token": "0".repeat(64) } });
-    let hold = json!({ "Hold": { "lease": 60_000, "pods": [] } });
+    let hold = json!({ "Apply": { "lease": 60_000, "pods": [] } });
     for request in [hold.to_string(), hello(PROTOCOL).to_string(), "hello".to_owned()] {
         let response = send_to_agent(&api, &name, &format!("{request}\n{hold}\n")).await;
         assert_eq!(response["Err"]["code"], "infra/agent-refused", "{response}");

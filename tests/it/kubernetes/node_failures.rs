@@ -16,7 +16,7 @@ use crate::killed::send_signal;
 #[ignore = "needs a cluster"]
 async fn an_unexpected_node_exit_is_a_liveness_failure() {
     let api = cluster().await;
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/caught/dies-by-itself.toml");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/scenarios/unexpected-exit.toml");
     // Startup time differs between clusters, so kill the node once the network is ready instead of at a fixed height.
     let scenario = std::fs::read_to_string(path)
         .unwrap()

@@ -136,8 +136,8 @@ fn assert_verdict_reproducible(run: &Run) {
     assert_eq!(again, run.verdict());
 }
 
-fn shipped_scenario(file: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(file);
+fn read_scenario(file: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
     let text = std::fs::read_to_string(path).unwrap();
     let name = text
         .lines()
@@ -153,7 +153,7 @@ async fn the_quickstart_passes_with_host_and_in_cluster_observers() {
     let api = cluster().await;
     let mut took = Vec::new();
     for from in ["", IN_CLUSTER] {
-        let mut run = Run::start(&api, &(shipped_scenario("quickstart.toml") + from));
+        let mut run = Run::start(&api, &(read_scenario("scenarios/quickstart.toml") + from));
         let code = run.wait_for_exit(RUN_TIMEOUT).await;
         assert_eq!(code, Some(0), "{}", run.output());
         assert_verdict_reproducible(&run);
@@ -175,7 +175,10 @@ async fn the_quickstart_passes_with_host_and_in_cluster_observers() {
 #[ignore = "needs a cluster"]
 async fn the_in_cluster_observer_detects_a_fork() {
     let api = cluster().await;
-    let mut run = Run::start(&api, &(shipped_scenario("caught/another-hash.toml") + IN_CLUSTER));
+    let mut run = Run::start(
+        &api,
+        &(read_scenario("fixtures/scenarios/hash-mismatch.toml") + IN_CLUSTER),
+    );
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(100), "{}", run.output());
     let finding = run.verdict()["findings"][0].clone();
@@ -240,10 +243,10 @@ async fn an_api_server_outage_is_not_reported_as_a_stall() {
 #[ignore = "needs a cluster"]
 async fn a_stall_during_an_api_server_outage_is_detected() {
     // Two of the four validators stop voting at a height that the chain reaches in the middle of the outage.
-    let scenario = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\nblock_time = \"500ms\"\n\
+    let scenario = "format = 2\nname = \"NAME\"\n[network]\nchain = \"devnode\"\nblock_time = \"500ms\"\n\
          [network.groups.honest]\nrole = \"validator\"\ncount = 2\n\
          [network.groups.liar]\nrole = \"validator\"\ncount = 2\nconfig = { misbehave = \"silent@26\" }\n\
-         [invariants]\nmax_stall = \"6s\"\n[limits]\nsettle = \"5s\"\n[observe]\nfrom = \"cluster\"\n\
+         [invariants]\nmax_stall = \"6s\"\n[timeouts]\nsettle = \"5s\"\n[observe]\nfrom = \"cluster\"\n\
          [[steps]]\nexpect.height = { at_least = 2, within = \"60s\" }\n[[steps]]\nwait = \"60s\"\n";
     let (run, code, outage) = run_with_outage(scenario, 12).await;
     assert_eq!(code, Some(100), "{}", run.output());

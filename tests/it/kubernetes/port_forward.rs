@@ -295,7 +295,7 @@ async fn pump(
     drop(to.shutdown().await);
 }
 
-/// Polls until `ask` succeeds. Panics with the last error after [`WAIT_TIMEOUT`].
+/// Polls until `attempt` succeeds. Panics with the last error after [`WAIT_TIMEOUT`].
 async fn eventually<T, F: Future<Output = Result<T, String>>>(what: &str, attempt: impl Fn() -> F) -> T {
     let mut last = String::new();
     let polling = async {
@@ -579,7 +579,7 @@ async fn a_direct_connection_reports_why_it_failed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
 async fn pod_startup_failures_are_diagnosed_quickly() {
-    with_namespace("trouble", json!({}), |namespace| async move {
+    with_namespace("errors", json!({}), |namespace| async move {
         let one = |more: Value| json!({ "containers": [more] });
         let never = |image: &str| one(json!({ "image": image }));
         let cases = [
@@ -618,8 +618,8 @@ async fn pod_startup_failures_are_diagnosed_quickly() {
             println!("{name}: {} after {:?}: {error}", error.code, start.elapsed());
             assert_eq!(error.code, *code, "{error}");
             assert_eq!(error.node.as_deref(), Some(*name));
-            assert!(error.seen.contains(fragment), "{name}: {error}");
-            assert!(error.seen.contains(&format!("kubectl -n {} describe", namespace.name)), "{error}");
+            assert!(error.observed.contains(fragment), "{name}: {error}");
+            assert!(error.observed.contains(&format!("kubectl -n {} describe", namespace.name)), "{error}");
         }
         assert!(start.elapsed() < DETECTION_TIMEOUT, "{:?}", start.elapsed());
         assert_eq!(pods.diagnose_nodes(&namespace.client, [&"well".to_owned()]).await, None);
@@ -670,7 +670,7 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
         namespace.create_stateful_set("big", "true", secure).await;
         let infra_failure = wait_for_error("big").await;
         assert_eq!(infra_failure.code, "infra/quota");
-        assert!(infra_failure.seen.contains("small"), "{infra_failure}");
+        assert!(infra_failure.observed.contains("small"), "{infra_failure}");
     })
     .await;
 }
@@ -684,6 +684,7 @@ const COUNTER_SCRIPT: &str = "cd /state; busybox --install -s /state; PATH=/stat
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
+#[expect(clippy::too_many_lines, reason = "each phase continues the log of the one before")]
 async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
     with_namespace("logs", json!({}), |namespace| async move {
         let dir = tempfile::tempdir().unwrap();
@@ -704,12 +705,12 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
             .await;
         let path = dir.path().join("logs/a.core.log");
         let text = || std::fs::read_to_string(&path).unwrap_or_default();
-        let wait_for_line = |wanted: &'static str| {
+        let wait_for_line = |expected: &'static str| {
             let text = &text;
             async move {
-                eventually(wanted, || async {
+                eventually(expected, || async {
                     let now = text();
-                    if now.lines().any(|line| line == wanted) {
+                    if now.lines().any(|line| line == expected) {
                         Ok(())
                     } else {
                         Err(now.lines().last().unwrap_or("nothing").to_owned())

@@ -13,7 +13,7 @@ use super::node_agent::{lease_expiry_timeout, wait_for_deregistration};
 use super::opt_in::cluster;
 use crate::killed::kill_both;
 
-const READ_ONLY_STEP: &str = "[[steps]]\nid = \"locked\"\nread_only = { nodes = [\"validator-3\"] }\n";
+const READ_ONLY_STEP: &str = "[[steps]]\nid = \"locked\"\ndisk_read_only = { nodes = [\"validator-3\"] }\n";
 
 /// Returns the read-only and total mount counts of the node's first volume, over all processes of the pod with this
 /// UID. A kind cluster's processes are visible in the host's `/proc`.
@@ -43,7 +43,7 @@ async fn a_read_only_fault_without_effect_is_detected() {
     let api = cluster().await;
     let text = four_devnodes(
         &format!("{READ_ONLY_STEP}[[steps]]\nwait = \"1s\"\n"),
-        "[limits]\nstart = \"3m\"\n",
+        "[timeouts]\nstart = \"3m\"\n",
     );
     let mut run = Run::start_with(&api, &text, |command, _| {
         command.env("TRIALNET_GUARD_TAMPER", "cut-nothing");
@@ -62,7 +62,7 @@ async fn volume_is_writable_again_after_sigkill_of_trialnet_and_reaper() {
     let api = cluster().await;
     let text = four_devnodes(
         &format!("{READ_ONLY_STEP}[[steps]]\nwait = \"5m\"\n"),
-        "[limits]\nstart = \"3m\"\n",
+        "[timeouts]\nstart = \"3m\"\n",
     );
     let mut run = Run::start(&api, &text);
     run.wait_for_record("\"verified\"").await;
@@ -75,7 +75,7 @@ async fn volume_is_writable_again_after_sigkill_of_trialnet_and_reaper() {
     let pod = pod.uid().unwrap();
     let (read_only, total) = count_mounts(&pod);
     assert!(total > 0 && read_only == total, "{read_only} of {total}");
-    let reaper = run.registry_entry().unwrap()["guard"]["pid"].as_u64().unwrap();
+    let reaper = run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap();
     kill_both(u64::from(run.child.id()), reaper);
     let start = Instant::now();
     run.child.wait().unwrap();

@@ -312,7 +312,7 @@ fn every_shipped_scenario_complies_with_the_policy() {
 
 #[test]
 fn the_in_cluster_observer_complies_with_the_policy() {
-    let file = root().join("scenarios/observer/kubernetes-observer.toml");
+    let file = root().join("scenarios/cluster/kubernetes-observer.toml");
     let objects = documents(&render(&file, &["--seed", "1"]));
     let named = |kind: &str| {
         let is = |object: &&Value| object["kind"] == kind && object["metadata"]["name"] == "trialnet-observer";
@@ -346,7 +346,7 @@ fn the_in_cluster_observer_complies_with_the_policy() {
 fn node_agents_are_rendered_separately() {
     let shown = |file: &str| render(&root().join("scenarios").join(file), &["--agents"]);
     assert_eq!(shown("quickstart.toml").trim(), "");
-    let agents = documents(&shown("packets/kubernetes-rain.toml"));
+    let agents = documents(&shown("network/kubernetes-packet-loss.toml"));
     let kinds: Vec<&str> = agents.iter().map(|object| object["kind"].as_str().unwrap()).collect();
     assert_eq!(kinds, ["Namespace", "Secret", "DaemonSet"]);
     let violations = policy_violations(&agents).join("; ");
@@ -389,7 +389,7 @@ fn render_version(keys: &str) -> Output {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("one.toml");
     let text = format!(
-        "format = 1\nname = \"one\"\n[network]\nchain = \"cometbft\"\nversion = \"0.38.26\"\n\
+        "format = 2\nname = \"one\"\n[network]\nchain = \"cometbft\"\nversion = \"0.38.26\"\n\
          [network.groups.validator]\nrole = \"validator\"\n[versions.\"0.38.26\"]\n{keys}\n\
          [[steps]]\nexpect.height = {{ at_least = 2, within = \"30s\" }}\n"
     );

@@ -12,7 +12,7 @@ use super::harness::CLEANUP_TIMEOUT;
 use super::opt_in::{test_cluster, tool, trialnet};
 use crate::support::with_hang_guards;
 
-const SCENARIO: &str = "format = 1\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
+const SCENARIO: &str = "format = 2\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
                         = \"validator\"\ncount = 4\n[[steps]]\nexpect.height = { at_least = 2, within = \"2m\" }\n";
 
 struct Session {
@@ -33,7 +33,7 @@ impl Session {
         test_cluster();
         let name = format!("{prefix}-{:06x}", rand::random::<u32>() & 0x00ff_ffff);
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("desk.toml");
+        let file = dir.path().join("session.toml");
         std::fs::write(&file, with_hang_guards(&SCENARIO.replace("NAME", &name))).unwrap();
         let session = Self { dir, name };
         session.run_ok(&["up", file.to_str().unwrap(), "--backend", "kubernetes", "--for", "10m"]);
@@ -98,13 +98,13 @@ fn assert_seed_is_secret(name: &str) {
     let namespace = namespace(name);
     let maps = kubectl(&["get", "configmaps", "-n", &namespace, "-o", "json"]);
     assert!(
-        !maps.contains("\\\"seed\\\"") && !maps.contains("trialnet-desk"),
+        !maps.contains("\\\"seed\\\"") && !maps.contains("trialnet-session"),
         "{maps}"
     );
-    let state = kubectl(&["get", "secret", "trialnet-desk", "-n", &namespace, "-o", "json"]);
+    let state = kubectl(&["get", "secret", "trialnet-session", "-n", &namespace, "-o", "json"]);
     let state: Value = serde_json::from_str(&state).unwrap();
-    assert_eq!(state["metadata"]["labels"]["trialnet.dev/desk"], "true");
-    assert!(state["data"]["desk.json"].is_string(), "{state}");
+    assert_eq!(state["metadata"]["labels"]["trialnet.dev/session"], "true");
+    assert!(state["data"]["session.json"].is_string(), "{state}");
 }
 
 /// Kills PID 1 of a node's container from its cluster node, which is impossible from inside the pod.
@@ -178,7 +178,7 @@ fn a_partition_survives_a_container_restart_between_commands() {
 #[test]
 #[ignore = "needs a cluster"]
 fn a_session_is_controlled_from_several_processes() {
-    let session = Session::up("it-desk");
+    let session = Session::up("it-session");
     let name = session.name.as_str();
     assert!(namespaces().contains(name));
     assert_seed_is_secret(name);

@@ -17,7 +17,7 @@ const DEVNODE: &str = "chain = \"devnode\"";
 fn scenario(chain: &str, steps: &str) -> String {
     format!(
         r#"
-format = 1
+format = 2
 name = "NAME"
 [network]
 {chain}
@@ -59,12 +59,12 @@ async fn a_validator_recovers_from_pod_deletion_and_from_a_container_restart() {
     let steps = r#"
 [[steps]]
 id = "deleted"
-kill = { nodes = ["validator-1"], how = "delete", grace = "1s" }
+kill = { nodes = ["validator-1"], method = "delete", grace = "1s" }
 [[steps]]
 expect.recovery = { of = "deleted", within = "2m" }
 [[steps]]
 id = "crashed"
-kill = { nodes = ["validator-2"], down = "platform" }
+kill = { nodes = ["validator-2"], restart = "kubelet" }
 [[steps]]
 expect.recovery = { of = "crashed", within = "2m" }
 "#;
@@ -98,7 +98,7 @@ async fn a_cometbft_validator_is_upgraded() {
     require_binary("cometbft-0.38.26");
     let steps = r#"
 [[steps]]
-upgrade = { to = "0.38.26", nodes = ["validator-0"], gate = { grow = 2, within = "2m" } }
+upgrade = { to = "0.38.26", nodes = ["validator-0"], gate = { blocks = 2, within = "2m" } }
 [[steps]]
 expect.version = { nodes = ["validator-0"], is = "0.38.26", within = "2m" }
 [[steps]]
@@ -114,7 +114,7 @@ async fn packet_loss_is_injected_and_reverted_by_the_agents() {
     let steps = r#"
 [[steps]]
 id = "loss"
-loss = { percent = 20 }
+packet_loss = { percent = 20 }
 [[steps]]
 heal = ["loss"]
 [[steps]]

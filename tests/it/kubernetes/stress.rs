@@ -28,12 +28,12 @@ async fn stress_is_reapplied_to_a_replacement_pod() {
     let api = cluster().await;
     // The final probe, just before the heal, checks that the stressor is running.
     let steps = "[[steps]]\nid = \"busy\"\nstress = { nodes = [\"validator-0\"], cpu = 1 }\n\
-         [[steps]]\nid = \"gone\"\nkill = { nodes = [\"validator-0\"], how = \"force-delete\" }\n\
+         [[steps]]\nid = \"gone\"\nkill = { nodes = [\"validator-0\"], method = \"force-delete\" }\n\
          [[steps]]\nheal = [\"gone\"]\n\
-         [[steps]]\nid = \"dead\"\nkill = { nodes = [\"validator-0\"], down = \"platform\" }\n\
+         [[steps]]\nid = \"dead\"\nkill = { nodes = [\"validator-0\"], restart = \"kubelet\" }\n\
          [[steps]]\nheal = [\"dead\"]\n[[steps]]\nheal = [\"busy\"]\n\
          [[steps]]\nexpect.progress = { blocks = 3, within = \"60s\" }\n";
-    let mut run = Run::start(&api, &four_devnodes(steps, "[limits]\nstart = \"3m\"\n"));
+    let mut run = Run::start(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(0), "{}", run.output());
     run.assert_cleaned_up().await;
@@ -61,5 +61,5 @@ async fn an_early_stressor_exit_is_an_infrastructure_error() {
 
 /// Returns scenario settings with longer timeouts and a memory limit that the stressor fits into.
 pub(super) fn stress_limits() -> String {
-    "resources = { memory_limit = \"256Mi\" }\n[limits]\nstart = \"3m\"\nrun = \"15m\"\n".to_owned()
+    "resources = { memory_limit = \"256Mi\" }\n[timeouts]\nstart = \"3m\"\nrun = \"15m\"\n".to_owned()
 }

@@ -46,11 +46,11 @@ impl Image<'_> {
         let path: PathBuf = dir.path().join("image.tar");
         fs::write(&path, archive(files)).unwrap();
         let cluster = test_cluster();
-        let (program, args) = match cluster.provider {
+        let (binary, args) = match cluster.provider {
             Provider::Minikube => ("minikube", ["image", "load", "--profile"]),
             _ => ("kind", ["load", "image-archive", "--name"]),
         };
-        let output = tool(program).args(args).arg(cluster.name).arg(path).output().unwrap();
+        let output = tool(binary).args(args).arg(cluster.name).arg(path).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         name
     }
@@ -78,7 +78,7 @@ fn archive<'a>(entries: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>) -
 pub(super) async fn run(network: &str, image: &str, version: &str, expected: Verdict) -> String {
     let scenario = format!(
         r#"
-format = 1
+format = 2
 name = "NAME"
 [network]
 {network}
@@ -151,7 +151,7 @@ async fn a_renamed_binary_is_reported_with_the_entry_point_and_keys_to_set() {
     for chain in ["cosmos-sdk", "cometbft"] {
         let records = run(&format!("chain = \"{chain}\""), &image, "", Verdict::Infrastructure).await;
         for part in [
-            "infra/program-missing",
+            "infra/binary-not-found",
             "is `./mychaind start`",
             r#"set `program` in `[versions.\"v1\"]`"#,
             "`user = 100`",

@@ -9,7 +9,7 @@ use super::trialnet;
 
 /// A scenario that fails at its last step.
 const SCENARIO: &str = r#"
-format = 1
+format = 2
 name = "upgraded"
 [network]
 chain = "devnode"
@@ -21,7 +21,7 @@ role = "full"
 [[steps]]
 expect.height = { at_least = 3, within = "60s" }
 [[steps]]
-upgrade = { to = "0.2.0", nodes = ["full-0"], gate = { grow = 2, within = "60s" } }
+upgrade = { to = "0.2.0", nodes = ["full-0"], gate = { blocks = 2, within = "60s" } }
 [[steps]]
 expect.height = { at_least = 1_000_000 }
 "#;
@@ -47,8 +47,8 @@ impl Page {
         let (data, tail) = rest.split_once("</script>").unwrap();
         let mut data: Value = serde_json::from_str(data).unwrap();
         data["end"] = json!(60_000);
-        data["removal"] = json!(60_000);
-        data["unseen"] = json!([]);
+        data["teardown"] = json!(60_000);
+        data["unobserved"] = json!([]);
         data["report"]["faults"] = json!([]);
         change(&mut data);
         let page = format!("{head}{DATA}{data}</script>{tail}");
@@ -109,8 +109,8 @@ fn the_report_of_a_failed_run_renders_on_a_phone() {
 
 fn check_recovery_summary(page: &mut Page) {
     for (file, recovery, expected) in [
-        ("both.html", Some(700), "the network was whole again within 700 ms"),
-        ("one.html", None, "2 faults, no recovery from second was seen;"),
+        ("both.html", Some(700), "the network recovered within 700 ms"),
+        ("one.html", None, "2 faults, no recovery from second observed;"),
     ] {
         page.open_changed(file, |data| {
             data["report"]["findings"] = json!([]);
@@ -128,18 +128,18 @@ fn check_halt_attribution(page: &mut Page) {
             data["blocks"] = json!([19_000, 200, 1, end, end - 19_000, 1]);
         });
         page.assert_text("#blocks", "before 1 · median 200 ms");
-        page.assert_text("#blocks", &format!("under it 1 · median {long}"));
+        page.assert_text("#blocks", &format!("during 1 · median {long}"));
         page.assert_text("#blocks", "after: no block");
     }
 }
 
 fn check_observation_gaps(page: &mut Page) {
-    page.open_changed("unseen.html", |data| {
-        data["report"]["faults"] = json!([fault("unseen", Some(300))]);
+    page.open_changed("unobserved.html", |data| {
+        data["report"]["faults"] = json!([fault("unobserved", Some(300))]);
         data["blocks"] = json!([19_000, 200, 1, 39_000, 200, 100]);
-        data["unseen"] = json!([[19_000, 39_000]]);
+        data["unobserved"] = json!([[19_000, 39_000]]);
     });
-    page.assert_text("#blocks", "under it: not observed");
+    page.assert_text("#blocks", "during: not observed");
     page.assert_text("#time", "not observed for 20 s");
     // The keyboard cursor starts in the middle and moves in steps of 1/50.
     let key = "document.querySelector('.chart').dispatchEvent(new KeyboardEvent('keydown', { key: 'ArrowLeft', \

@@ -21,11 +21,11 @@ fn stress_request(stresses: &[(&str, Stress)]) -> SupervisorRequest {
 
 async fn stressor_state(client: &mut Client, fault: &str) -> Option<StressUsage> {
     match client
-        .request(SupervisorRequest::Stressed(fault.to_owned()))
+        .request(SupervisorRequest::MeasureStress(fault.to_owned()))
         .await
         .unwrap()
     {
-        Reply::Stressed(state) => state,
+        Reply::StressUsage(state) => state,
         other => panic!("{other:?}"),
     }
 }
@@ -112,7 +112,7 @@ async fn lease_expiry_kills_stressors() {
     let mut client = supervisor.connect(0).await;
     let error = client.next_error().await;
     assert_eq!(error.code, "infra/lease-lost");
-    assert!(error.seen.contains("killed 1 stressors"), "{error}");
+    assert!(error.observed.contains("killed 1 stressors"), "{error}");
     let mut client = supervisor.connect(0).await;
     wait_until("the stressor has exited", async || {
         stressor_state(&mut client, "busy").await.is_none()

@@ -78,7 +78,7 @@ impl Bypass {
 
 /// Returns whether the verdict is an infrastructure error caused by a bypass.
 pub(super) fn is_reported(report: &Report) -> bool {
-    let explained = (report.findings.iter()).any(|finding| finding.seen.contains("does not use the links"));
+    let explained = (report.findings.iter()).any(|finding| finding.observed.contains("does not use the links"));
     report.verdict == Verdict::Infrastructure && explained
 }
 

@@ -23,7 +23,7 @@ pub(super) fn draw(plan: &mut Plan) -> u64 {
         }
         match &mut step.action {
             Action::Expect(Expect {
-                what: Condition::Height(bounds),
+                condition: Condition::Height(bounds),
                 ..
             }) => heights.extend(bounds.at_least.iter_mut().chain(&mut bounds.at_most)),
             Action::Upgrade(upgrade) => heights.extend(&mut upgrade.halt),

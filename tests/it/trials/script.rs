@@ -4,8 +4,8 @@
 //! All scenarios use devnodes, simulated by the in-memory backend, so these features are not generated:
 //! - features of other chains: key moves (a devnode has no separate signing state file), jailing, governance upgrade
 //!   plans, state sync, balances, components;
-//! - `attach` and refused evictions: the backend has no attached pods or disruption budgets;
-//! - a `fill` below 100 %, which also makes the simulated nodes exit;
+//! - `attach` and blocked evictions: the backend has no attached pods or disruption budgets;
+//! - a `disk_fill` below 100 %, which also makes the simulated nodes exit;
 //! - Byzantine consensus behavior, because consensus is not simulated (see `liars.rs`);
 //! - other topologies and `matrix`, which have no episodes.
 
@@ -101,7 +101,7 @@ pub(super) fn generate_scenario(rng: &mut SeededRng, pods: bool) -> (String, Opt
     let small = pods && rng.once_in(8);
     let persistence = if small { "persistence = \"memory\"\n" } else { "" };
     let mut text = format!(
-        "format = 1\nname = \"trial\"\n[network]\nchain = \"devnode\"\nversion = \"0.1.0\"\nblock_time = \
+        "format = 2\nname = \"trial\"\n[network]\nchain = \"devnode\"\nversion = \"0.1.0\"\nblock_time = \
          \"{block_time}\"\n{persistence}[network.groups.validator]\nrole = \"validator\"\ncount = {validators}\npower \
          = {powers:?}\n"
     );
@@ -123,7 +123,7 @@ pub(super) fn generate_scenario(rng: &mut SeededRng, pods: bool) -> (String, Opt
     if rng.once_in(6) {
         text += "[load]\nrate = 1\n";
     }
-    text += "[limits]\nsettle = \"20s\"\n[invariants]\nmax_stall = \"6s\"\nmax_lag = 5\n";
+    text += "[timeouts]\nsettle = \"20s\"\n[invariants]\nmax_stall = \"6s\"\nmax_lag = 5\n";
     if !lies && !small && rng.once_in(8) {
         text += "[chaos]\nduration = \"12s\"\nevery = \"2s\"\nfor = [\"500ms\", \"2s\"]\nmargin = \"2s\"\nrecovery = \
              \"20s\"\nkinds = { kill = 2, pause = 1, stop = 1, isolate = 1 }\n";
@@ -169,14 +169,14 @@ pub(super) fn generate_scenario(rng: &mut SeededRng, pods: bool) -> (String, Opt
 /// Returns a fault that only pods support.
 fn pod_fault(at: u64, victim: &str, time: &str) -> String {
     match at {
-        7 => format!("kill = {{ {victim}, how = \"delete\" }}"),
-        8 => format!("kill = {{ {victim}, how = \"force-delete\" }}"),
-        9 => format!("kill = {{ {victim}, how = \"evict\" }}"),
-        10 => format!("kill = {{ {victim}, down = \"platform\" }}"),
+        7 => format!("kill = {{ {victim}, method = \"delete\" }}"),
+        8 => format!("kill = {{ {victim}, method = \"force-delete\" }}"),
+        9 => format!("kill = {{ {victim}, method = \"evict\" }}"),
+        10 => format!("kill = {{ {victim}, restart = \"kubelet\" }}"),
         11 => format!("drain = {{ {victim}, for = \"{time}\" }}"),
-        12 => format!("loss = {{ {victim}, percent = 20, for = \"{time}\" }}"),
+        12 => format!("packet_loss = {{ {victim}, percent = 20, for = \"{time}\" }}"),
         13 => format!("stress = {{ {victim}, cpu = 2, for = \"{time}\" }}"),
-        14 => format!("read_only = {{ {victim}, for = \"{time}\" }}"),
+        14 => format!("disk_read_only = {{ {victim}, for = \"{time}\" }}"),
         15 => format!("pause = {{ {victim}, for = \"{time}\", on_restart = \"drop\" }}"),
         16 => format!("isolate = {{ {victim}, for = \"{time}\", on_restart = \"drop\" }}"),
         _ => format!(
@@ -259,7 +259,7 @@ impl ScenarioWriter<'_> {
 
     /// Adds a timed fault.
     fn timed_fault(&mut self) {
-        let (id, victim, time) = (self.id("strike"), self.victim(), self.secs(1, 5));
+        let (id, victim, time) = (self.id("fault"), self.victim(), self.secs(1, 5));
         let more = if self.pods { 17 } else { 6 };
         let fault = match self.rng.range(0, more) {
             at @ 7.. => pod_fault(at, &victim, &time),
@@ -295,7 +295,7 @@ impl ScenarioWriter<'_> {
 
     fn fill(&mut self) {
         let victim = self.named_victim();
-        self.inject_and_recover("fill", &format!("{victim}, percent = 100"));
+        self.inject_and_recover("disk_fill", &format!("{victim}, percent = 100"));
         self.passing_step();
     }
 
@@ -322,8 +322,8 @@ impl ScenarioWriter<'_> {
         self.settle();
         let faults = [
             ("cordon", ""),
-            ("machine", ", how = \"stop\""),
-            ("machine", ", how = \"pause\""),
+            ("node_failure", ", method = \"stop\""),
+            ("node_failure", ", method = \"pause\""),
             ("stress", ", memory = \"32Mi\""),
         ];
         let (victim, (kind, more)) = (self.named_victim(), self.rng.one_of(&faults).unwrap());
@@ -369,9 +369,9 @@ impl ScenarioWriter<'_> {
             "bad-block",
             "crash",
         ];
-        let how = self.rng.pick_str(&behaviors);
+        let behavior = self.rng.pick_str(&behaviors);
         self.step(&format!(
-            "id = \"{id}\"\nmisbehave = {{ {victim}, how = \"{how}\", for = \"{time}\" }}"
+            "id = \"{id}\"\nmisbehave = {{ {victim}, behavior = \"{behavior}\", for = \"{time}\" }}"
         ));
         self.expect_recovery(&id);
     }
@@ -461,7 +461,7 @@ impl ScenarioWriter<'_> {
             8 if self.has_no_active_faults() => {
                 "expect.peers = { nodes = [\"group:validator\"], at_least = 3, within = \"60s\" }"
             }
-            9 => "expect.log = { nodes = [\"group:validator\"], contains = \"what nobody says\", never = true }",
+            9 => "expect.log = { nodes = [\"group:validator\"], contains = \"never logged\", never = true }",
             10 => "expect.validators = { count = 1, never = true }",
             _ => return,
         };

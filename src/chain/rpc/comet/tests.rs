@@ -192,7 +192,7 @@ async fn malformed_responses_are_invalid() {
     ] {
         assert_eq!(
             cause(always(200, text).await.status().await),
-            RpcFailure::Garbage,
+            RpcFailure::InvalidResponse,
             "{text}"
         );
     }
@@ -200,13 +200,19 @@ async fn malformed_responses_are_invalid() {
     let status = always(200, number).await.status().await.unwrap();
     assert_eq!((status.height, status.catching_up, status.earliest), (5, true, 0));
     let other = r#"{"result":{"block_metas":[{"block_id":{"hash":"AA"},"header":{"height":"9","time":"","last_block_id":{"hash":""}}}]}}"#;
-    assert_eq!(cause(always(200, other).await.headers(1, 3).await), RpcFailure::Garbage);
+    assert_eq!(
+        cause(always(200, other).await.headers(1, 3).await),
+        RpcFailure::InvalidResponse
+    );
     assert_eq!(
         cause(always(200, r#"{"result":{"height":"4"}}"#).await.app_state(3).await),
-        RpcFailure::Garbage
+        RpcFailure::InvalidResponse
     );
     let state = r#"{"result":{"round_state":{"height/round/step":"5","proposer":{"address":"AB"}}}}"#;
-    assert_eq!(cause(always(200, state).await.leader().await), RpcFailure::Garbage);
+    assert_eq!(
+        cause(always(200, state).await.leader().await),
+        RpcFailure::InvalidResponse
+    );
 }
 
 #[tokio::test]
@@ -222,7 +228,10 @@ async fn redirects_are_not_followed() {
         response
     })
     .await;
-    assert_eq!(cause(rpc(address, HANG_GUARD).status().await), RpcFailure::Garbage);
+    assert_eq!(
+        cause(rpc(address, HANG_GUARD).status().await),
+        RpcFailure::InvalidResponse
+    );
     assert_eq!(hits.load(Ordering::Relaxed), 1);
 }
 
@@ -235,7 +244,7 @@ async fn endless_response_is_rejected() {
     };
     assert_eq!(
         cause(rpc(serve(endless).await, HANG_GUARD).status().await),
-        RpcFailure::Garbage
+        RpcFailure::InvalidResponse
     );
 }
 
@@ -261,11 +270,11 @@ async fn port_forward_failure_overrides_connection_error() {
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute = listener.local_addr().unwrap();
-    let garbage = serve(|_| body(200, "{")).await;
+    let invalid = serve(|_| body(200, "{")).await;
     for (address, limit, own) in [
         (closing, HANG_GUARD, RpcFailure::Broken),
         (mute, Ms(50), RpcFailure::Timeout),
-        (garbage, HANG_GUARD, RpcFailure::Garbage),
+        (invalid, HANG_GUARD, RpcFailure::InvalidResponse),
     ] {
         let tunnel = Tunnel::default();
         let endpoint = Endpoint {
@@ -279,9 +288,13 @@ async fn port_forward_failure_overrides_connection_error() {
             tunnel.record_failure(known, "the pod is gone");
             let (observed, detail) = rpc.status().await.unwrap_err().to_failure();
             // An invalid response came from the node itself, so earlier port-forward failures do not matter.
-            let expected = if own == RpcFailure::Garbage { own } else { known };
+            let expected = if own == RpcFailure::InvalidResponse { own } else { known };
             assert_eq!(observed, expected);
-            assert_eq!(detail == "the pod is gone", own != RpcFailure::Garbage, "{detail}");
+            assert_eq!(
+                detail == "the pod is gone",
+                own != RpcFailure::InvalidResponse,
+                "{detail}"
+            );
         }
         tunnel.record_success();
         assert_eq!(cause(rpc.status().await), own);

@@ -47,7 +47,7 @@ impl ScenarioWriter<'_> {
         self.versions += 1;
         self.version = format!("0.{}.0", self.versions);
         self.step(&format!(
-            "upgrade = {{ to = \"{}\", {strategy}, gate = {{ grow = 2, within = \"60s\" }} }}",
+            "upgrade = {{ to = \"{}\", {strategy}, gate = {{ blocks = 2, within = \"60s\" }} }}",
             self.version
         ));
         self.expect_version();
@@ -70,7 +70,7 @@ impl ScenarioWriter<'_> {
             _ => "strategy = \"rolling\"",
         };
         let upgrade = format!(
-            "upgrade = {{ to = \"{}\", {strategy}, pause = \"500ms\", gate = {{ grow = 2, within = \"60s\" }} }}",
+            "upgrade = {{ to = \"{}\", {strategy}, pause = \"500ms\", gate = {{ blocks = 2, within = \"60s\" }} }}",
             self.version
         );
         if self.rng.once_in(4) {
@@ -134,7 +134,7 @@ impl ScenarioWriter<'_> {
             }
             1 => {
                 self.step(&format!("id = \"{id}\"\nkill = {{ {node} }}"));
-                self.step(&format!("corrupt = {{ {node}, file = \"blocks\", bytes = 3 }}"));
+                self.step(&format!("corrupt_files = {{ {node}, file = \"blocks\", bytes = 3 }}"));
             }
             _ => {
                 let copy = self.id("copy");

@@ -44,7 +44,10 @@ impl ScenarioWriter<'_> {
                 safety_violation(&["safety/fork", "safety/hash-change", "safety/parent-link"]),
             ),
             1 => self.plant_misbehavior("app-hash", safety_violation(&["safety/app-state"])),
-            2 => self.plant_misbehavior("go-back=4", safety_violation(&["safety/height-back", "safety/tx-lost"])),
+            2 => self.plant_misbehavior(
+                "height-regression=4",
+                safety_violation(&["safety/height-regression", "safety/tx-lost"]),
+            ),
             3 => {
                 self.step("id = \"kept\"\ntx = { value = \"kept=1\" }");
                 self.step("expect.tx = { of = \"kept\", within = \"60s\" }");
@@ -59,11 +62,11 @@ impl ScenarioWriter<'_> {
                 unmet(&["expect/peers"], Some(LIAR)),
             ),
             6 => self.plant_unmet(
-                "expect.log = { nodes = [\"liar-0\"], contains = \"what nobody says\", within = \"2s\" }",
+                "expect.log = { nodes = [\"liar-0\"], contains = \"never logged\", within = \"2s\" }",
                 unmet(&["expect/log"], Some(LIAR)),
             ),
             7 => {
-                self.step("id = \"deaf\"\nmisbehave = { nodes = [\"liar-0\"], how = \"crash\" }");
+                self.step("id = \"deaf\"\nmisbehave = { nodes = [\"liar-0\"], behavior = \"crash\" }");
                 self.step("load = { rate = 5, for = \"2s\", nodes = [\"liar-0\"] }");
                 self.step("heal = [\"deaf\"]");
                 unmet(&["expect/load"], None)
@@ -75,8 +78,10 @@ impl ScenarioWriter<'_> {
         }
     }
 
-    fn plant_misbehavior(&mut self, how: &str, planted: Planted) -> Planted {
-        self.step(&format!("misbehave = {{ nodes = [\"{LIAR}\"], how = \"{how}\" }}"));
+    fn plant_misbehavior(&mut self, behavior: &str, planted: Planted) -> Planted {
+        self.step(&format!(
+            "misbehave = {{ nodes = [\"{LIAR}\"], behavior = \"{behavior}\" }}"
+        ));
         planted
     }
 

@@ -1,0 +1,196 @@
+//! Checks the README, the book, the example CI files and the schema against the CLI.
+
+mod reference;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use trialnet::BackendKind;
+
+use crate::support::{self, exe, isolate};
+
+fn root() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn trialnet(arguments: &[&str]) -> (Option<i32>, String) {
+    let state = tempfile::tempdir().unwrap();
+    let output = support::trialnet(state.path())
+        .args(arguments)
+        .current_dir(root())
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    (output.status.code(), text)
+}
+
+/// Returns the files with this extension below a directory, relative to the repository root.
+fn find_files(dir: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(root().join(&dir)).unwrap().flatten() {
+        let path = dir.as_ref().join(entry.file_name());
+        if entry.path().is_dir() {
+            found.extend(find_files(&path, extension));
+        } else if path.extension().is_some_and(|other| other == extension) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Returns the path and text of the README and of every page of the book.
+fn pages() -> Vec<(PathBuf, String)> {
+    let paths = find_files("docs", "md").into_iter().chain(["README.md".into()]);
+    let read = |path: PathBuf| (path.clone(), std::fs::read_to_string(root().join(path)).unwrap());
+    paths.map(read).collect()
+}
+
+#[test]
+fn console_examples_print_what_they_show() {
+    let state = tempfile::tempdir().unwrap();
+    let cases = trycmd::TestCases::new();
+    // trycmd starts the commands itself, so copy the isolated environment. An empty variable counts as unset.
+    for (name, value) in support::trialnet(state.path()).get_envs() {
+        cases.env(name.to_str().unwrap(), value.unwrap_or_default().to_str().unwrap());
+    }
+    for (path, _) in pages() {
+        cases.case(path);
+    }
+    cases.register_bin("trialnet", exe()).run();
+}
+
+/// A TOML block is a whole scenario, or a list of steps for four devnode validators, unless it is marked
+/// `toml,ignore`. It must be valid on at least one backend.
+#[test]
+fn toml_examples_are_valid_scenarios() {
+    const HEADER: &str = "format = 2\nname = \"example\"\n\
+        network = { chain = \"devnode\", groups.validator = { role = \"validator\", count = 4 } }\n";
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("example.toml");
+    let (mut checked, mut errors) = (0, Vec::new());
+    for (page, text) in pages() {
+        for block in text.split("\n```").filter_map(|block| block.strip_prefix("toml\n")) {
+            let is_whole = block.lines().any(|line| line.starts_with("format = "));
+            std::fs::write(&file, [if is_whole { "" } else { HEADER }, block].concat()).unwrap();
+            let load = |backend| trialnet::load_all(&file, backend, Some(1));
+            if let Err(error) = load(BackendKind::Local).or_else(|_| load(BackendKind::Kubernetes)) {
+                errors.push(format!("{}:\n{error}", page.display()));
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked > 0 && errors.is_empty(), "{}", errors.join("\n"));
+}
+
+#[test]
+fn links_and_named_scenarios_exist() {
+    let link = regex::Regex::new(r"\]\(([^)#:]+)(#[^)]*)?\)").unwrap();
+    let scenario = regex::Regex::new(r"[ `](scenarios/[a-z0-9/-]+\.toml)").unwrap();
+    let summary = std::fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
+    let mut errors = Vec::new();
+    for (page, text) in pages() {
+        let links = link.captures_iter(&text).map(|found| page.with_file_name(&found[1]));
+        let scenarios = scenario.captures_iter(&text).map(|found| PathBuf::from(&found[1]));
+        let missing = links.chain(scenarios).filter(|path| !root().join(path).exists());
+        errors.extend(missing.map(|path| format!("{}: {} does not exist", page.display(), path.display())));
+        if let Ok(name) = page.strip_prefix("docs")
+            && !(name == Path::new("SUMMARY.md") || summary.contains(&format!("({})", name.display())))
+        {
+            errors.push(format!("{} is not listed in docs/SUMMARY.md", page.display()));
+        }
+    }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+/// Runs `ci/trialnet.sh` on these files. Returns its exit code and the number of JUnit reports that it names.
+fn run_ci_script(files: &[&str]) -> (Option<i32>, usize) {
+    let dir = tempfile::tempdir().unwrap();
+    let runs_dir = dir.path().join("runs");
+    let output = isolate(&mut Command::new(root().join("ci/trialnet.sh")), dir.path())
+        .args(["--backend", "local", "--run-dir"])
+        .arg(&runs_dir)
+        .args(files)
+        .env("TRIALNET", exe())
+        .current_dir(root())
+        .output()
+        .unwrap();
+    let out = String::from_utf8_lossy(&output.stdout).into_owned();
+    let reports: Vec<PathBuf> = out
+        .lines()
+        .filter_map(|line| line.strip_prefix("junit: "))
+        .map(PathBuf::from)
+        .collect();
+    assert!(
+        reports
+            .iter()
+            .all(|report| report.starts_with(&runs_dir) && report.is_file())
+    );
+    (output.status.code(), reports.len())
+}
+
+/// The CI script forwards its arguments and the exit code, and prints the paths of the reports.
+#[test]
+#[ignore = "starts node processes"]
+fn the_ci_script_lists_reports_and_keeps_the_exit_code() {
+    let (passes, fails) = (
+        "scenarios/devnode/kill-one.toml",
+        "fixtures/scenarios/hash-mismatch.toml",
+    );
+    assert_eq!(run_ci_script(&[passes]), (Some(0), 1));
+    assert_eq!(run_ci_script(&[passes, fails]), (Some(100), 2));
+}
+
+#[test]
+fn the_ci_script_keeps_the_exit_code_of_an_invalid_file() {
+    assert_eq!(run_ci_script(&["Cargo.toml"]), (Some(94), 0));
+}
+
+/// The example GitHub Actions job must match the CLI.
+#[test]
+fn the_ci_job_uses_only_existing_commands_and_options() {
+    let text = std::fs::read_to_string(root().join("ci/github-actions.yml")).unwrap();
+    let job: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
+    let steps = job["jobs"]["scenarios"]["steps"].as_array().unwrap();
+    let commands: Vec<Vec<&str>> = steps
+        .iter()
+        .filter_map(|step| step["run"].as_str())
+        .filter_map(|run| run.strip_prefix("trialnet "))
+        .map(|run| run.split_whitespace().collect())
+        .collect();
+    assert!(commands.iter().any(|args| args[0] == "run"), "{commands:?}");
+    for args in commands {
+        let (code, help) = trialnet(&[args[0], "--help"]);
+        assert_eq!(code, Some(0), "trialnet {}", args[0]);
+        for option in args.iter().filter(|arg| arg.starts_with("--")) {
+            assert!(help.contains(option), "trialnet {} {option}", args[0]);
+        }
+    }
+    let kept = text.matches("if: always()").count();
+    assert_eq!(
+        kept, 2,
+        "JUnit reports and run directories must also be uploaded for failed runs"
+    );
+}
+
+#[test]
+fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
+    let (code, text) = trialnet(&["schema"]);
+    assert_eq!(code, Some(0));
+    let printed: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert!(printed == serde_json::to_value(trialnet_scenario::schema()).unwrap());
+    for file in find_files("scenarios", "toml") {
+        let text = std::fs::read_to_string(root().join(&file)).unwrap();
+        let named = text
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .strip_prefix("#:schema ")
+            .unwrap_or_default();
+        let schema_path = root().join(&file).parent().unwrap().join(named);
+        assert!(
+            schema_path.ends_with("fixtures/scenario.schema.json") && schema_path.is_file(),
+            "{file:?}: {named}"
+        );
+    }
+}
