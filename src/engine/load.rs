@@ -1,6 +1,5 @@
 //! Sends single transactions and loads, tracks their commits, and reads balances.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -17,9 +16,9 @@ use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Plan, Tx, TxBody, ef
 use super::steps::Network;
 use super::{EngineHandle, Message, lock};
 
-/// The poll interval of a transaction that is not yet committed on every node.
+/// The poll interval of a transaction on a node that has not committed it.
 const POLL_INTERVAL: Ms = Ms(100);
-/// The poll interval once it is committed on every node.
+/// The poll interval on a node that has committed it.
 const RECHECK_INTERVAL: Ms = Ms::secs(2);
 /// How long a load may overrun to send transactions that the host was too slow for; no more than a step's usual
 /// overhead.
@@ -87,16 +86,19 @@ impl Network {
                     node: tx.node.clone(),
                     hash: hash.clone(),
                 });
-                let nodes = self.rpc.iter().map(|(node, rpc)| (node.clone(), rpc.clone())).collect();
-                let following = track_tx(
-                    tx.id.clone(),
-                    hash,
-                    nodes,
-                    effects::finality_depth(&self.plan),
-                    self.engine.clone(),
-                );
-                let over = self.over.clone();
-                tokio::spawn(async move { over.run_until_cancelled(following).await });
+                // One task per node, so that a node that does not respond delays no other.
+                let depth = effects::finality_depth(&self.plan);
+                for (node, rpc) in &self.rpc {
+                    let tracking = track_tx(
+                        tx.id.clone(),
+                        hash.clone(),
+                        node.clone(),
+                        rpc.clone(),
+                        depth,
+                        self.engine.clone(),
+                    );
+                    tokio::spawn(self.over.clone().run_until_cancelled_owned(tracking));
+                }
                 Ok(())
             }
             Err(error @ RpcError::Failed { .. }) => Err(SubmitError::NoResponse(error.to_string())),
@@ -401,41 +403,30 @@ async fn track_load_tx(
     }
 }
 
-/// Polls every node until the transaction is final there, and then keeps checking that it still is.
-async fn track_tx(id: String, hash: String, nodes: Vec<(NodeName, Rpc)>, depth: u64, engine: EngineHandle) {
-    let mut committed: BTreeSet<NodeName> = BTreeSet::new();
-    let hash: Arc<str> = hash.into();
+/// Polls one node until the transaction is final there, and then keeps checking that it still is.
+async fn track_tx(id: String, hash: String, node: NodeName, rpc: Rpc, depth: u64, engine: EngineHandle) {
+    let record = |event| engine.record(Record::Tx { id: id.clone(), event });
+    let mut committed = false;
     loop {
-        let mut requests = JoinSet::new();
-        for (node, rpc) in &nodes {
-            let (node, rpc, hash) = (node.clone(), rpc.clone(), Arc::clone(&hash));
-            requests.spawn(async move { (node, rpc.tx(&hash).await) });
-        }
-        while let Some(answer) = requests.join_next().await {
-            let Ok((node, Ok(found))) = answer else { continue };
-            let record = |event| engine.record(Record::Tx { id: id.clone(), event });
-            match found {
-                // Its block may still be replaced.
-                Some(Committed {
-                    confirmations: above, ..
-                }) if above < depth => {}
-                Some(Committed {
-                    height,
-                    code,
-                    confirmations: _,
-                }) if committed.insert(node.clone()) => {
-                    record(TxEvent::Committed { node, height, code });
-                }
-                // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
-                None if committed.remove(&node) => record(TxEvent::Lost { node }),
-                _ => {}
+        let node = node.clone();
+        match rpc.tx(&hash).await {
+            // With fewer confirmations, its block may still be replaced.
+            Ok(Some(Committed {
+                height,
+                code,
+                confirmations,
+            })) if !committed && confirmations >= depth => {
+                committed = true;
+                record(TxEvent::Committed { node, height, code });
             }
+            // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
+            Ok(None) if committed => {
+                committed = false;
+                record(TxEvent::Lost { node });
+            }
+            _ => {}
         }
-        let wait = if committed.len() == nodes.len() {
-            RECHECK_INTERVAL
-        } else {
-            POLL_INTERVAL
-        };
+        let wait = if committed { RECHECK_INTERVAL } else { POLL_INTERVAL };
         tokio::time::sleep(wait.duration()).await;
     }
 }

@@ -875,6 +875,24 @@ async fn a_node_that_crashes_on_restart_is_a_liveness_failure() {
 
 /// The request times out before the judge can detect the hang. That timeout must not end the run first.
 #[tokio::test(start_paused = true)]
+async fn a_paused_node_does_not_delay_the_commits_of_the_others() {
+    let tx = Tx {
+        id: "tx".to_owned(),
+        node: "validator-0".to_owned(),
+        body: TxBody::Raw("key=1".to_owned()),
+    };
+    let pause = fault(
+        "pause",
+        FaultKind::Pause,
+        &["validator-3"],
+        FaultDuration::For(Ms::secs(2)),
+    );
+    let committed = expect(Condition::Tx { of: "tx".to_owned() }, Window::Within(Ms::secs(10)));
+    let steps = vec![("pause", pause), ("tx", Action::Tx(tx)), ("", committed)];
+    run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_transaction_to_a_hung_node_reports_the_hang() {
     let tx = Tx {
         id: "tx".to_owned(),
