@@ -55,18 +55,23 @@ fn voting_period(network: &Network) -> Ms {
 /// Submits the proposal from the step's own account.
 async fn propose(plan: &Plan, step: &str, proposal: &Proposal, rpc: &Rpc) -> Result<(), RpcError> {
     let account = Account::derive(plan.seed, step, bech32_prefix(plan));
-    let upgrade = Message::default().bytes(1, &proposal.plan).number(3, proposal.height);
+    let message = build_submission(&account, &proposal.plan, proposal.height);
+    let sent = send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
+    sent.map(drop)
+}
+
+/// Builds the message that proposes the upgrade `name` at `height`.
+fn build_submission(proposer: &Account, name: &str, height: u64) -> Message {
+    let upgrade = Message::default().bytes(1, name).number(3, height);
     let content = Message::default()
-        .bytes(1, &proposal.plan)
+        .bytes(1, name)
         .bytes(2, "proposed by trialnet")
         .bytes(3, upgrade);
     let submit = Message::default()
         .bytes(1, any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &content))
         .bytes(2, coins(DEPOSIT))
-        .bytes(3, account.address());
-    let message = any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit);
-    let sent = send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await;
-    sent.map(drop)
+        .bytes(3, proposer.address());
+    any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit)
 }
 
 /// Votes yes with every operator. Votes of operators without a stake have no weight.
@@ -74,15 +79,20 @@ async fn vote(plan: &Plan, step: &str, rpc: &Rpc) -> Result<(), RpcError> {
     for node in &plan.network.nodes {
         let name = operator(&node.name);
         let account = Account::derive(plan.seed, &name, bech32_prefix(plan));
-        let ballot = Message::default()
-            .number(1, proposal_id(plan, step))
-            .bytes(2, account.address())
-            .number(3, YES);
-        let message = any("/cosmos.gov.v1beta1.MsgVote", &ballot);
+        let message = build_vote(&account, proposal_id(plan, step));
         // Genesis validators have used sequence 0 for their genesis transaction.
         send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
     }
     Ok(())
+}
+
+/// Builds the message that votes yes on a proposal.
+fn build_vote(voter: &Account, proposal_id: u64) -> Message {
+    let vote = Message::default()
+        .number(1, proposal_id)
+        .bytes(2, voter.address())
+        .number(3, YES);
+    any("/cosmos.gov.v1beta1.MsgVote", &vote)
 }
 
 async fn query_status(plan: &Plan, step: &str, rpc: &Rpc) -> Result<ProposalStatus, RpcError> {
@@ -120,7 +130,20 @@ mod tests {
     use trialnet_model::ChainKind;
 
     use super::*;
+    use crate::cosmos::tx::tests::{account, hash_signed};
     use crate::sample::plan;
+
+    #[test]
+    fn transaction_bytes_are_stable() {
+        let messages = [build_submission(&account(), "v2", 300), build_vote(&account(), 2)];
+        assert_eq!(
+            messages.map(|message| hash_signed(&message, "", 1)),
+            [
+                "b690243a5edbba573f21d9ca5fd9291ff27cddbe7eed71a6a37c1da5362d00d5",
+                "00802cbd2528e30fdc114cbdd987f1a6c02b55bca22bfa8c1c7f88eb6e9dda49"
+            ]
+        );
+    }
 
     #[test]
     fn parses_status_among_other_fields() {

@@ -223,8 +223,51 @@ pub(super) fn unjail(account: &Account) -> Message {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    pub(in crate::cosmos) fn account() -> Account {
+        Account::derive(7, "operator", "cosmos")
+    }
+
+    /// Returns the hash of a signed transaction. `number` is both the account number and the sequence.
+    pub(in crate::cosmos) fn hash_signed(message: &Message, memo: &str, number: u64) -> String {
+        let signer_data = SignerData {
+            chain_id: "a-chain",
+            number,
+            sequence: number,
+        };
+        hex::encode(Sha256::digest(signed_tx(message, memo, &account(), &signer_data)))
+    }
+
+    #[test]
+    fn transaction_bytes_are_stable() {
+        let (account, receiver) = (account(), Account::derive(7, "receiver", "cosmos"));
+        let candidate = Candidate {
+            moniker: "validator-0",
+            key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
+            power: 10,
+        };
+        let hashes = [
+            hash_signed(&send(&account, &receiver), "", 0),
+            hash_signed(&send(&account, &receiver), &"memo".repeat(50), 300),
+            hash_signed(&candidate.message(&account), "", 0),
+            hash_signed(&restake(&account, 10, 25), "", 1),
+            hash_signed(&restake(&account, 10, 0), "", 2),
+            hash_signed(&unjail(&account), "", 3),
+        ];
+        assert_eq!(
+            hashes,
+            [
+                "d8e5161ffd3833bc49766f3b3338e22aa8ce2c6d90846715d24dc79f20f39d63",
+                "e2e8a9c25dd2a16a717909c6db82bd063250894efe654fd85d814eab1a4a673a",
+                "4239cb34ddfa9d5afb402c02ccec79cacad024ed42da4f0dc89224362c1f3e6d",
+                "a5a616ea5691dd439f8ccd251c0d4559b9df9de1770291f1d5a98537e8e61ccd",
+                "38ef501cdda00dfb923689205cd1912d7b157b7bec3897e68aa7bd14ba27f9ff",
+                "7f5b062031da1e95c877c45d6af3c082bfa06abfd9a4cd38783e6f98f1660681"
+            ]
+        );
+    }
 
     /// Uses the first of the SDK's key test vectors (`crypto/hd/testdata/test.json`).
     #[test]
