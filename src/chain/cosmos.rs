@@ -438,7 +438,7 @@ fn transfer(plan: &Plan, from: &str, sequence: u64, memo: &str) -> Vec<u8> {
     sign(plan, from, &sender, sequence, &send(&sender, &receiver), memo)
 }
 
-fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &proto::Message, memo: &str) -> Vec<u8> {
+fn sign(plan: &Plan, name: &str, account: &Account, sequence: u64, message: &proto::Any, memo: &str) -> Vec<u8> {
     let number = accounts(plan).iter().position(|other| other == name);
     let of = SignerData {
         chain_id: &chain_id(plan),

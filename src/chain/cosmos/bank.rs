@@ -1,6 +1,8 @@
 //! Queries to the bank module for the supply and the holders of the staking token.
 
-use super::proto::{Message, Value, field, repeated_field};
+use prost::Message as _;
+
+use super::proto;
 use super::tx::STAKE;
 use crate::balances::Balances;
 use crate::rpc::{Rpc, RpcError};
@@ -10,17 +12,20 @@ const PAGE: u64 = 500;
 
 /// Returns the sum of all balances, including module accounts, and the bank's supply after the block at `height`.
 pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
-    let request = Message::default().bytes(1, STAKE);
+    let denom = || STAKE.to_owned();
+    let request = proto::QuerySupplyOfRequest { denom: denom() };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
-    let response = rpc.query(path, request.as_ref(), Some(height)).await?;
-    let supply = coin(&response, 1).ok_or_else(|| unreadable("the supply"))?;
+    let response = rpc.query(path, &request.encode_to_vec(), Some(height)).await?;
+    let supply = parse_supply(&response).ok_or_else(|| unreadable("the supply"))?;
     let mut sum: u128 = 0;
     let mut next = Vec::new();
     loop {
-        let page = Message::default().bytes(1, &next).number(3, PAGE);
-        let request = Message::default().bytes(1, STAKE).bytes(2, page);
+        let request = proto::QueryDenomOwnersRequest {
+            denom: denom(),
+            pagination: proto::PageRequest { key: next, limit: PAGE },
+        };
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";
-        let response = rpc.query(path, request.as_ref(), Some(height)).await?;
+        let response = rpc.query(path, &request.encode_to_vec(), Some(height)).await?;
         let (page_sum, after) = parse_holders_page(&response).ok_or_else(|| unreadable("a page of holders"))?;
         sum = sum
             .checked_add(page_sum)
@@ -38,26 +43,17 @@ fn unreadable(what: &str) -> RpcError {
 
 /// Returns the sum of the balances on a page, and the key of the next page, which is empty after the last.
 fn parse_holders_page(response: &[u8]) -> Option<(u128, Vec<u8>)> {
+    let page = proto::QueryDenomOwnersResponse::decode(response).ok()?;
     let mut sum: u128 = 0;
-    for holder in repeated_field(response, 1)? {
-        sum = sum.checked_add(coin(holder, 2)?)?;
+    for holder in page.denom_owners {
+        sum = sum.checked_add(holder.balance.amount.parse().ok()?)?;
     }
-    let next = match field(response, 2) {
-        Some(Value::Bytes(page)) => repeated_field(page, 1)?.first().map(|next| next.to_vec()),
-        _ => None,
-    };
-    Some((sum, next.unwrap_or_default()))
+    Some((sum, page.pagination.next_key))
 }
 
-/// Returns the amount of the `Coin` in a field.
-fn coin(message: &[u8], field_number: u64) -> Option<u128> {
-    let Some(Value::Bytes(coin)) = field(message, field_number) else {
-        return None;
-    };
-    match field(coin, 2) {
-        Some(Value::Bytes(amount)) => std::str::from_utf8(amount).ok()?.parse().ok(),
-        _ => None,
-    }
+fn parse_supply(response: &[u8]) -> Option<u128> {
+    let supply = proto::QuerySupplyOfResponse::decode(response).ok()?.amount;
+    supply.amount.parse().ok()
 }
 
 #[cfg(test)]
@@ -73,22 +69,31 @@ mod tests {
     use crate::cosmos::tx::coins;
     use crate::rpc::Client;
 
+    /// Encodes a length-delimited field of less than 128 bytes.
+    fn field(tag: u8, value: &[u8]) -> Vec<u8> {
+        [&[tag << 3 | 2, value.len() as u8], value].concat()
+    }
+
+    fn holders(amounts: &[u128]) -> Vec<u8> {
+        let holder = |amount: u128| [field(1, b"holder"), field(2, &coins(amount).encode_to_vec())].concat();
+        amounts.iter().flat_map(|amount| field(1, &holder(*amount))).collect()
+    }
+
     /// Serves a mock node that reports this supply and two pages of holders at height 7.
     async fn bank(supply: u128, pages: [&'static [u128]; 2]) -> Rpc {
         let handler = move |uri: Uri| async move {
             let request = uri.to_string();
             assert!(request.contains("height=7"), "{request}");
-            let holders = |page: &[u128]| {
-                let holder = |amount: &u128| Message::default().bytes(1, "holder").bytes(2, coins(*amount));
-                let all = page.iter().map(holder);
-                all.fold(Message::default(), |message, holder| message.bytes(1, holder))
-            };
-            // The second page is requested with the key from the first.
-            let second = request.contains(&hex::encode("next"));
-            let value = match request.contains("SupplyOf") {
-                true => Message::default().bytes(1, coins(supply)),
-                false if second => holders(pages[1]).bytes(2, Message::default().number(2, 9)),
-                false => holders(pages[0]).bytes(2, Message::default().bytes(1, "next")),
+            // Literal bytes check the tags independently of `proto`. The second page has the key from the first.
+            let has_data = |data: &[u8]| request.contains(&hex::encode(data));
+            let value = if request.contains("SupplyOf") {
+                assert!(has_data(b"\x0a\x05stake"), "{request}");
+                field(1, &coins(supply).encode_to_vec())
+            } else if has_data(b"\x0a\x05stake\x12\x09\x0a\x04next\x18\xf4\x03") {
+                [holders(pages[1]), field(2, b"\x10\x09")].concat()
+            } else {
+                assert!(has_data(b"\x0a\x05stake\x12\x03\x18\xf4\x03"), "{request}");
+                [holders(pages[0]), field(2, &field(1, b"next"))].concat()
             };
             let response = json!({ "code": 0, "log": "", "height": "7", "value": BASE64.encode(value) });
             axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": { "response": response } }))
@@ -107,11 +112,10 @@ mod tests {
 
     #[test]
     fn malformed_page_is_rejected() {
-        let holder = Message::default().bytes(1, "holder").bytes(2, coins(5));
-        let page = Message::default().bytes(1, holder);
-        assert_eq!(parse_holders_page(page.as_ref()), Some((5, Vec::new())));
-        assert_eq!(parse_holders_page(&page.as_ref()[..8]), None);
-        let without_balance = Message::default().bytes(1, Message::default().bytes(1, "holder"));
-        assert_eq!(parse_holders_page(without_balance.as_ref()), None);
+        let page = holders(&[5]);
+        assert_eq!(parse_holders_page(&page), Some((5, Vec::new())));
+        assert_eq!(parse_holders_page(&page[..8]), None);
+        let without_balance = field(1, &field(1, b"holder"));
+        assert_eq!(parse_holders_page(&without_balance), None);
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! Uses the `cosmos.gov.v1beta1` messages, which every SDK since 0.40 accepts.
 
+use prost::Message as _;
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
-use super::proto::{Message, Value, any, field};
+use super::proto::{self, Any, any};
 use super::tx::{Account, coins};
 use super::{GENESIS, bech32_prefix, operator, send_with_sequence, sign};
 use crate::rpc::{Rpc, RpcError};
@@ -21,7 +22,7 @@ const VOTING_KEYS: [&str; 2] = [
     "app_state.gov.params.voting_period",
 ];
 /// `VOTE_OPTION_YES`.
-const YES: u64 = 1;
+const YES: i32 = 1;
 
 /// The SDK's `gov` module.
 pub(super) struct Gov;
@@ -61,16 +62,20 @@ async fn propose(plan: &Plan, step: &str, proposal: &Proposal, rpc: &Rpc) -> Res
 }
 
 /// Builds the message that proposes the upgrade `name` at `height`.
-fn build_submission(proposer: &Account, name: &str, height: u64) -> Message {
-    let upgrade = Message::default().bytes(1, name).number(3, height);
-    let content = Message::default()
-        .bytes(1, name)
-        .bytes(2, "proposed by trialnet")
-        .bytes(3, upgrade);
-    let submit = Message::default()
-        .bytes(1, any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &content))
-        .bytes(2, coins(DEPOSIT))
-        .bytes(3, proposer.address());
+fn build_submission(proposer: &Account, name: &str, height: u64) -> Any {
+    let content = proto::SoftwareUpgradeProposal {
+        title: name.to_owned(),
+        description: "proposed by trialnet".to_owned(),
+        plan: proto::Plan {
+            name: name.to_owned(),
+            height,
+        },
+    };
+    let submit = proto::MsgSubmitProposal {
+        content: any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &content),
+        initial_deposit: vec![coins(DEPOSIT)],
+        proposer: proposer.address(),
+    };
     any("/cosmos.gov.v1beta1.MsgSubmitProposal", &submit)
 }
 
@@ -87,18 +92,20 @@ async fn vote(plan: &Plan, step: &str, rpc: &Rpc) -> Result<(), RpcError> {
 }
 
 /// Builds the message that votes yes on a proposal.
-fn build_vote(voter: &Account, proposal_id: u64) -> Message {
-    let vote = Message::default()
-        .number(1, proposal_id)
-        .bytes(2, voter.address())
-        .number(3, YES);
+fn build_vote(voter: &Account, proposal_id: u64) -> Any {
+    let vote = proto::MsgVote {
+        proposal_id,
+        voter: voter.address(),
+        option: YES,
+    };
     any("/cosmos.gov.v1beta1.MsgVote", &vote)
 }
 
 async fn query_status(plan: &Plan, step: &str, rpc: &Rpc) -> Result<ProposalStatus, RpcError> {
-    let request = Message::default().number(1, proposal_id(plan, step));
+    let proposal_id = proposal_id(plan, step);
+    let request = proto::QueryProposalRequest { proposal_id }.encode_to_vec();
     let path = "/cosmos.gov.v1beta1.Query/Proposal";
-    let response = rpc.query(path, request.as_ref(), None).await?;
+    let response = rpc.query(path, &request, None).await?;
     Ok(parse_status(&response))
 }
 
@@ -107,18 +114,14 @@ fn proposal_id(plan: &Plan, step: &str) -> u64 {
     plan.proposals().take_while(|(_, id, _)| *id != step).count() as u64 + 1
 }
 
-/// Parses the status (field 3) of the proposal (field 1) in a `QueryProposalResponse`.
+/// Parses the status of the proposal in a `QueryProposalResponse`.
 fn parse_status(response: &[u8]) -> ProposalStatus {
-    let status = match field(response, 1) {
-        Some(Value::Bytes(proposal)) => field(proposal, 3),
-        _ => None,
-    };
-    match status {
-        Some(Value::Number(1)) => ProposalStatus::Failed("it is waiting for a larger deposit"),
-        Some(Value::Number(2)) => ProposalStatus::Open,
-        Some(Value::Number(3)) => ProposalStatus::Passed,
-        Some(Value::Number(4)) => ProposalStatus::Failed("it was rejected"),
-        Some(Value::Number(5)) => {
+    match proto::QueryProposalResponse::decode(response).map(|response| response.proposal.status) {
+        Ok(1) => ProposalStatus::Failed("it is waiting for a larger deposit"),
+        Ok(2) => ProposalStatus::Open,
+        Ok(3) => ProposalStatus::Passed,
+        Ok(4) => ProposalStatus::Failed("it was rejected"),
+        Ok(5) => {
             ProposalStatus::Failed("it passed but could not be executed, because the chain was already past its height")
         }
         _ => ProposalStatus::Failed("its status is unknown"),
@@ -147,11 +150,8 @@ mod tests {
 
     #[test]
     fn parses_status_among_other_fields() {
-        let of = |status| {
-            let content = any("/x", &Message::default().bytes(1, "title"));
-            let proposal = Message::default().number(1, 7).bytes(2, content).number(3, status);
-            parse_status(Message::default().bytes(1, proposal).as_ref())
-        };
+        // A proposal with the ID 7, a content of type `/x`, and the status.
+        let of = |status| parse_status(&[b"\x0a\x0a\x08\x07\x12\x04\x0a\x02/x\x18".as_slice(), &[status]].concat());
         assert_eq!(of(2), ProposalStatus::Open);
         assert_eq!(of(3), ProposalStatus::Passed);
         assert!(matches!(of(4), ProposalStatus::Failed(reason) if reason.contains("rejected")));

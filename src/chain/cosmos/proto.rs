@@ -1,162 +1,102 @@
-//! The subset of the Protocol Buffers wire format that Cosmos SDK transactions need.
+//! The Protocol Buffers messages of the Cosmos SDK, with only the fields that trialnet writes or reads.
 //!
-//! Fields must be written in field number order, with defaults omitted, because the SDK signs that canonical encoding.
+//! prost writes fields in tag order and omits defaults, which is the canonical encoding that the SDK signs.
 
-/// A message builder.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Message(Vec<u8>);
-
-impl Message {
-    /// Appends a string, bytes or embedded message field.
-    pub(super) fn bytes(mut self, field: u32, value: impl AsRef<[u8]>) -> Self {
-        let value = value.as_ref();
-        if !value.is_empty() {
-            self.varint(u64::from(field << 3 | 2));
-            self.varint(value.len() as u64);
-            self.0.extend_from_slice(value);
+/// Declares prost messages. Each field is `name: Type = (prost's field attributes, tag)`.
+macro_rules! messages {
+    ($($name:ident { $($field:ident: $type:ty = ($($attribute:ident)+, $tag:tt)),+ $(,)? })+) => {$(
+        #[derive(Clone, PartialEq, prost::Message)]
+        pub(super) struct $name {
+            $(#[prost($($attribute,)+ tag = $tag)] pub $field: $type,)+
         }
-        self
-    }
-
-    /// Appends an unsigned integer field.
-    pub(super) fn number(mut self, field: u32, value: u64) -> Self {
-        if value != 0 {
-            self.varint(u64::from(field << 3));
-            self.varint(value);
-        }
-        self
-    }
-
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
-    }
+    )+};
 }
 
-impl AsRef<[u8]> for Message {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
+messages! {
+    // google.protobuf
+    Any { type_url: String = (string, 1), value: Vec<u8> = (bytes, 2) }
+
+    // cosmos.base and cosmos.crypto
+    Coin { denom: String = (string, 1), amount: String = (string, 2) }
+    PageRequest { key: Vec<u8> = (bytes, 1), limit: u64 = (uint64, 3) }
+    PageResponse { next_key: Vec<u8> = (bytes, 1) }
+    PubKey { key: Vec<u8> = (bytes, 1) }
+
+    // cosmos.tx.v1beta1
+    TxRaw {
+        body: Vec<u8> = (bytes, 1),
+        auth_info: Vec<u8> = (bytes, 2),
+        signatures: Vec<Vec<u8>> = (bytes repeated, 3),
     }
+    TxBody { messages: Vec<Any> = (message repeated, 1), memo: String = (string, 2) }
+    AuthInfo { signer_infos: Vec<SignerInfo> = (message repeated, 1), fee: Fee = (message required, 2) }
+    SignerInfo {
+        public_key: Any = (message required, 1),
+        mode_info: ModeInfo = (message required, 2),
+        sequence: u64 = (uint64, 3),
+    }
+    ModeInfo { single: Single = (message required, 1) }
+    Single { mode: i32 = (int32, 1) }
+    Fee { gas_limit: u64 = (uint64, 2) }
+    SignDoc {
+        body: Vec<u8> = (bytes, 1),
+        auth_info: Vec<u8> = (bytes, 2),
+        chain_id: String = (string, 3),
+        account_number: u64 = (uint64, 4),
+    }
+
+    // cosmos.bank.v1beta1
+    MsgSend { from: String = (string, 1), to: String = (string, 2), amount: Vec<Coin> = (message repeated, 3) }
+    QuerySupplyOfRequest { denom: String = (string, 1) }
+    QuerySupplyOfResponse { amount: Coin = (message required, 1) }
+    QueryDenomOwnersRequest { denom: String = (string, 1), pagination: PageRequest = (message required, 2) }
+    QueryDenomOwnersResponse {
+        denom_owners: Vec<DenomOwner> = (message repeated, 1),
+        pagination: PageResponse = (message required, 2),
+    }
+    DenomOwner { balance: Coin = (message required, 2) }
+
+    // cosmos.staking.v1beta1 and cosmos.slashing.v1beta1. `MsgUndelegate` has the fields of `MsgDelegate`.
+    MsgCreateValidator {
+        description: Description = (message required, 1),
+        commission: CommissionRates = (message required, 2),
+        min_self_delegation: String = (string, 3),
+        delegator: String = (string, 4),
+        validator: String = (string, 5),
+        pubkey: Any = (message required, 6),
+        value: Coin = (message required, 7),
+    }
+    Description { moniker: String = (string, 1) }
+    CommissionRates { rate: String = (string, 1), max_rate: String = (string, 2), max_change: String = (string, 3) }
+    MsgDelegate {
+        delegator: String = (string, 1),
+        validator: String = (string, 2),
+        amount: Coin = (message required, 3),
+    }
+    MsgUnjail { validator: String = (string, 1) }
+
+    // cosmos.gov.v1beta1 and cosmos.upgrade.v1beta1
+    MsgSubmitProposal {
+        content: Any = (message required, 1),
+        initial_deposit: Vec<Coin> = (message repeated, 2),
+        proposer: String = (string, 3),
+    }
+    SoftwareUpgradeProposal {
+        title: String = (string, 1),
+        description: String = (string, 2),
+        plan: Plan = (message required, 3),
+    }
+    Plan { name: String = (string, 1), height: u64 = (uint64, 3) }
+    MsgVote { proposal_id: u64 = (uint64, 1), voter: String = (string, 2), option: i32 = (int32, 3) }
+    QueryProposalRequest { proposal_id: u64 = (uint64, 1) }
+    QueryProposalResponse { proposal: Proposal = (message required, 1) }
+    Proposal { status: i32 = (int32, 3) }
 }
 
 /// Wraps a message in a `google.protobuf.Any`.
-pub(super) fn any(name: &str, message: &Message) -> Message {
-    Message::default().bytes(1, name).bytes(2, message)
-}
-
-/// A decoded field value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Value<'a> {
-    /// An integer.
-    Number(u64),
-    /// A string, bytes or an embedded message.
-    Bytes(&'a [u8]),
-}
-
-/// Returns the first value of a field, or `None` if the field is absent or the message is malformed.
-pub(super) fn field(mut message: &[u8], field_number: u64) -> Option<Value<'_>> {
-    while !message.is_empty() {
-        let (number, value) = read_field(&mut message)?;
-        if number == field_number {
-            return Some(value);
-        }
-    }
-    None
-}
-
-/// Returns all length-delimited values of a repeated field, or `None` if the message is malformed.
-pub(super) fn repeated_field(mut message: &[u8], field_number: u64) -> Option<Vec<&[u8]>> {
-    let mut all = Vec::new();
-    while !message.is_empty() {
-        match read_field(&mut message)? {
-            (number, Value::Bytes(value)) if number == field_number => all.push(value),
-            _ => {}
-        }
-    }
-    Some(all)
-}
-
-/// Reads the next field's number and value.
-fn read_field<'a>(message: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
-    let key = read_varint(message)?;
-    let value = match key & 7 {
-        0 => Value::Number(read_varint(message)?),
-        1 => Value::Bytes(read(message, 8)?),
-        2 => {
-            let length = read_varint(message)?;
-            Value::Bytes(read(message, length)?)
-        }
-        5 => Value::Bytes(read(message, 4)?),
-        _ => return None,
-    };
-    Some((key >> 3, value))
-}
-
-fn read<'a>(message: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
-    let (value, rest) = message.split_at_checked(usize::try_from(length).ok()?)?;
-    *message = rest;
-    Some(value)
-}
-
-fn read_varint(message: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for index in 0..10 {
-        let byte = read(message, 1)?[0];
-        value |= u64::from(byte & 0x7f) << (7 * index);
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Uses the examples from the Protocol Buffers encoding guide.
-    #[test]
-    fn encoding_matches_the_specification() {
-        let message = Message::default().number(1, 150);
-        assert_eq!(message.as_ref(), [0x08, 0x96, 0x01]);
-        let text = Message::default().bytes(2, "testing");
-        assert_eq!(text.as_ref(), b"\x12\x07testing");
-        assert_eq!(
-            Message::default().bytes(3, &message).as_ref(),
-            [0x1a, 3, 0x08, 0x96, 0x01]
-        );
-        assert_eq!(Message::default().number(1, 0).bytes(2, ""), Message::default());
-    }
-
-    #[test]
-    fn fields_round_trip() {
-        let inner = Message::default().number(1, 300).bytes(2, "text").number(3, u64::MAX);
-        let message = Message::default().bytes(1, &inner).number(7, 1);
-        let Some(Value::Bytes(read)) = field(message.as_ref(), 1) else {
-            panic!("there is a field 1");
-        };
-        assert_eq!(field(read, 1), Some(Value::Number(300)));
-        assert_eq!(field(read, 2), Some(Value::Bytes(b"text")));
-        assert_eq!(field(read, 3), Some(Value::Number(u64::MAX)));
-        assert_eq!(field(read, 4), None);
-        for end in 0..message.as_ref().len() {
-            assert_eq!(field(&message.as_ref()[..end], 7), None, "cut at {end}");
-        }
-        assert_eq!(field(&[0xff; 12], 1), None);
-    }
-
-    #[test]
-    fn reads_repeated_fields() {
-        let message = Message::default().bytes(1, "a").number(2, 7).bytes(1, "b");
-        assert_eq!(repeated_field(message.as_ref(), 1), Some(vec![b"a".as_slice(), b"b"]));
-        assert_eq!(repeated_field(message.as_ref(), 3), Some(vec![]));
-        assert_eq!(
-            repeated_field(&message.as_ref()[..7], 1),
-            None,
-            "a truncated message may have more values"
-        );
+pub(super) fn any(type_url: &str, message: &impl prost::Message) -> Any {
+    Any {
+        type_url: type_url.to_owned(),
+        value: message.encode_to_vec(),
     }
 }

@@ -3,11 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bech32::{Bech32, Hrp};
+use prost::Message as _;
 use ripemd::Ripemd160;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::proto::{Message, any};
+use super::proto::{self, Any, Coin, any};
 use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
 
@@ -20,7 +21,7 @@ pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
 const GAS: u64 = 500_000;
 const GAS_PER_BYTE: u64 = 10;
 /// `SIGN_MODE_DIRECT`: the signature covers the bytes as they are sent.
-const DIRECT: u64 = 1;
+const DIRECT: i32 = 1;
 
 /// An account.
 pub(super) struct Account {
@@ -74,53 +75,56 @@ pub(super) struct SignerData<'a> {
 }
 
 /// Builds a signed transaction with one message.
-pub(super) fn signed_tx(message: &Message, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
-    let (body, auth, signature) = parts(message, memo, account, signer_data);
-    let raw = Message::default().bytes(1, &body).bytes(2, &auth).bytes(3, signature);
-    raw.as_ref().to_vec()
+pub(super) fn signed_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
+    build_tx(message, memo, account, signer_data).encode_to_vec()
 }
 
-fn parts(
-    message: &Message,
-    memo: &str,
-    account: &Account,
-    signer_data: &SignerData<'_>,
-) -> (Message, Message, Vec<u8>) {
-    let body = Message::default().bytes(1, message).bytes(2, memo);
-    let key = any(
-        "/cosmos.crypto.secp256k1.PubKey",
-        &Message::default().bytes(1, account.public()),
-    );
-    let mode = Message::default().bytes(1, Message::default().number(1, DIRECT));
-    let signer = Message::default()
-        .bytes(1, key)
-        .bytes(2, mode)
-        .number(3, signer_data.sequence);
-    let fee = Message::default().number(2, gas(memo));
-    let auth = Message::default().bytes(1, signer).bytes(2, fee);
-    let document = Message::default()
-        .bytes(1, &body)
-        .bytes(2, &auth)
-        .bytes(3, signer_data.chain_id)
-        .number(4, signer_data.number);
-    let (r, s, _) = account.key.sign(&Sha256::digest(&document).into());
-    (body, auth, [r, s].concat())
+fn build_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
+    let body = proto::TxBody {
+        messages: vec![message.clone()],
+        memo: memo.to_owned(),
+    };
+    let (key, single) = (account.public().to_vec(), proto::Single { mode: DIRECT });
+    let auth_info = proto::AuthInfo {
+        signer_infos: vec![proto::SignerInfo {
+            public_key: any("/cosmos.crypto.secp256k1.PubKey", &proto::PubKey { key }),
+            mode_info: proto::ModeInfo { single },
+            sequence: signer_data.sequence,
+        }],
+        fee: proto::Fee { gas_limit: gas(memo) },
+    };
+    let document = proto::SignDoc {
+        body: body.encode_to_vec(),
+        auth_info: auth_info.encode_to_vec(),
+        chain_id: signer_data.chain_id.to_owned(),
+        account_number: signer_data.number,
+    };
+    let (r, s, _) = account.key.sign(&Sha256::digest(document.encode_to_vec()).into());
+    proto::TxRaw {
+        body: document.body,
+        auth_info: document.auth_info,
+        signatures: vec![[r, s].concat()],
+    }
 }
 
 fn gas(memo: &str) -> u64 {
     GAS + GAS_PER_BYTE * memo.len() as u64
 }
 
-pub(super) fn coins(amount: u128) -> Message {
-    Message::default().bytes(1, STAKE).bytes(2, amount.to_string())
+pub(super) fn coins(amount: u128) -> Coin {
+    Coin {
+        denom: STAKE.to_owned(),
+        amount: amount.to_string(),
+    }
 }
 
 /// Builds a message that transfers one token.
-pub(super) fn send(from: &Account, to: &Account) -> Message {
-    let send = Message::default()
-        .bytes(1, from.address())
-        .bytes(2, to.address())
-        .bytes(3, coins(1));
+pub(super) fn send(from: &Account, to: &Account) -> Any {
+    let send = proto::MsgSend {
+        from: from.address(),
+        to: to.address(),
+        amount: vec![coins(1)],
+    };
     any("/cosmos.bank.v1beta1.MsgSend", &send)
 }
 
@@ -140,19 +144,24 @@ impl Candidate<'_> {
     }
 
     /// Builds the `MsgCreateValidator`.
-    pub(super) fn message(&self, account: &Account) -> Message {
+    pub(super) fn message(&self, account: &Account) -> Any {
         // Decimals are encoded as integer multiples of 10^-18.
-        let rate = |at: usize| Self::RATES[at].replace('.', "").trim_start_matches('0').to_owned();
-        let rates = Message::default().bytes(1, rate(0)).bytes(2, rate(1)).bytes(3, rate(2));
-        let key = Message::default().bytes(1, BASE64.decode(self.key).unwrap_or_default());
-        let create = Message::default()
-            .bytes(1, Message::default().bytes(1, self.moniker))
-            .bytes(2, rates)
-            .bytes(3, "1")
-            .bytes(4, account.address())
-            .bytes(5, account.operator())
-            .bytes(6, any("/cosmos.crypto.ed25519.PubKey", &key))
-            .bytes(7, coins(self.stake()));
+        let [rate, max_rate, max_change] =
+            Self::RATES.map(|rate| rate.replace('.', "").trim_start_matches('0').to_owned());
+        let (moniker, key) = (self.moniker.to_owned(), BASE64.decode(self.key).unwrap_or_default());
+        let create = proto::MsgCreateValidator {
+            description: proto::Description { moniker },
+            commission: proto::CommissionRates {
+                rate,
+                max_rate,
+                max_change,
+            },
+            min_self_delegation: "1".to_owned(),
+            delegator: account.address(),
+            validator: account.operator(),
+            pubkey: any("/cosmos.crypto.ed25519.PubKey", &proto::PubKey { key }),
+            value: coins(self.stake()),
+        };
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
     }
 
@@ -164,7 +173,7 @@ impl Candidate<'_> {
             number,
             sequence: 0,
         };
-        let (_, _, signature) = parts(&self.message(account), "", account, &signer_data);
+        let tx = build_tx(&self.message(account), "", account, &signer_data);
         let [rate, max_rate, change] = Self::RATES;
         json!({
             "body": {
@@ -193,7 +202,7 @@ impl Candidate<'_> {
                 }],
                 "fee": { "amount": [], "gas_limit": gas("").to_string(), "payer": "", "granter": "" },
             },
-            "signatures": [BASE64.encode(signature)],
+            "signatures": [BASE64.encode(&tx.signatures[0])],
         })
     }
 }
@@ -205,21 +214,20 @@ fn stake_of(power: u64) -> u128 {
 }
 
 /// Builds the delegation or undelegation that changes a validator's power from `before` to `after`.
-pub(super) fn restake(account: &Account, before: u64, after: u64) -> Message {
+pub(super) fn restake(account: &Account, before: u64, after: u64) -> Any {
     let name = if after > before { "MsgDelegate" } else { "MsgUndelegate" };
-    let stake = Message::default()
-        .bytes(1, account.address())
-        .bytes(2, account.operator())
-        .bytes(3, coins(stake_of(before).abs_diff(stake_of(after))));
+    let stake = proto::MsgDelegate {
+        delegator: account.address(),
+        validator: account.operator(),
+        amount: coins(stake_of(before).abs_diff(stake_of(after))),
+    };
     any(&format!("/cosmos.staking.v1beta1.{name}"), &stake)
 }
 
 /// Builds the message that unjails a validator.
-pub(super) fn unjail(account: &Account) -> Message {
-    any(
-        "/cosmos.slashing.v1beta1.MsgUnjail",
-        &Message::default().bytes(1, account.operator()),
-    )
+pub(super) fn unjail(account: &Account) -> Any {
+    let validator = account.operator();
+    any("/cosmos.slashing.v1beta1.MsgUnjail", &proto::MsgUnjail { validator })
 }
 
 #[cfg(test)]
@@ -231,7 +239,7 @@ pub(super) mod tests {
     }
 
     /// Returns the hash of a signed transaction. `number` is both the account number and the sequence.
-    pub(in crate::cosmos) fn hash_signed(message: &Message, memo: &str, number: u64) -> String {
+    pub(in crate::cosmos) fn hash_signed(message: &Any, memo: &str, number: u64) -> String {
         let signer_data = SignerData {
             chain_id: "a-chain",
             number,
