@@ -20,7 +20,7 @@ pub fn socket_table() -> Option<Vec<Socket>> {
 
 /// For each of the processes `roots`, the `sockets` that it, its process group or its descendants hold. Blocks.
 pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<Socket>> {
-    let processes = processes();
+    let processes: BTreeMap<_, _> = process_table::list_processes().collect();
     let by_inode: BTreeMap<u32, &Socket> = sockets.iter().map(|socket| (socket.inode, socket)).collect();
     let mut held: BTreeMap<u32, Vec<Socket>> = BTreeMap::new();
     for &pid in processes.keys() {
@@ -33,24 +33,6 @@ pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<S
         }
     }
     held
-}
-
-struct Process {
-    parent: u32,
-    group: u32,
-}
-
-/// All processes by pid.
-fn processes() -> BTreeMap<u32, Process> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let process = |entry: std::fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        let mut fields = process_table::stat_fields(&stat)?.skip(1);
-        let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        Some((pid, Process { parent, group }))
-    };
-    entries.filter_map(process).collect()
 }
 
 /// The inodes of a process's sockets; none if it has exited.

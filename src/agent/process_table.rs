@@ -1,5 +1,6 @@
 //! Reads the OS process table: process states, and the processes that belong to a run.
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -56,22 +57,51 @@ impl ProcessId {
 #[cfg(target_os = "linux")]
 #[must_use]
 pub fn process_status(pid: u32) -> Option<ProcessStatus> {
-    parse_stat(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    read_stat(pid).map(|stat| stat.status)
 }
 
-/// Parses `/proc/<pid>/stat`. Per proc_pid_stat(5), the state is field 3 and the start time is field 22.
+/// The fields of `/proc/<pid>/stat` that trialnet uses.
+pub(super) struct Stat {
+    pub status: ProcessStatus,
+    /// The parent's PID.
+    pub parent: u32,
+    /// The process group ID.
+    pub group: u32,
+}
+
+/// Reads the `stat` file of a PID or of `self`; `None` if the process has vanished or is unreadable.
 #[cfg(target_os = "linux")]
-fn parse_stat(stat: &str) -> Option<ProcessStatus> {
-    let mut fields = stat_fields(stat)?;
-    let run = run_state(fields.next()?);
-    let start = fields.nth(18)?.parse().ok()?;
-    Some(ProcessStatus { run, start })
+pub(super) fn read_stat(process: impl Display) -> Option<Stat> {
+    use procfs::FromRead as _;
+    // `procfs::process::Process` would also open the directory, which doubles the descriptors that a scan opens.
+    let stat = procfs::process::Stat::from_file(format!("/proc/{process}/stat")).ok()?;
+    Some(Stat {
+        status: ProcessStatus {
+            run: run_state(stat.state),
+            start: stat.starttime,
+        },
+        parent: stat.ppid.try_into().ok()?,
+        group: stat.pgrp.try_into().ok()?,
+    })
 }
 
-/// Returns the fields of a process or thread `stat` file, starting at the third (the state). The second, the name, may
-/// contain spaces and parentheses, so splitting starts after the last `)`.
-pub(super) fn stat_fields(stat: &str) -> Option<std::str::Split<'_, char>> {
-    Some(stat.rsplit_once(") ")?.1.split(' '))
+#[cfg(not(target_os = "linux"))]
+pub(super) fn read_stat(_process: impl Display) -> Option<Stat> {
+    None
+}
+
+/// Lists all readable processes by PID, zombies included. Empty on a system without `/proc`.
+pub(super) fn list_processes() -> impl Iterator<Item = (u32, Stat)> {
+    list_pids().filter_map(|pid| Some((pid, read_stat(pid)?)))
+}
+
+fn list_live_processes() -> impl Iterator<Item = (u32, Stat)> {
+    list_processes().filter(|(_, stat)| stat.status.run != RunState::Gone)
+}
+
+fn list_pids() -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten();
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
 /// Returns all live descendants of `root`. Empty on a system without `/proc`.
@@ -80,19 +110,7 @@ pub(super) fn stat_fields(stat: &str) -> Option<std::str::Split<'_, char>> {
 /// either.
 #[must_use]
 pub fn descendants(root: u32) -> Vec<u32> {
-    let Ok(entries) = std::fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    let parents: Vec<(u32, u32)> = entries
-        .filter_map(|entry| {
-            let pid = entry.ok()?.file_name().to_str()?.parse().ok()?;
-            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            // The parent PID follows the state.
-            let mut fields = stat_fields(&stat)?;
-            let alive = run_state(fields.next()?) != RunState::Gone;
-            alive.then_some((pid, fields.next()?.parse().ok()?))
-        })
-        .collect();
+    let parents: Vec<_> = list_live_processes().map(|(pid, stat)| (pid, stat.parent)).collect();
     collect_descendants(root, &parents)
 }
 
@@ -124,16 +142,16 @@ pub fn process_status(pid: u32) -> Option<ProcessStatus> {
         .bytes()
         .fold(0, |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
     Some(ProcessStatus {
-        run: run_state(state),
+        run: run_state(state.chars().next()?),
         start,
     })
 }
 
-fn run_state(state: &str) -> RunState {
-    match state.as_bytes().first() {
-        Some(b'T' | b't') => RunState::Paused,
-        Some(b'Z' | b'X' | b'x') | None => RunState::Gone,
-        Some(_) => RunState::Running,
+fn run_state(state: char) -> RunState {
+    match state {
+        'T' | 't' => RunState::Paused,
+        'Z' | 'X' | 'x' => RunState::Gone,
+        _ => RunState::Running,
     }
 }
 
@@ -160,22 +178,15 @@ pub struct Member {
 #[must_use]
 pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
     let (of_run, of_node) = (format!("{RUN_VARIABLE}={run}"), format!("{NODE_VARIABLE}="));
-    let member = |pid: u32| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The state is followed by the parent's ID and the group's.
-        let mut fields = stat_fields(&stat)?;
-        let alive = run_state(fields.next()?) != RunState::Gone;
-        let group = fields.nth(1)?.parse().ok()?;
+    let member = |(pid, Stat { group, .. })| {
         let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let environ = String::from_utf8_lossy(&environ);
         let node = (environ.split('\0').any(|variable| variable == of_run))
             .then(|| environ.split('\0').find_map(|variable| variable.strip_prefix(&of_node)));
         let node = node.flatten().map(str::to_owned);
-        (alive && (node.is_some() || groups.contains(&group))).then_some(Member { pid, group, node })
+        (node.is_some() || groups.contains(&group)).then_some(Member { pid, group, node })
     };
-    let entries = std::fs::read_dir("/proc").into_iter().flatten();
-    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    pids.filter_map(member).collect()
+    list_live_processes().filter_map(member).collect()
 }
 
 /// The process group ID of a process; `None` if the process does not exist.
@@ -215,11 +226,7 @@ fn kill_with_env(variables: &[String], timeout: Duration) -> Vec<u32> {
 }
 
 fn pids_with_env(variables: &[String]) -> Vec<u32> {
-    let Ok(entries) = std::fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    entries
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+    list_pids()
         .filter(|&pid| pid != std::process::id() && has_env(pid, variables))
         .collect()
 }
@@ -262,16 +269,16 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn stat_lines_with_odd_names_are_read() {
-        let line = "42 (a) b (c) T 1 42 42 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 777 9 9";
-        assert_eq!(
-            parse_stat(line),
-            Some(ProcessStatus {
-                run: RunState::Paused,
-                start: 777
-            })
-        );
-        assert_eq!(parse_stat("42 (a"), None);
+    fn stat_with_an_odd_name_is_read() {
+        let read = || {
+            std::fs::write("/proc/thread-self/comm", b"a) b (c) T \xff").unwrap();
+            read_stat("thread-self").unwrap()
+        };
+        let stat = std::thread::spawn(read).join().unwrap();
+        assert_eq!(stat.status.run, RunState::Running);
+        assert_eq!(stat.parent, std::os::unix::process::parent_id());
+        assert_eq!(stat.group, nix::unistd::getpgrp().as_raw().cast_unsigned());
+        assert!(read_stat(u32::MAX).is_none());
     }
 
     #[test]

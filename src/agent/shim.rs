@@ -45,9 +45,7 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
 /// Returns the parent PID according to /proc. A parent in an outer PID namespace has no PID in this one, but has one in
 /// that namespace's /proc.
 fn outer_parent() -> Option<i32> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The parent PID follows the state.
-    process_table::stat_fields(&stat)?.nth(1)?.parse().ok()
+    process_table::read_stat("self")?.parent.try_into().ok()
 }
 
 fn fail(code: u8, reason: &str) -> ExitCode {

@@ -17,6 +17,7 @@ mod output;
 pub mod probe;
 mod state;
 mod stressors;
+#[cfg(target_os = "linux")]
 pub(super) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -24,7 +24,6 @@ use trialnet_model::sync::lock;
 use trialnet_model::volume::{Digest, Writable};
 
 use super::protocol::{SocketReport, SpecLink};
-use super::usage;
 use crate::link_probe::LinkProbe;
 use crate::process_table::ProcessId;
 use crate::udp_probe::ProbeListeners;
@@ -186,8 +185,11 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         }
         ProberRequest::Sockets { main_pid, links } => Ok(ProberResponse::Sockets(socket_report(main_pid, links))),
         ProberRequest::State(proc) => Ok(ProberResponse::State(proc.state())),
-        ProberRequest::MeasureStress(proc) => Ok(ProberResponse::StressUsage(usage::measure(proc).await)),
-        ProberRequest::Volume(root) => usage::check_writable(&root)
+        #[cfg(target_os = "linux")]
+        ProberRequest::MeasureStress(proc) => Ok(ProberResponse::StressUsage(super::usage::measure(proc).await)),
+        #[cfg(not(target_os = "linux"))]
+        ProberRequest::MeasureStress(_) => Ok(ProberResponse::StressUsage(None)),
+        ProberRequest::Volume(root) => check_writable(&root)
             .map(ProberResponse::Volume)
             .map_err(|error| infra_error(PROBER, "a successful volume probe", error.to_string())),
         ProberRequest::Files { node, root, pattern } => {
@@ -197,6 +199,27 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
             .await
             .map(ProberResponse::Links),
     }
+}
+
+/// Checks whether a directory is writable, from its mount flags and by creating a file in it.
+///
+/// # Errors
+/// If statvfs fails or the test file cannot be removed.
+fn check_writable(dir: &Path) -> io::Result<Writable> {
+    let mount = nix::sys::statvfs::statvfs(dir)?;
+    let name = dir.join(format!(".trialnet-probe-{}", std::process::id()));
+    let refused = match fs_err::OpenOptions::new().write(true).create_new(true).open(&name) {
+        Ok(_created) => {
+            fs_err::remove_file(&name)?;
+            None
+        }
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Some("Read-only file system".to_owned()),
+        Err(error) => Some(error.to_string()),
+    };
+    Ok(Writable {
+        read_only: mount.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY),
+        write_error: refused,
+    })
 }
 
 fn socket_report(main_pid: Option<u32>, links: Vec<SpecLink>) -> Option<SocketReport> {
