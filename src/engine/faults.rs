@@ -15,6 +15,7 @@ mod routes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use backon::Retryable as _;
 use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use serde::{Deserialize, Serialize};
@@ -1279,16 +1280,11 @@ async fn retry_revert<T, Reverting>(id: &str, revert: impl Fn() -> Reverting) ->
 where
     Reverting: Future<Output = Result<T, InfraError>>,
 {
-    for tries in 1..REVERT_ATTEMPTS {
-        let error = match revert().await {
-            Ok(done) => return Ok(done),
-            Err(error) => error,
-        };
-        tracing::warn!("revert of {id} failed: {error}");
-        // Linear backoff.
-        tokio::time::sleep(REVERT_BACKOFF.duration() * tries).await;
-    }
-    revert().await.map_err(|error| error.to_string())
+    revert
+        .retry((1..REVERT_ATTEMPTS).map(|attempt| REVERT_BACKOFF.duration() * attempt))
+        .notify(|error, _| tracing::warn!("revert of {id} failed: {error}"))
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Sends a request from a job to the controller, unless that has stopped.

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use backon::{ExponentialBuilder, Retryable as _};
 use futures::stream::{self, TryStreamExt};
 use http::{Request, StatusCode};
 use k8s_openapi::api::core::v1::Namespace;
@@ -378,30 +379,27 @@ impl Api {
     ) -> Result<Value, Failure> {
         let request = request.map_err(|error| self.failure(operation, Cause::Invalid, &error.to_string(), 1))?;
         let deadline = Instant::now() + self.total_timeout;
-        let mut backoff = INITIAL_BACKOFF;
-        let mut attempts = 1;
-        loop {
+        let backoff = ExponentialBuilder::new()
+            .with_min_delay(INITIAL_BACKOFF)
+            .with_max_delay(MAX_BACKOFF)
+            .without_max_times();
+        let attempt = || {
             let left = deadline.saturating_duration_since(Instant::now());
-            let AttemptError {
-                cause,
-                message,
-                retry_after,
-            } = match Box::pin(self.attempt(operation.verb, request.clone(), left.min(ATTEMPT_TIMEOUT))).await {
-                Ok(value) => return Ok(value),
-                Err(failed) => failed,
-            };
-            let Some(at_least) = retry_after else {
-                return Err(self.failure(operation, cause, &message, attempts));
-            };
-            let wait = backoff.max(at_least);
-            if Instant::now() + wait >= deadline {
-                return Err(self.failure(operation, cause, &message, attempts));
-            }
-            tracing::debug!("{operation}: {message}; retrying in {wait:?}");
-            tokio::time::sleep(wait).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
-            attempts += 1;
-        }
+            Box::pin(self.attempt(operation.verb, request.clone(), left.min(ATTEMPT_TIMEOUT)))
+        };
+        let mut attempts = 1;
+        let result = attempt
+            .retry(backoff)
+            .adjust(|error, delay| {
+                let delay = delay?.max(error.retry_after?);
+                (Instant::now() + delay < deadline).then_some(delay)
+            })
+            .notify(|error, delay| {
+                attempts += 1;
+                tracing::debug!("{operation}: {}; retrying in {delay:?}", error.message);
+            })
+            .await;
+        result.map_err(|error| self.failure(operation, error.cause, &error.message, attempts))
     }
 
     /// Sends one attempt. Reads the status, headers and body directly, because an overloaded server does not always

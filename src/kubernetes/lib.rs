@@ -46,6 +46,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
+use backon::Retryable as _;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use futures::{FutureExt, TryFutureExt};
 pub use kube::Client;
@@ -976,13 +977,11 @@ impl Kubernetes {
     async fn evict_all(&self, nodes: &[NodeName], timeout: Ms) -> Result<(), InfraError> {
         for node in nodes {
             let deadline = Instant::now() + timeout.duration();
-            while let Err(refused) = self.do_remove(node, Removal::Evict).await {
-                // While another pod is restarting, the budget may refuse an eviction that it allows a moment later.
-                if refused.code != Cause::EvictionRefused.code() || Instant::now() + EVICT_RETRY_DELAY > deadline {
-                    return Err(refused);
-                }
-                tokio::time::sleep(EVICT_RETRY_DELAY).await;
-            }
+            // While another pod is restarting, the budget may refuse an eviction that it allows a moment later.
+            (|| self.do_remove(node, Removal::Evict))
+                .retry(std::iter::repeat(EVICT_RETRY_DELAY).take_while(|delay| Instant::now() + *delay <= deadline))
+                .when(|error| error.code == Cause::EvictionRefused.code())
+                .await?;
         }
         Ok(())
     }

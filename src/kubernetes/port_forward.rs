@@ -18,6 +18,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use backon::Retryable as _;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
@@ -150,13 +151,10 @@ impl Target {
     /// Opens a port-forward, retrying on transient failures.
     async fn open(self) -> OpenResult {
         let deadline = Instant::now() + OPEN_RETRY_TIMEOUT;
-        loop {
-            let opened = self.connect().await;
-            match &opened {
-                Err((RpcFailure::Opening, _)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
-                _ => return opened,
-            }
-        }
+        (|| self.connect())
+            .retry(std::iter::repeat(RETRY_DELAY))
+            .when(|(failure, _)| *failure == RpcFailure::Opening && Instant::now() < deadline)
+            .await
     }
 
     async fn connect(&self) -> OpenResult {

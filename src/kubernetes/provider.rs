@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use backon::Retryable as _;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::version::Info;
 use kube::Client;
@@ -405,20 +406,18 @@ impl Display for RequestError {
 
 /// Sends a request, retrying for up to `timeout` while the API server is busy or the connection breaks. Refused
 /// connections and rejected requests are not retried.
-pub(super) async fn with_retries<T, F>(timeout: Duration, mut request: impl FnMut() -> F) -> Result<T, RequestError>
+pub(super) async fn with_retries<T, F>(timeout: Duration, request: impl FnMut() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = kube::Result<T>>,
 {
-    let deadline = Instant::now() + timeout;
     let mut last = None;
-    loop {
-        match tokio::time::timeout_at(deadline, request()).await {
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(error)) if is_transient(&error) => last = Some(error_chain(&error)),
-            Ok(Err(error)) => return Err(RequestError::Error(Box::new(error))),
-            Err(_) => return Err(RequestError::TimedOut(timeout, last)),
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
+    let retrying = request
+        .retry(std::iter::repeat(RETRY_DELAY))
+        .when(is_transient)
+        .notify(|error, _| last = Some(error_chain(error)));
+    match tokio::time::timeout(timeout, retrying).await {
+        Ok(response) => response.map_err(|error| RequestError::Error(Box::new(error))),
+        Err(_) => Err(RequestError::TimedOut(timeout, last)),
     }
 }
 

@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::ExponentialBuilder;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1;
 use k8s_openapi::jiff::Timestamp;
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::{self, ExponentialBackoff};
 use kube::{Api, Client};
 use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -40,8 +42,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PAST_SECS: i64 = 60;
 /// The maximum number of deleted pods kept.
 const MAX_DELETED_PODS: usize = 1000;
-/// The initial and maximum delay before restarting a watch.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
+/// The delays before restarting a watch.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(200))
+    .with_max_delay(Duration::from_secs(3))
+    .without_max_times();
 
 /// A live view of the pods and events of a namespace. Clones share the watch, which stops when the last is dropped.
 #[derive(Clone, Debug)]
@@ -938,7 +943,9 @@ async fn follow_pods(pods: Api<v1::Pod>, selector: Option<String>, view: &Sender
         label_selector: selector,
         ..watcher::Config::default()
     };
-    let mut changes = watcher::watcher(pods, config).backoff(WatchBackoff::default()).boxed();
+    let mut changes = watcher::watcher(pods, config)
+        .backoff(ExponentialBackoff::from(BACKOFF))
+        .boxed();
     // The names in the current relist. Pods that it does not include were deleted.
     let mut listed = BTreeSet::new();
     while let Some(change) = changes.next().await {
@@ -955,7 +962,7 @@ async fn follow_pods(pods: Api<v1::Pod>, selector: Option<String>, view: &Sender
 async fn follow_events(events: Api<v1::Event>, view: &Sender<NamespaceView>) {
     let begun = Timestamp::now();
     let changes = watcher::watcher(events, watcher::Config::default());
-    let mut changes = changes.backoff(WatchBackoff::default()).boxed();
+    let mut changes = changes.backoff(ExponentialBackoff::from(BACKOFF)).boxed();
     let mut known: HashMap<String, String> = HashMap::new();
     while let Some(change) = changes.next().await {
         let new = match change {
@@ -1002,32 +1009,6 @@ fn pod_changed(view: &mut NamespaceView, change: watcher::Event<v1::Pod>, listed
         }
     }
     view.assign_attached_pods();
-}
-
-/// An exponential backoff.
-#[derive(Debug)]
-struct WatchBackoff(Duration);
-
-impl Default for WatchBackoff {
-    fn default() -> Self {
-        Self(BACKOFF.0)
-    }
-}
-
-impl Iterator for WatchBackoff {
-    type Item = Duration;
-
-    fn next(&mut self) -> Option<Duration> {
-        let now = self.0;
-        self.0 = (now * 2).min(BACKOFF.1);
-        Some(now)
-    }
-}
-
-impl kube::runtime::utils::Backoff for WatchBackoff {
-    fn reset(&mut self) {
-        self.0 = BACKOFF.0;
-    }
 }
 
 #[cfg(test)]
