@@ -48,6 +48,8 @@
 //! }
 //! ```
 //!
+//! To test a chain that trialnet does not know, see [`chain`].
+//!
 //! The `trialnet-*` crates behind this one are internal and have no stable API.
 
 pub use trialnet_cli::libtest_main;
@@ -60,3 +62,89 @@ pub use trialnet_model::verdict::{Finding, Report, Verdict};
 pub use trialnet_model::{BackendKind, Plan};
 pub use trialnet_report::run_dir::RunDirError;
 pub use trialnet_scenario::{Diagnostics, LoadedScenario};
+
+/// Defines a chain in Rust, for scenarios that a test binary runs.
+///
+/// Implement [`Chain`](chain::Chain), and install a [`Registry`](chain::Registry) with it first in `main`. This chain
+/// starts `mychaind`, which serves CometBFT's RPC:
+///
+/// ```no_run
+/// use std::collections::BTreeMap;
+///
+/// use trialnet::Plan;
+/// use trialnet::chain::*;
+///
+/// struct MyChain;
+///
+/// static INFO: ChainInfo = ChainInfo {
+///     consensus: ConsensusModel::Bft,
+///     ..ChainInfo::new("mychain", "My chain.", "1.0.0")
+/// };
+///
+/// impl Chain for MyChain {
+///     fn info(&self) -> &ChainInfo {
+///         &INFO
+///     }
+///
+///     fn version(&self, name: &str) -> Option<Version> {
+///         let binary = Some(format!("mychaind-{name}"));
+///         Some(Version { binary, ..Version::default() })
+///     }
+///
+///     fn layout(&self, _network: &Network) -> NodeLayout {
+///         NodeLayout::single("node", vec![Port::new(P2P, 26656), Port::new(RPC, 26657)])
+///     }
+///
+///     fn render(
+///         &self,
+///         plan: &Plan,
+///         addresses: &Addresses,
+///         _outputs: &BTreeMap<String, JobOutput>,
+///     ) -> Result<Rendered, ChainError> {
+///         let mut rendered = Rendered::default();
+///         for (index, node) in plan.network.nodes.iter().enumerate() {
+///             let reserved = addresses_of(addresses, node)?;
+///             let mut args = vec![
+///                 format!("--home={}", home(node, reserved)?),
+///                 format!("--p2p={}", listen_address(node, reserved, P2P)?),
+///                 format!("--rpc={}", listen_address(node, reserved, RPC)?),
+///             ];
+///             let peers = dialed_peers(plan, addresses, index)?;
+///             args.extend(peers.iter().map(|(_, address)| format!("--peer={address}")));
+///             let program = resolve_program(self, plan, node, "mychaind", |_| Vec::new())?;
+///             rendered.nodes.push(single_component_spec(node, "node", program, args, Vec::new()));
+///         }
+///         Ok(rendered)
+///     }
+///
+///     fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+///         Box::new(CometClient::new(connection))
+///     }
+/// }
+///
+/// fn main() -> std::process::ExitCode {
+///     Registry::builtin().register(&MyChain).install();
+///     trialnet::libtest_main(&["scenarios"])
+/// }
+/// ```
+pub mod chain {
+    pub use trialnet_chain::rpc::{
+        AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers,
+        Rpc, RpcError, Status, Validator, ValidatorSet,
+    };
+    pub use trialnet_chain::{
+        BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration,
+        Contracts, Dialect, GenesisReports, Governance, HOME, Jailing, MembershipMethod, NodeLayout, P2P, PathError,
+        PowerTransactions, ProposalStatus, RPC, Registry, Rendered, RpcFuture, SetupJobs, StateSync, Transactions,
+        TrustOptions, ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers, home, listen_address,
+        resolve_program, single_component_spec,
+    };
+    pub use trialnet_model::membership::PowerChange;
+    pub use trialnet_model::quorum::ConsensusModel;
+    pub use trialnet_model::record::{Header, RpcFailure};
+    pub use trialnet_model::spec::{
+        Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, WritePolicy,
+    };
+    pub use trialnet_model::upgrade::Proposal;
+    pub use trialnet_model::{Load, Ms, Network, Node, Role, Version};
+}

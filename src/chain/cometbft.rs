@@ -17,17 +17,19 @@ use serde_json::{Value, json};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{
-    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Placement, Port, Program, SOCKETS, WritePolicy,
+    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Placement, Program, SOCKETS, WritePolicy,
 };
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Start, Version};
 
 use super::keys::{Key, Purpose};
 use super::membership::kvstore_tx;
+use super::rpc::{CometClient, Connection, NodeClient};
+use super::tx::Kvstore;
 use super::{
-    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, GENESIS_TIME, HOME, MembershipMethod, P2P,
-    PathError, RPC, Rendered, ValidatorKey, addresses_of, chain_id, comet_ports, dialed_peers, genesis,
-    genesis_validators, home, insert, json_file, listen_address, resolve_program, tolerated_failures, topology,
-    validator_key,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, GENESIS_TIME,
+    HOME, MembershipMethod, NodeLayout, P2P, PathError, PowerTransactions, RPC, Rendered, SetupJobs, ValidatorKey,
+    addresses_of, chain_id, comet_ports, dialed_peers, genesis, genesis_validators, home, insert, json_file,
+    listen_address, resolve_program, tolerated_failures, validator_key,
 };
 
 /// The CometBFT adapter.
@@ -40,9 +42,6 @@ const SINGLE_COMPONENT: &str = "cometbft";
 const SOCKET: &str = "app.sock";
 /// The timeout of a job that generates or prints a key. It includes the time to start a pod.
 const KEY_JOB_TIMEOUT: Ms = Ms::secs(60);
-
-/// The largest number of nodes that form a full mesh.
-const MAX_MESH_NODES: usize = 12;
 
 /// The version to use if the scenario names none.
 const DEFAULT_VERSION: &str = "0.38.17";
@@ -84,23 +83,36 @@ pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
 }
 
 /// The file in which a validator records what it last signed.
-const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
+pub(crate) const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
 
-impl ChainAdapter for Cometbft {
-    fn name(&self) -> &'static str {
-        "cometbft"
-    }
+static INFO: ChainInfo = ChainInfo {
+    consensus: ConsensusModel::Bft,
+    versions: &["0.37.*", "0.38.*", "1.*.*"],
+    install_hint: Some(
+        "`go install github.com/cometbft/cometbft/cmd/cometbft@v{version}` builds the binary \
+                        `cometbft`; put it on PATH as `{binary}`",
+    ),
+    fatal_log_patterns: &[
+        "panic: ",
+        "CONSENSUS FAILURE!!!",
+        "wrong Block.Header",
+        "failed to create node",
+    ],
+    signing_state_files: Some(&[SIGNING_STATE_FILE]),
+    files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
+    supports_external_app: true,
+    can_generate_keys: true,
+    template: Some(include_str!("template/cometbft.toml")),
+    ..ChainInfo::new(
+        "cometbft",
+        "CometBFT with its built-in key-value application.",
+        DEFAULT_VERSION,
+    )
+};
 
-    fn engine(&self) -> ConsensusModel {
-        ConsensusModel::Bft
-    }
-
-    fn dialect(&self, _network: &Network) -> Dialect {
-        Dialect::Comet
-    }
-
-    fn default_version(&self) -> &'static str {
-        DEFAULT_VERSION
+impl Chain for Cometbft {
+    fn info(&self) -> &ChainInfo {
+        &INFO
     }
 
     fn version(&self, name: &str) -> Option<Version> {
@@ -114,82 +126,14 @@ impl ChainAdapter for Cometbft {
         })
     }
 
-    fn versions(&self) -> &'static [&'static str] {
-        &["0.37.*", "0.38.*", "1.*.*"]
-    }
-
-    fn default_block_time(&self) -> Ms {
-        Ms::secs(1)
-    }
-
-    fn check_config(&self, version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
-        if self.is_shared(key) {
-            return Ok(());
-        }
-        config::check(Family::of(version), key, value).map(|_| ())
-    }
-
-    fn check_paths(&self, plan: &Plan, _own: &BTreeMap<String, Value>) -> Vec<PathError> {
-        genesis_document(plan, &ExternalKeys::new()).1
-    }
-
-    fn initial_height(&self, network: &Network) -> Option<u64> {
-        genesis::initial_height(&network.config)
-    }
-
-    fn is_shared(&self, key: &str) -> bool {
-        key.starts_with(genesis::PREFIX)
-    }
-
-    fn supports_external_app(&self) -> bool {
-        true
-    }
-
-    fn can_generate_keys(&self) -> bool {
-        true
-    }
-
-    fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::bidirectional(nodes, MAX_MESH_NODES)
-    }
-
-    fn ports(&self, _network: &Network) -> Vec<Port> {
-        comet_ports()
-    }
-
-    fn membership_method(&self) -> Option<MembershipMethod> {
-        Some(MembershipMethod::Transaction)
-    }
-
-    /// Before 0.38, the kvstore has no key types and uses `:` instead of `=`.
-    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
-        let old = family_of(plan, version) == Family::V0_37;
-        kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
-    }
-
-    fn signing_state_files(&self) -> Option<&'static [&'static str]> {
-        Some(&[SIGNING_STATE_FILE])
-    }
-
-    fn fatal_log_patterns(&self) -> &'static [&'static str] {
-        &[
-            "panic: ",
-            "CONSENSUS FAILURE!!!",
-            "wrong Block.Header",
-            "failed to create node",
-        ]
-    }
-
-    fn volumes(&self, network: &Network) -> Vec<String> {
-        let mut volumes = vec![HOME.to_owned()];
-        volumes.extend(network.app.as_ref().map(|_| SOCKETS.to_owned()));
-        volumes
-    }
-
-    fn components(&self, network: &Network) -> Vec<&'static str> {
+    fn layout(&self, network: &Network) -> NodeLayout {
         match network.app {
-            Some(_) => vec![App::COMPONENT, App::CORE],
-            None => vec![SINGLE_COMPONENT],
+            Some(_) => NodeLayout {
+                ports: comet_ports(),
+                volumes: vec![HOME.to_owned(), SOCKETS.to_owned()],
+                components: vec![App::COMPONENT, App::CORE],
+            },
+            None => NodeLayout::single(SINGLE_COMPONENT, comet_ports()),
         }
     }
 
@@ -207,48 +151,6 @@ impl ChainAdapter for Cometbft {
         let mut programs = vec![super::named_by_version(node, program(plan, node)?)];
         programs.extend((plan.network.app.iter()).map(|app| ("application".to_owned(), app_program(app))));
         Ok(programs)
-    }
-
-    /// `CMTHOME`, which the official image sets, and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides
-    /// `config.toml`.
-    fn overriding_env(&self, _binary: &str) -> Vec<String> {
-        vec!["CMT".into(), "TMHOME".into()]
-    }
-
-    /// For in-place keys, runs the chain's binary to generate each validator's key in its home, unless one exists, and
-    /// to print the public key.
-    fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        let mut jobs = Vec::new();
-        for node in validators_in_place(plan) {
-            let home = home(node, addresses_of(addresses, node)?)?;
-            for (name, command) in [
-                (format!("init-{}", node.name), "init"),
-                (key_job(node), "show-validator"),
-            ] {
-                jobs.push(Job {
-                    name,
-                    program: program(plan, node)?,
-                    args: vec![command.into(), "--home".into(), home.clone()],
-                    env: BTreeMap::new(),
-                    user: user(plan, node),
-                    timeout: KEY_JOB_TIMEOUT,
-                    node: Some(node.name.clone()),
-                    volumes: self.volumes(&plan.network),
-                });
-            }
-        }
-        Ok(jobs)
-    }
-
-    /// Uses the keys derived from the seed as placeholders.
-    fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
-        let output = |node: &Node| {
-            let key = validator_key(plan, &ExternalKeys::new(), &node.name)?;
-            let shown = json!({ "type": "tendermint/PubKeyEd25519", "value": key.public });
-            let stdout = shown.to_string().into_bytes();
-            Some((key_job(node), JobOutput { stdout }))
-        };
-        validators_in_place(plan).filter_map(output).collect()
     }
 
     fn render(
@@ -274,6 +176,97 @@ impl ChainAdapter for Cometbft {
             ..Rendered::default()
         })
     }
+
+    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+        Box::new(CometClient::new(connection))
+    }
+
+    fn configuration(&self) -> &dyn Configuration {
+        self
+    }
+
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities {
+            derive_key: Some(super::keys::ed25519),
+            setup: Some(&Self),
+            transactions: Some(&Kvstore),
+            membership: Some(MembershipMethod::Transaction(&Self)),
+            ..ChainCapabilities::default()
+        }
+    }
+}
+
+impl Configuration for Cometbft {
+    fn check_config(&self, version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
+        if self.is_shared(key) {
+            return Ok(());
+        }
+        config::check(Family::of(version), key, value).map(|_| ())
+    }
+
+    fn check_paths(&self, plan: &Plan, _own: &BTreeMap<String, Value>) -> Vec<PathError> {
+        genesis_document(plan, &ExternalKeys::new()).1
+    }
+
+    fn initial_height(&self, network: &Network) -> Option<u64> {
+        genesis::initial_height(&network.config)
+    }
+
+    fn is_shared(&self, key: &str) -> bool {
+        key.starts_with(genesis::PREFIX)
+    }
+}
+
+impl SetupJobs for Cometbft {
+    /// For in-place keys, runs the chain's binary to generate each validator's key in its home, unless one exists, and
+    /// to print the public key.
+    fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
+        let mut jobs = Vec::new();
+        for node in validators_in_place(plan) {
+            let home = home(node, addresses_of(addresses, node)?)?;
+            for (name, command) in [
+                (format!("init-{}", node.name), "init"),
+                (key_job(node), "show-validator"),
+            ] {
+                jobs.push(Job {
+                    name,
+                    program: program(plan, node)?,
+                    args: vec![command.into(), "--home".into(), home.clone()],
+                    env: BTreeMap::new(),
+                    user: user(plan, node),
+                    timeout: KEY_JOB_TIMEOUT,
+                    node: Some(node.name.clone()),
+                    volumes: self.layout(&plan.network).volumes,
+                });
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// Uses the keys derived from the seed as placeholders.
+    fn placeholder_outputs(&self, plan: &Plan) -> BTreeMap<String, JobOutput> {
+        let output = |node: &Node| {
+            let key = validator_key(plan, &ExternalKeys::new(), &node.name)?;
+            let shown = json!({ "type": "tendermint/PubKeyEd25519", "value": key.public });
+            let stdout = shown.to_string().into_bytes();
+            Some((key_job(node), JobOutput { stdout }))
+        };
+        validators_in_place(plan).filter_map(output).collect()
+    }
+}
+
+impl PowerTransactions for Cometbft {
+    /// Before 0.38, the kvstore has no key types and uses `:` instead of `=`.
+    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
+        let old = family_of(plan, version) == Family::V0_37;
+        kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
+    }
+}
+
+/// `CMTHOME`, which the official image sets, and `TMHOME` override `--home`; `CMT_SECTION_KEY` overrides
+/// `config.toml`.
+fn overriding_env(_binary: &str) -> Vec<String> {
+    vec!["CMT".into(), "TMHOME".into()]
 }
 
 /// Returns the validators whose keys are generated in place, including those that join later.
@@ -408,7 +401,7 @@ fn node_spec(
         name: node.name.clone(),
         placement: Placement::default(),
         components,
-        volumes: Cometbft.volumes(&plan.network),
+        volumes: Cometbft.layout(&plan.network).volumes,
         started: node.start == Start::Auto,
     })
 }
@@ -502,9 +495,7 @@ fn user(plan: &Plan, node: &Node) -> Option<u32> {
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    let install_hint = "`go install github.com/cometbft/cometbft/cmd/cometbft@v{version}` builds the binary \
-                        `cometbft`; put it on PATH as `{binary}`";
-    resolve_program(&Cometbft, plan, node, "cometbft", install_hint)
+    resolve_program(&Cometbft, plan, node, "cometbft", overriding_env)
 }
 
 fn private_key_json(key: &Key) -> Value {

@@ -19,7 +19,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::{Value, json};
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeAddresses, NodeSpec, Program, WritePolicy};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Node, Plan, Role, Step, SyncMode, Version};
 use tx::{Account, Candidate, STAKE, SignerData, restake, send, signed_tx, unjail};
@@ -28,11 +28,12 @@ use super::cometbft::{self, Cometbft, Family};
 use super::genesis::PREFIX as GENESIS;
 use super::membership::has_action_id;
 use super::path::{self, PathError};
-use super::rpc::{Rpc, RpcError};
+use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
 use super::{
-    Balances, ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, Governance, HOME, MembershipMethod,
-    Rendered, RpcFuture, SENDERS, StateSync, ValidatorKey, addresses_of, chain_id, comet_ports, home, insert,
-    json_file, resolve_program, single_component_spec, validator_key,
+    BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect,
+    ExternalKeys, HOME, Jailing, MembershipMethod, NodeLayout, PowerTransactions, Rendered, RpcFuture, SENDERS,
+    SetupJobs, Transactions, TrustOptions, ValidatorKey, addresses_of, chain_id, comet_ports, home, insert, json_file,
+    resolve_program, single_component_spec, validator_key,
 };
 
 /// The Cosmos SDK adapter.
@@ -54,21 +55,33 @@ const SNAPSHOT_INTERVAL: i64 = 5;
 /// The configuration key for the address prefix.
 const BECH32_PREFIX_KEY: &str = "bech32_prefix";
 
-impl ChainAdapter for CosmosSdk {
-    fn name(&self) -> &'static str {
-        "cosmos-sdk"
-    }
+static INFO: ChainInfo = ChainInfo {
+    consensus: ConsensusModel::Bft,
+    install_hint: Some(
+        "build `simapp/simd` of github.com/cosmos/cosmos-sdk at v{version}, and put it on PATH as `{binary}`",
+    ),
+    fatal_log_patterns: &[
+        "panic: ",
+        "CONSENSUS FAILURE!!!",
+        "wrong Block.Header",
+        "NEEDED at height",
+        "BINARY UPDATED BEFORE TRIGGER",
+        "failed to load latest version",
+    ],
+    halt_key: Some("app.halt-height"),
+    signing_state_files: Some(&[cometbft::SIGNING_STATE_FILE]),
+    files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
+    template: Some(include_str!("template/cosmos-sdk.toml")),
+    ..ChainInfo::new(
+        "cosmos-sdk",
+        "The Cosmos SDK's `simd`, or any binary built with the SDK.",
+        DEFAULT_VERSION,
+    )
+};
 
-    fn engine(&self) -> ConsensusModel {
-        ConsensusModel::Bft
-    }
-
-    fn dialect(&self, _network: &Network) -> Dialect {
-        Dialect::Cosmos
-    }
-
-    fn default_version(&self) -> &'static str {
-        DEFAULT_VERSION
+impl Chain for CosmosSdk {
+    fn info(&self) -> &ChainInfo {
+        &INFO
     }
 
     /// Recognizes the versions of `simd`.
@@ -82,10 +95,62 @@ impl ChainAdapter for CosmosSdk {
         })
     }
 
-    fn default_block_time(&self) -> Ms {
-        Ms::secs(1)
+    fn layout(&self, _network: &Network) -> NodeLayout {
+        NodeLayout::single(COMPONENT, comet_ports())
     }
 
+    fn default_invariants(&self, network: &Network) -> (Ms, u64) {
+        Cometbft.default_invariants(network)
+    }
+
+    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
+        Ok(vec![super::named_by_version(node, program(plan, node)?)])
+    }
+
+    fn render(
+        &self,
+        plan: &Plan,
+        addresses: &Addresses,
+        outputs: &BTreeMap<String, JobOutput>,
+    ) -> Result<Rendered, ChainError> {
+        let printed = outputs.get(INIT).ok_or_else(|| ChainError {
+            subject: "the genesis".into(),
+            reason: "the `init` job that generates it has not run".into(),
+        })?;
+        let genesis = json_file(&genesis::document(plan, printed)?);
+        let nodes = plan.network.nodes.iter().enumerate();
+        let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
+        Ok(Rendered {
+            nodes: nodes.collect::<Result<_, _>>()?,
+            keys: ExternalKeys::new(),
+            ..Rendered::default()
+        })
+    }
+
+    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+        Box::new(CometClient::new(connection).with_app_version())
+    }
+
+    fn configuration(&self) -> &dyn Configuration {
+        self
+    }
+
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities {
+            derive_key: Some(super::keys::ed25519),
+            setup: Some(&Self),
+            transactions: Some(&Self),
+            membership: Some(MembershipMethod::Transaction(&Self)),
+            jailing: Some(&Self),
+            governance: Some(&governance::Gov),
+            state_sync: Some(state_sync_settings),
+            balances: Some(&Self),
+            ..ChainCapabilities::default()
+        }
+    }
+}
+
+impl Configuration for CosmosSdk {
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
         // Bech32 allows 83 characters, including the suffix `valoper`.
         let lower = |text: &str| (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase());
@@ -124,116 +189,9 @@ impl ChainAdapter for CosmosSdk {
     fn is_shared(&self, key: &str) -> bool {
         key == BECH32_PREFIX_KEY || key.starts_with(GENESIS)
     }
+}
 
-    fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        Cometbft.topology(nodes)
-    }
-
-    fn ports(&self, _network: &Network) -> Vec<Port> {
-        comet_ports()
-    }
-
-    fn fatal_log_patterns(&self) -> &'static [&'static str] {
-        &[
-            "panic: ",
-            "CONSENSUS FAILURE!!!",
-            "wrong Block.Header",
-            "NEEDED at height",
-            "BINARY UPDATED BEFORE TRIGGER",
-            "failed to load latest version",
-        ]
-    }
-
-    fn halt_key(&self) -> Option<&'static str> {
-        Some("app.halt-height")
-    }
-
-    fn state_sync(&self) -> Option<StateSync> {
-        Some(|trusted| {
-            let settings: [(&str, Value); 5] = [
-                ("statesync.enable", true.into()),
-                ("statesync.rpc_servers", trusted.servers.join(",").into()),
-                ("statesync.trust_height", trusted.height.into()),
-                ("statesync.trust_hash", trusted.hash.as_str().into()),
-                // The minimum that CometBFT accepts.
-                ("statesync.discovery_time", "5s".into()),
-            ];
-            settings.map(|(key, value)| (key.to_owned(), value)).into()
-        })
-    }
-
-    fn membership_method(&self) -> Option<MembershipMethod> {
-        Some(MembershipMethod::Transaction)
-    }
-
-    fn has_jailing(&self) -> bool {
-        true
-    }
-
-    /// True only if the scenario sets the signed blocks window; see `genesis::test_network_overrides`.
-    fn has_fast_jailing(&self, network: &Network) -> bool {
-        network
-            .config
-            .contains_key(&format!("{GENESIS}{}", genesis::SIGNED_WINDOW))
-    }
-
-    /// The bank module can list all holders since SDK 0.46.
-    fn reports_balances(&self, version: &str) -> Option<bool> {
-        Some(!version.starts_with("0.45."))
-    }
-
-    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
-        transfer(plan, id, 0, text)
-    }
-
-    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, _key: &ValidatorKey, _version: &str) -> Vec<u8> {
-        staking_tx(plan, id, change)
-    }
-
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Box::pin(send_load(plan, load, rpc, n))
-    }
-
-    fn balances<'a>(&'a self, _plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
-        Box::pin(bank::balances(rpc, height))
-    }
-
-    /// Uses an application state with only the modules that every chain has.
-    fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
-        let printed = json!({ "app_message": genesis::placeholder_state() });
-        let stdout = printed.to_string().into_bytes();
-        BTreeMap::from([(INIT.to_owned(), JobOutput { stdout })])
-    }
-
-    fn signing_state_files(&self) -> Option<&'static [&'static str]> {
-        Cometbft.signing_state_files()
-    }
-
-    fn governance(&self) -> Option<&dyn Governance> {
-        Some(&governance::Gov)
-    }
-
-    fn volumes(&self, _network: &Network) -> Vec<String> {
-        vec![HOME.to_owned()]
-    }
-
-    fn components(&self, _network: &Network) -> Vec<&'static str> {
-        vec![COMPONENT]
-    }
-
-    fn default_invariants(&self, network: &Network) -> (Ms, u64) {
-        Cometbft.default_invariants(network)
-    }
-
-    fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        Ok(vec![super::named_by_version(node, program(plan, node)?)])
-    }
-
-    /// The SDK overrides `config.toml` and `app.toml` with variables named after the binary, such as `SIMD_P2P_LADDR`.
-    fn overriding_env(&self, binary: &str) -> Vec<String> {
-        vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))]
-    }
-
+impl SetupJobs for CosmosSdk {
     /// Runs `init` to get the initial state of each module, which only the binary knows.
     fn prepare(&self, plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
         let Some(node) = plan
@@ -263,25 +221,66 @@ impl ChainAdapter for CosmosSdk {
         }])
     }
 
-    fn render(
-        &self,
-        plan: &Plan,
-        addresses: &Addresses,
-        outputs: &BTreeMap<String, JobOutput>,
-    ) -> Result<Rendered, ChainError> {
-        let printed = outputs.get(INIT).ok_or_else(|| ChainError {
-            subject: "the genesis".into(),
-            reason: "the `init` job that generates it has not run".into(),
-        })?;
-        let genesis = json_file(&genesis::document(plan, printed)?);
-        let nodes = plan.network.nodes.iter().enumerate();
-        let nodes = nodes.map(|(index, node)| node_spec(plan, addresses, index, node, &genesis));
-        Ok(Rendered {
-            nodes: nodes.collect::<Result<_, _>>()?,
-            keys: ExternalKeys::new(),
-            ..Rendered::default()
-        })
+    /// Uses an application state with only the modules that every chain has.
+    fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
+        let printed = json!({ "app_message": genesis::placeholder_state() });
+        let stdout = printed.to_string().into_bytes();
+        BTreeMap::from([(INIT.to_owned(), JobOutput { stdout })])
     }
+}
+
+impl Transactions for CosmosSdk {
+    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
+        transfer(plan, id, 0, text)
+    }
+
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
+        Box::pin(send_load(plan, load, rpc, n))
+    }
+}
+
+impl PowerTransactions for CosmosSdk {
+    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, _key: &ValidatorKey, _version: &str) -> Vec<u8> {
+        staking_tx(plan, id, change)
+    }
+}
+
+impl Jailing for CosmosSdk {
+    /// True only if the scenario sets the signed blocks window; see `genesis::test_network_overrides`.
+    fn has_fast_jailing(&self, network: &Network) -> bool {
+        network
+            .config
+            .contains_key(&format!("{GENESIS}{}", genesis::SIGNED_WINDOW))
+    }
+}
+
+impl BalanceQueries for CosmosSdk {
+    /// The bank module can list all holders since SDK 0.46.
+    fn reports_balances(&self, version: &str) -> bool {
+        !version.starts_with("0.45.")
+    }
+
+    fn balances<'a>(&'a self, _plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
+        Box::pin(bank::balances(rpc, height))
+    }
+}
+
+/// Returns the `config.toml` keys that make a node use state sync.
+fn state_sync_settings(trusted: &TrustOptions) -> BTreeMap<String, Value> {
+    let settings: [(&str, Value); 5] = [
+        ("statesync.enable", true.into()),
+        ("statesync.rpc_servers", trusted.servers.join(",").into()),
+        ("statesync.trust_height", trusted.height.into()),
+        ("statesync.trust_hash", trusted.hash.as_str().into()),
+        // The minimum that CometBFT accepts.
+        ("statesync.discovery_time", "5s".into()),
+    ];
+    settings.map(|(key, value)| (key.to_owned(), value)).into()
+}
+
+/// The SDK overrides `config.toml` and `app.toml` with variables named after the binary, such as `SIMD_P2P_LADDR`.
+fn overriding_env(binary: &str) -> Vec<String> {
+    vec![format!("{}_", binary.to_uppercase().replace(['.', '-'], "_"))]
 }
 
 /// Returns whether a configuration key belongs to the SDK rather than to CometBFT.
@@ -400,9 +399,7 @@ fn user(plan: &Plan, node: &Node) -> Option<u32> {
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    let install_hint =
-        "build `simapp/simd` of github.com/cosmos/cosmos-sdk at v{version}, and put it on PATH as `{binary}`";
-    resolve_program(&CosmosSdk, plan, node, "simd", install_hint)
+    resolve_program(&CosmosSdk, plan, node, "simd", overriding_env)
 }
 
 /// Sends the `n`th transaction of a load, a transfer with a memo of `size` bytes. If an earlier transaction of the
@@ -511,7 +508,7 @@ fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
 mod tests {
     use trialnet_model::membership::Membership;
     use trialnet_model::upgrade::{Gate, OnFailure, Settings, Strategy, Upgrade};
-    use trialnet_model::{ChainKind, Tx, TxBody};
+    use trialnet_model::{Tx, TxBody};
 
     use super::*;
     use crate::sample::{addresses, plan, set_tx_steps};
@@ -525,7 +522,7 @@ mod tests {
 
     #[test]
     fn renders_node_files() {
-        let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
+        let mut plan = plan("cosmos-sdk", 4, 1);
         for (key, value) in [
             ("app.api.enable", json!(true)),
             ("genesis.app_state.gov.params.quorum", json!("0.5")),
@@ -558,7 +555,7 @@ mod tests {
 
     /// Builds the genesis with these keys, for a binary that has the `gov` module.
     fn genesis_with(keys: &[(&str, Value)]) -> Result<Value, ChainError> {
-        let mut plan = plan(ChainKind::CosmosSdk, 2, 0);
+        let mut plan = plan("cosmos-sdk", 2, 0);
         for (key, value) in keys {
             plan.network.config.insert(format!("genesis.{key}"), value.clone());
         }
@@ -608,7 +605,7 @@ mod tests {
 
     fn text_of(plan: &Plan, tx: &Tx) -> String {
         let bytes = tx_bytes(
-            crate::adapter(plan.network.chain),
+            crate::adapter(&plan.network.chain),
             plan,
             &ExternalKeys::new(),
             tx,
@@ -620,7 +617,7 @@ mod tests {
 
     #[test]
     fn operators_are_funded_for_later_stakes() {
-        let mut plan = plan(ChainKind::CosmosSdk, 1, 1);
+        let mut plan = plan("cosmos-sdk", 1, 1);
         let all = [
             power("new", "full-0", 2_000_000),
             power("gone", "full-0", 0),
@@ -638,7 +635,7 @@ mod tests {
 
     #[test]
     fn power_change_stakes_the_difference() {
-        let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
+        let mut plan = plan("cosmos-sdk", 4, 1);
         let all = [
             power("more", "validator-1", 15),
             power("less", "validator-1", 5),
@@ -662,7 +659,7 @@ mod tests {
     /// Jailing removes the power but keeps the stake, and does not advance the operator's sequence.
     #[test]
     fn jailed_validator_keeps_its_stake() {
-        let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
+        let mut plan = plan("cosmos-sdk", 4, 1);
         let all = [
             power("jailed", "validator-1", 0),
             power("out", "validator-1", 10),
@@ -701,7 +698,7 @@ mod tests {
     /// After a key move, the old holder's operator still has the stake, and the new holder's operator has none.
     #[test]
     fn operator_follows_a_moved_key() {
-        let mut plan = plan(ChainKind::CosmosSdk, 4, 1);
+        let mut plan = plan("cosmos-sdk", 4, 1);
         let moved = power("moved", "validator-0", 0);
         let all = [moved, power("more", "full-0", 12), power("new", "validator-0", 7)];
         set_tx_steps(&mut plan, &all);

@@ -9,13 +9,14 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 use trialnet_model::custom::{Custom as Described, fill};
-use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, WritePolicy};
-use trialnet_model::{Ms, Network, Node, Plan, Version};
+use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::{Network, Node, Plan, Version};
 
+use super::rpc::{CometClient, Connection, EthClient, NodeClient, QueryClient};
+use super::tx::Kvstore;
 use super::{
-    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, HOME, Rendered, ValidatorKey, addresses_of,
-    chain_id, default_lag, dialed_peers, ethereum, home, single_component_spec, topology,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, HOME,
+    NodeLayout, Rendered, addresses_of, chain_id, dialed_peers, ethereum, home, single_component_spec,
 };
 
 /// The custom chain adapter.
@@ -24,85 +25,33 @@ pub(super) struct Custom;
 
 /// The name of a node's only component.
 const COMPONENT: &str = "node";
-/// The largest number of nodes that form a full mesh.
-const MAX_MESH_NODES: usize = 12;
 
-impl ChainAdapter for Custom {
-    fn name(&self) -> &'static str {
-        "custom"
-    }
+/// The name of the chain that `[network.custom]` defines.
+pub const NAME: &str = "custom";
 
-    fn engine(&self) -> ConsensusModel {
-        ConsensusModel::Unknown
-    }
+/// The default version is a placeholder, because the scenario defines the binary.
+static INFO: ChainInfo = ChainInfo {
+    template: Some(include_str!("template/custom.toml")),
+    ..ChainInfo::new(NAME, "Any binary, as defined in `custom`.", "given")
+};
 
-    fn dialect(&self, network: &Network) -> Dialect {
-        let custom = network.custom.as_ref();
-        custom.map_or(Dialect::Eth, |custom| custom.dialect.clone())
-    }
-
-    /// Returns a placeholder name, because the scenario defines the binary.
-    fn default_version(&self) -> &'static str {
-        "given"
+impl Chain for Custom {
+    fn info(&self) -> &ChainInfo {
+        &INFO
     }
 
     fn version(&self, _name: &str) -> Option<Version> {
         None
     }
 
-    fn key(&self, _seed: u64, _node: &str) -> Option<ValidatorKey> {
-        None
-    }
-
-    fn default_block_time(&self) -> Ms {
-        Ms::secs(1)
-    }
-
-    /// Accepts every key, because keys are placeholders that the scenario defines.
-    fn check_config(&self, _version: &str, _key: &str, _value: &Value) -> Result<(), ConfigProblem> {
-        Ok(())
-    }
-
-    fn initial_height(&self, _network: &Network) -> Option<u64> {
-        None
-    }
-
-    fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::bidirectional(nodes, MAX_MESH_NODES)
-    }
-
-    fn ports(&self, network: &Network) -> Vec<Port> {
-        let custom = network.custom.iter();
-        custom
-            .flat_map(|custom| &custom.ports)
-            .map(|(name, number)| Port::new(name.clone(), *number))
-            .collect()
-    }
-
-    fn volumes(&self, _network: &Network) -> Vec<String> {
-        vec![HOME.to_owned()]
-    }
-
-    fn components(&self, _network: &Network) -> Vec<&'static str> {
-        vec![COMPONENT]
-    }
-
-    /// Returns generous defaults, because the cost of a round without a leader and the chain's sync interval are
-    /// unknown.
-    fn default_invariants(&self, network: &Network) -> (Ms, u64) {
-        let block = network.block_time;
-        (
-            Ms(20_000 + 10 * block.0),
-            default_lag(block) + 10_000_u64.div_ceil(block.0.max(1)),
-        )
+    fn layout(&self, network: &Network) -> NodeLayout {
+        let ports = network.custom.iter().flat_map(|custom| &custom.ports);
+        let ports = ports.map(|(name, number)| Port::new(name.clone(), *number));
+        NodeLayout::single(COMPONENT, ports.collect())
     }
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
         Ok(vec![super::named_by_version(node, program(plan, node)?.0)])
-    }
-
-    fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        Ok(Vec::new())
     }
 
     fn render(
@@ -127,6 +76,36 @@ impl ChainAdapter for Custom {
             keys: ExternalKeys::new(),
             handshakes: handshakes.collect(),
         })
+    }
+
+    fn client(&self, connection: Connection, dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+        match dialect {
+            Some(Dialect::Comet) => Box::new(CometClient::new(connection)),
+            Some(Dialect::Eth) | None => Box::new(EthClient::new(connection)),
+            Some(Dialect::Own(queries)) => Box::new(QueryClient::new(connection, queries.clone())),
+        }
+    }
+
+    fn configuration(&self) -> &dyn Configuration {
+        self
+    }
+
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities {
+            transactions: Some(&Kvstore),
+            ..ChainCapabilities::default()
+        }
+    }
+}
+
+impl Configuration for Custom {
+    /// Accepts every key, because keys are placeholders that the scenario defines.
+    fn check_config(&self, _version: &str, _key: &str, _value: &Value) -> Result<(), ConfigProblem> {
+        Ok(())
+    }
+
+    fn initial_height(&self, _network: &Network) -> Option<u64> {
+        None
     }
 }
 
@@ -264,7 +243,6 @@ fn program(plan: &Plan, node: &Node) -> Result<(Program, Option<u32>), ChainErro
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::ChainKind;
     use trialnet_model::spec::Component;
 
     use super::*;
@@ -272,7 +250,7 @@ mod tests {
     use crate::{P2P, RPC};
 
     fn network(nodes: usize, described: Described) -> Plan {
-        let mut plan = plan(ChainKind::Custom, nodes, 0);
+        let mut plan = plan("custom", nodes, 0);
         plan.network.custom = Some(described);
         plan.versions["given"].binary = Some("/opt/chaind".into());
         plan

@@ -7,15 +7,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use trialnet_model::membership::PowerChange;
 use trialnet_model::misbehave::Spec;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Program, WritePolicy};
 use trialnet_model::{BackendKind, Ms, Network, Node, Plan, Version};
 
 use super::keys::{Key, Purpose};
+use super::membership::kvstore_tx;
+use super::rpc::{CometClient, Connection, NodeClient};
+use super::tx::Kvstore;
 use super::{
-    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, GENESIS_TIME, HOME, MembershipMethod, P2P, RPC,
-    Rendered, addresses_of, chain_id, comet_ports, dialed_peers, genesis_validators, home, json_file, listen_address,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Dialect, ExternalKeys, GENESIS_TIME,
+    HOME, MAX_MESH_NODES, MembershipMethod, NodeLayout, P2P, PowerTransactions, RPC, Rendered, ValidatorKey,
+    addresses_of, chain_id, comet_ports, dialed_peers, genesis_validators, home, json_file, listen_address,
     single_component_spec, tolerated_failures, topology,
 };
 
@@ -25,8 +30,6 @@ pub struct Devnode;
 
 /// The name of a node's only component.
 const COMPONENT: &str = "devnode";
-/// The largest number of nodes that form a full mesh.
-const MAX_MESH_NODES: usize = 12;
 
 /// The duration keys that a scenario may set.
 const DURATION_KEYS: [&str; 4] = ["timeout_propose", "timeout_prevote", "timeout_precommit", "start_delay"];
@@ -45,21 +48,24 @@ const MANAGED_KEYS: [&str; 7] = [
     "version",
 ];
 
-impl ChainAdapter for Devnode {
-    fn name(&self) -> &'static str {
-        "devnode"
-    }
+static INFO: ChainInfo = ChainInfo {
+    consensus: ConsensusModel::Bft,
+    versions: &["any name made of letters, digits, dots and dashes"],
+    default_block_time: Ms(200),
+    needs_binary: false,
+    halt_key: Some(HALT),
+    can_misbehave: true,
+    template: Some(include_str!("template/devnode.toml")),
+    ..ChainInfo::new(
+        "devnode",
+        "Trialnet's built-in minimal BFT chain. Needs no installation.",
+        env!("CARGO_PKG_VERSION"),
+    )
+};
 
-    fn engine(&self) -> ConsensusModel {
-        ConsensusModel::Bft
-    }
-
-    fn dialect(&self, _network: &Network) -> Dialect {
-        Dialect::Comet
-    }
-
-    fn default_version(&self) -> &'static str {
-        env!("CARGO_PKG_VERSION")
+impl Chain for Devnode {
+    fn info(&self) -> &ChainInfo {
+        &INFO
     }
 
     /// Accepts any simple name, because all versions use the same binary, which reports the configured version.
@@ -72,37 +78,13 @@ impl ChainAdapter for Devnode {
         })
     }
 
-    fn versions(&self) -> &'static [&'static str] {
-        &["any name made of letters, digits, dots and dashes"]
-    }
-
-    fn default_block_time(&self) -> Ms {
-        Ms(200)
-    }
-
-    fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
-        check(key, value)
+    fn layout(&self, _network: &Network) -> NodeLayout {
+        NodeLayout::single(COMPONENT, comet_ports())
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         let pairs = topology::pairs(nodes, MAX_MESH_NODES);
         pairs.into_iter().map(|(earlier, later)| (later, earlier)).collect()
-    }
-
-    fn ports(&self, _network: &Network) -> Vec<Port> {
-        comet_ports()
-    }
-
-    fn membership_method(&self) -> Option<MembershipMethod> {
-        Some(MembershipMethod::Transaction)
-    }
-
-    fn halt_key(&self) -> Option<&'static str> {
-        Some(HALT)
-    }
-
-    fn volumes(&self, _network: &Network) -> Vec<String> {
-        vec![HOME.to_owned()]
     }
 
     /// Uses CometBFT's formula: twice the rounds of up to f (at most five) consecutive dead proposers, plus three block
@@ -121,16 +103,8 @@ impl ChainAdapter for Devnode {
         (Ms(2 * dead + 3 * block + 5_000), super::default_lag(network.block_time))
     }
 
-    fn components(&self, _network: &Network) -> Vec<&'static str> {
-        vec![COMPONENT]
-    }
-
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
         Ok(vec![super::named_by_version(node, program(plan, node))])
-    }
-
-    fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        Ok(Vec::new())
     }
 
     fn render(
@@ -147,6 +121,35 @@ impl ChainAdapter for Devnode {
             keys: ExternalKeys::new(),
             ..Rendered::default()
         })
+    }
+
+    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+        Box::new(CometClient::new(connection))
+    }
+
+    fn configuration(&self) -> &dyn Configuration {
+        self
+    }
+
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities {
+            derive_key: Some(super::keys::ed25519),
+            transactions: Some(&Kvstore),
+            membership: Some(MembershipMethod::Transaction(&Self)),
+            ..ChainCapabilities::default()
+        }
+    }
+}
+
+impl Configuration for Devnode {
+    fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
+        check(key, value)
+    }
+}
+
+impl PowerTransactions for Devnode {
+    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, _version: &str) -> Vec<u8> {
+        kvstore_tx("val=ed25519!", plan, id, change, key)
     }
 }
 
@@ -337,7 +340,6 @@ fn duration(text: &str) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::ChainKind;
 
     use super::*;
     use crate::sample::{addresses, plan};
@@ -351,7 +353,7 @@ mod tests {
 
     #[test]
     fn renders_node_files() {
-        let mut plan = plan(ChainKind::Devnode, 4, 1);
+        let mut plan = plan("devnode", 4, 1);
         plan.network.config.insert("timeout_propose".into(), json!("700ms"));
         plan.network.nodes[2]
             .config
@@ -380,7 +382,7 @@ mod tests {
 
     #[test]
     fn node_reports_the_configured_version() {
-        let mut plan = plan(ChainKind::Devnode, 1, 0);
+        let mut plan = plan("devnode", 1, 0);
         plan.network.nodes[0].version = "0.2.0".into();
         let report = |plan: &Plan| {
             let rendered = Devnode.render(plan, &addresses(plan), &BTreeMap::new()).unwrap();
@@ -426,7 +428,7 @@ mod tests {
 
     #[test]
     fn invariants_follow_the_block_time() {
-        let mut plan = plan(ChainKind::Devnode, 4, 0);
+        let mut plan = plan("devnode", 4, 0);
         assert_eq!(Devnode.default_invariants(&plan.network), (Ms(1_600 + 600 + 5_000), 13));
         plan.network.block_time = Ms(1_000);
         assert_eq!(

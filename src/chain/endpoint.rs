@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
-use crate::rpc::InProcessNode;
+use crate::rpc::ClientFactory;
 
 /// The endpoint of a node's port.
 #[derive(Clone, Debug)]
@@ -17,8 +17,8 @@ pub struct Endpoint {
     pub address: SocketAddr,
     /// The status of the port-forward to the node, if there is one.
     pub tunnel: Option<Tunnel>,
-    /// The simulated node, which is queried without a connection; `None` for a real process.
-    pub in_process: Option<Arc<dyn InProcessNode>>,
+    /// Replaces the chain's client, for a backend whose nodes cannot be reached at `address`.
+    pub client: Option<ClientFactory>,
 }
 
 impl From<SocketAddr> for Endpoint {
@@ -26,7 +26,7 @@ impl From<SocketAddr> for Endpoint {
         Self {
             address,
             tunnel: None,
-            in_process: None,
+            client: None,
         }
     }
 }

@@ -25,18 +25,19 @@ use keys::Key;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, NodeSpec, Port, Program, WritePolicy};
+use trialnet_model::spec::{Addresses, File, JobOutput, NodeSpec, Program, WritePolicy};
 use trialnet_model::{Action, Call, Load, Ms, Network, Node, Plan, Role, Version};
 use tx::Transaction;
 
 use super::balances::Balances;
 use super::keys::Purpose;
-use super::rpc::{Rpc, RpcError};
+use super::rpc::{Connection, EthClient, NodeClient, Rpc, RpcError};
 use super::tx::SENDERS;
 use super::{
-    ChainAdapter, ChainError, ConfigProblem, Dialect, ExternalKeys, HOME, MembershipMethod, P2P, RPC, Rendered,
-    RpcFuture, ValidatorKey, addresses_of, chain_id, dialed_peers, genesis_validators, home, insert, json_file,
-    listen_address, port_list, resolve_program, single_component_spec, topology,
+    BalanceQueries, Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, Contracts, Dialect,
+    ExternalKeys, GenesisReports, HOME, MembershipMethod, NodeLayout, P2P, RPC, Rendered, RpcFuture, Transactions,
+    ValidatorKey, ValidatorVotes, addresses_of, chain_id, dialed_peers, genesis_validators, home, insert, json_file,
+    listen_address, port_list, resolve_program, single_component_spec,
 };
 
 /// The Ethereum adapter.
@@ -49,8 +50,6 @@ const COMPONENT: &str = "geth";
 const CONFIG: &str = "config.toml";
 /// The version to use if the scenario names none. It is the last one with Clique.
 const DEFAULT_VERSION: &str = "1.13.15";
-/// The largest number of nodes that form a full mesh.
-const MAX_MESH_NODES: usize = 12;
 
 /// 2025-01-01 in Unix time, as in every other genesis. Clique only requires one period between the genesis and the
 /// first block.
@@ -69,21 +68,37 @@ const WIGGLE: u64 = 500;
 /// `forceSyncCycle`).
 const FORCE_SYNC_MS: u64 = 10_000;
 
-impl ChainAdapter for Ethereum {
-    fn name(&self) -> &'static str {
-        "ethereum"
-    }
+static INFO: ChainInfo = ChainInfo {
+    consensus: ConsensusModel::Clique,
+    versions: &["1.12.*", "1.13.*"],
+    default_block_time: Ms::secs(2),
+    // Clique's period is in whole seconds.
+    block_time_step: Ms::secs(1),
+    install_hint: Some(
+        "`go install github.com/ethereum/go-ethereum/cmd/geth@v{version}` builds the binary `geth`; \
+                        put it on PATH as `{binary}`",
+    ),
+    fatal_log_patterns: &[
+        "Fatal: ",
+        "panic: ",
+        "Rewinding chain to upgrade configuration",
+        "Error: invalid ",
+        "invalid baseFee",
+        "missing baseFee",
+    ],
+    // A sealer has no signing state. Sealing again at the same height is normal after a reorganization (EIP-225).
+    files_moved_with_key: Some(&[]),
+    template: Some(include_str!("template/ethereum.toml")),
+    ..ChainInfo::new(
+        "ethereum",
+        "Ethereum: geth with Clique (proof of authority).",
+        DEFAULT_VERSION,
+    )
+};
 
-    fn engine(&self) -> ConsensusModel {
-        ConsensusModel::Clique
-    }
-
-    fn dialect(&self, _network: &Network) -> Dialect {
-        Dialect::Eth
-    }
-
-    fn default_version(&self) -> &'static str {
-        DEFAULT_VERSION
+impl Chain for Ethereum {
+    fn info(&self) -> &ChainInfo {
+        &INFO
     }
 
     /// Later versions have no Clique, and earlier ones are untested.
@@ -98,99 +113,8 @@ impl ChainAdapter for Ethereum {
         })
     }
 
-    fn versions(&self) -> &'static [&'static str] {
-        &["1.12.*", "1.13.*"]
-    }
-
-    fn default_block_time(&self) -> Ms {
-        Ms::secs(2)
-    }
-
-    /// Clique's period is in whole seconds.
-    fn block_time_step(&self) -> Ms {
-        Ms::secs(1)
-    }
-
-    fn is_shared(&self, key: &str) -> bool {
-        key.starts_with("Eth.Genesis.") && !forks::is_scheduled(key)
-    }
-
-    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String> {
-        forks::describe_configured(spec)
-    }
-
-    fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String> {
-        Box::pin(async { Ok(forks::describe_reported(&rpc.chain_config().await?)) })
-    }
-
-    fn fatal_log_patterns(&self) -> &'static [&'static str] {
-        &[
-            "Fatal: ",
-            "panic: ",
-            "Rewinding chain to upgrade configuration",
-            "Error: invalid ",
-            "invalid baseFee",
-            "missing baseFee",
-        ]
-    }
-
-    /// A sealer has no signing state. Sealing again at the same height is normal after a reorganization (EIP-225).
-    fn files_moved_with_key(&self) -> Option<&'static [&'static str]> {
-        Some(&[])
-    }
-
-    fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
-        config::check(key, value).map(|_| ())
-    }
-
-    fn check_combined_config(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
-        forks::check(&network.config, own)
-    }
-
-    fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        topology::bidirectional(nodes, MAX_MESH_NODES)
-    }
-
-    fn ports(&self, _network: &Network) -> Vec<Port> {
-        port_list([(P2P, 30303), (RPC, 8545)])
-    }
-
-    fn membership_method(&self) -> Option<MembershipMethod> {
-        Some(MembershipMethod::Votes)
-    }
-
-    fn reports_balances(&self, _version: &str) -> Option<bool> {
-        Some(true)
-    }
-
-    fn key(&self, seed: u64, node: &str) -> Option<ValidatorKey> {
-        Some(sealer(seed, node))
-    }
-
-    /// Builds a transfer between two accounts that only this step uses, with the text as data.
-    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
-        transfer(plan, id, 0, text.as_bytes())
-    }
-
-    /// Signs with the step's own account.
-    fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Option<Vec<u8>> {
-        Some(deploy_or_call(plan, id, 0, of, data))
-    }
-
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Box::pin(send_load(plan, load, rpc, n))
-    }
-
-    fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
-        Box::pin(balances(plan, rpc, height))
-    }
-
-    fn volumes(&self, _network: &Network) -> Vec<String> {
-        vec![HOME.to_owned()]
-    }
-
-    fn components(&self, _network: &Network) -> Vec<&'static str> {
-        vec![COMPONENT]
+    fn layout(&self, _network: &Network) -> NodeLayout {
+        NodeLayout::single(COMPONENT, port_list([(P2P, 30303), (RPC, 8545)]))
     }
 
     /// A block takes its interval, plus the out-of-turn delay if the in-turn sealer is down. Sealers on different forks
@@ -206,15 +130,6 @@ impl ChainAdapter for Ethereum {
 
     fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
         Ok(vec![super::named_by_version(node, program(plan, node)?)])
-    }
-
-    /// Since 1.13 each flag has a variable, such as `GETH_DATADIR`, and flags override the configuration file.
-    fn overriding_env(&self, _binary: &str) -> Vec<String> {
-        vec!["GETH_".into()]
-    }
-
-    fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        Ok(Vec::new())
     }
 
     fn render(
@@ -235,6 +150,97 @@ impl ChainAdapter for Ethereum {
                 .collect(),
         })
     }
+
+    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+        Box::new(EthClient::new(connection))
+    }
+
+    fn configuration(&self) -> &dyn Configuration {
+        self
+    }
+
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities {
+            derive_key: Some(sealer),
+            transactions: Some(&Self),
+            contracts: Some(&Self),
+            membership: Some(MembershipMethod::Votes(&Self)),
+            balances: Some(&Self),
+            genesis_reports: Some(&Self),
+            ..ChainCapabilities::default()
+        }
+    }
+}
+
+impl Configuration for Ethereum {
+    fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
+        config::check(key, value).map(|_| ())
+    }
+
+    fn check_combined_config(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
+        forks::check(&network.config, own)
+    }
+
+    fn is_shared(&self, key: &str) -> bool {
+        key.starts_with("Eth.Genesis.") && !forks::is_scheduled(key)
+    }
+}
+
+impl Transactions for Ethereum {
+    /// Builds a transfer between two accounts that only this step uses, with the text as data.
+    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
+        transfer(plan, id, 0, text.as_bytes())
+    }
+
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
+        Box::pin(send_load(plan, load, rpc, n))
+    }
+}
+
+impl Contracts for Ethereum {
+    /// Signs with the step's own account.
+    fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8> {
+        deploy_or_call(plan, id, 0, of, data)
+    }
+}
+
+impl ValidatorVotes for Ethereum {
+    fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()> {
+        Box::pin(async move { EthClient::new(rpc.connection()).propose(account, authorize).await })
+    }
+
+    fn discard<'a>(&'a self, rpc: &'a Rpc, account: &'a str) -> RpcFuture<'a, ()> {
+        Box::pin(async move { EthClient::new(rpc.connection()).discard(account).await })
+    }
+}
+
+impl BalanceQueries for Ethereum {
+    fn reports_balances(&self, _version: &str) -> bool {
+        true
+    }
+
+    fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
+        Box::pin(balances(plan, rpc, height))
+    }
+}
+
+impl GenesisReports for Ethereum {
+    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String> {
+        forks::describe_configured(spec)
+    }
+
+    fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String> {
+        Box::pin(async {
+            Ok(forks::describe_reported(
+                &EthClient::new(rpc.connection()).chain_config().await?,
+            ))
+        })
+    }
+}
+
+/// Since 1.13 each flag has a variable, such as `GETH_DATADIR`, and flags override the configuration file.
+fn overriding_env(_binary: &str) -> Vec<String> {
+    vec!["GETH_".into()]
 }
 
 /// Returns a node's P2P identity in hex: the private key as in a `nodekey` file, and the ID used in an `enode` URL.
@@ -275,7 +281,7 @@ fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &
 async fn send_load(plan: &Plan, load: &Load, rpc: &Rpc, n: u64) -> Result<String, RpcError> {
     let sender = sender(load, n % SENDERS);
     let account = Key::derive(plan.seed, Purpose::Account, &sender).address();
-    let nonce = rpc.nonce(&account).await?;
+    let nonce = EthClient::new(rpc.connection()).nonce(&account).await?;
     let bytes = match &load.call {
         Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
         None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
@@ -308,7 +314,8 @@ async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcEr
     let sealers = nodes.map(|node| Key::derive(plan.seed, Purpose::Validator, &node.name).address());
     let holders: BTreeSet<String> = receivers.chain(sealers).chain(funded).collect();
     let holders: Vec<String> = holders.into_iter().collect();
-    let (sum, burnt) = tokio::try_join!(rpc.total_balance(&holders, height), rpc.burned_fees(height))?;
+    let client = EthClient::new(rpc.connection());
+    let (sum, burnt) = tokio::try_join!(client.total_balance(&holders, height), client.burned_fees(height))?;
     Ok(Balances {
         sum,
         supply: given.saturating_sub(burnt),
@@ -457,9 +464,7 @@ fn node_spec(
 }
 
 fn program(plan: &Plan, node: &Node) -> Result<Program, ChainError> {
-    let install_hint = "`go install github.com/ethereum/go-ethereum/cmd/geth@v{version}` builds the binary `geth`; \
-                        put it on PATH as `{binary}`";
-    resolve_program(&Ethereum, plan, node, "geth", install_hint)
+    resolve_program(&Ethereum, plan, node, "geth", overriding_env)
 }
 
 /// Returns geth's log level for a node.

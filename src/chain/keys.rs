@@ -23,7 +23,7 @@ pub struct ValidatorKey {
 #[must_use]
 pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;
-    let own = || adapter(plan.network.chain).key(plan.seed, node);
+    let own = || Some(adapter(&plan.network.chain).capabilities().derive_key?(plan.seed, node));
     external.get(node).cloned().or_else(own)
 }
 

@@ -1,8 +1,10 @@
-//! Chain adapters: each defines a chain's node components and files, its RPC dialect and its consensus model.
+//! Chain adapters: each implements [`Chain`] to define a chain's node components and files, its RPC client and its
+//! consensus model.
 //!
 //! Adapters are independent of the backend that runs the nodes.
 
 mod balances;
+mod capabilities;
 pub mod clock;
 pub mod cometbft;
 mod cosmos;
@@ -15,6 +17,7 @@ mod keys;
 pub mod membership;
 pub mod observe;
 mod path;
+mod registry;
 pub mod rpc;
 #[cfg(any(test, feature = "test-support"))]
 pub mod sample;
@@ -22,240 +25,66 @@ mod topology;
 mod tx;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
 
 pub use balances::Balances;
+pub use capabilities::{
+    BalanceQueries, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance, Jailing, ProposalStatus,
+    SetupJobs, StateSync, Transactions, TrustOptions,
+};
+pub use custom::NAME as CUSTOM;
 use futures::future::BoxFuture;
 pub use keys::{ValidatorKey, validator_key};
-pub use membership::{MembershipMethod, power_tx};
+pub use membership::{MembershipMethod, PowerTransactions, ValidatorVotes, power_tx};
 pub use path::PathError;
-use rpc::{Rpc, RpcError};
+pub use registry::{Registry, adapter};
+use rpc::{Connection, NodeClient, RpcError};
 pub use trialnet_model::custom::Dialect;
 use trialnet_model::link::LinkId;
-use trialnet_model::membership::PowerChange;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::spec::{
-    Addresses, Component, File, Job, JobOutput, NodeAddresses, NodeSpec, Placement, Port, Program,
-};
-use trialnet_model::upgrade::Proposal;
-use trialnet_model::{ChainKind, Load, Ms, Network, Node, NodeName, Plan, Role, Start, Version};
+use trialnet_model::spec::{Addresses, Component, File, JobOutput, NodeAddresses, NodeSpec, Placement, Port, Program};
+use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Start, Version};
 pub use tx::{SENDERS, load_tx, tx_bytes, tx_hash};
 
 /// Name of the port that the observer polls.
 pub const RPC: &str = "rpc";
 /// Name of the port that peer links connect to.
 pub const P2P: &str = "p2p";
-
-/// Returns the adapter for a chain.
-#[must_use]
-pub fn adapter(kind: ChainKind) -> &'static dyn ChainAdapter {
-    match kind {
-        ChainKind::Devnode => &devnode::Devnode,
-        ChainKind::Cometbft => &cometbft::Cometbft,
-        ChainKind::Ethereum => &ethereum::Ethereum,
-        ChainKind::CosmosSdk => &cosmos::CosmosSdk,
-        ChainKind::Custom => &custom::Custom,
-    }
-}
+/// The largest number of nodes that form a full mesh.
+const MAX_MESH_NODES: usize = 12;
 
 /// The future result of an RPC call to a node.
 pub type RpcFuture<'a, T> = BoxFuture<'a, Result<T, RpcError>>;
 
-/// The chain-specific behavior that trialnet needs to run a network.
-pub trait ChainAdapter: Send + Sync {
-    /// Returns the chain's name as written in scenarios.
-    fn name(&self) -> &'static str;
-
-    /// Returns the consensus model, unless the scenario sets one.
-    fn engine(&self) -> ConsensusModel;
-
-    /// Returns the RPC dialect of the network's nodes.
-    fn dialect(&self, network: &Network) -> Dialect;
-
-    /// Returns the version to use if the scenario names none.
-    fn default_version(&self) -> &'static str;
+/// A chain: how its nodes are configured, started and queried. Add an implementation to the [`Registry`] to use it in
+/// scenarios.
+pub trait Chain: Send + Sync {
+    /// Returns the chain's name and constants.
+    fn info(&self) -> &ChainInfo;
 
     /// Returns the built-in defaults for a version, or `None` if the version is unknown and the scenario must define
     /// it.
     fn version(&self, name: &str) -> Option<Version>;
 
-    /// Returns the patterns that [`ChainAdapter::version`] accepts, for display. `*` matches any number.
-    fn versions(&self) -> &'static [&'static str] {
-        &[]
+    /// Returns the ports, volumes and components of each node.
+    fn layout(&self, network: &Network) -> NodeLayout;
+
+    /// Returns the links as (dialer, listener) pairs of indices into `nodes`. By default, both sides of a pair dial,
+    /// and up to 12 nodes form a full mesh.
+    fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
+        topology::bidirectional(nodes, MAX_MESH_NODES)
     }
-
-    /// Returns the block time to use if the scenario sets none.
-    fn default_block_time(&self) -> Ms;
-
-    /// Returns the granularity of the block time, which must be a multiple of this value.
-    fn block_time_step(&self) -> Ms {
-        Ms(1)
-    }
-
-    /// Validates one configuration key and its value, as far as the adapter knows them.
-    ///
-    /// # Errors
-    /// If the key or the value is invalid.
-    fn check_config(&self, version: &str, key: &str, value: &serde_json::Value) -> Result<(), ConfigProblem>;
-
-    /// Checks that the network's configuration is consistent once a node's overrides (`own`) are applied.
-    ///
-    /// # Errors
-    /// If keys conflict.
-    fn check_combined_config(
-        &self,
-        _network: &Network,
-        _own: &BTreeMap<String, serde_json::Value>,
-    ) -> Result<(), ConfigProblem> {
-        Ok(())
-    }
-
-    /// Returns an error for each key, of the network or of a node's `own`, that is a path which cannot be applied to
-    /// its document. A path into a part that only a setup job produces is checked when the network is rendered.
-    fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
-        Vec::new()
-    }
-
-    /// The height of the first block of a network that trialnet creates; `None` if the adapter cannot know it.
-    fn initial_height(&self, _network: &Network) -> Option<u64> {
-        Some(1)
-    }
-
-    /// Returns whether a configuration key is network-wide, like those of a shared genesis. Nodes cannot override such
-    /// a key.
-    fn is_shared(&self, _key: &str) -> bool {
-        false
-    }
-
-    /// Describes the genesis settings that an upgrade can change, as rendered in a node's files. Returns `None` if
-    /// nodes of this chain do not report them.
-    fn configured_genesis(&self, _spec: &NodeSpec) -> Option<String> {
-        None
-    }
-
-    /// Describes the genesis settings that a running node reports. The text equals [`ChainAdapter::configured_genesis`]
-    /// if the node uses those files.
-    ///
-    /// # Errors
-    /// If the node does not respond or refuses the request. Always fails on chains whose nodes do not report their
-    /// genesis.
-    fn reported_genesis<'a>(&'a self, _rpc: &'a Rpc) -> RpcFuture<'a, String> {
-        let message = "nodes of this chain do not report their genesis".to_owned();
-        Box::pin(async { Err(RpcError::Refused { code: 0, message }) })
-    }
-
-    /// Returns whether the application can run as a separate process (`[network.app]`).
-    fn supports_external_app(&self) -> bool {
-        false
-    }
-
-    /// Returns whether the chain's binary can generate a validator key on the node itself (`keys = "in-place"`).
-    fn can_generate_keys(&self) -> bool {
-        false
-    }
-
-    /// Returns the links as (dialer, listener) pairs of indices into `nodes`.
-    fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)>;
-
-    /// Returns a node's ports. The observer polls `rpc`, and peer links connect to `p2p`.
-    fn ports(&self, network: &Network) -> Vec<Port>;
-
-    /// Returns how the validator set is changed at runtime, or `None` if trialnet cannot change it.
-    fn membership_method(&self) -> Option<MembershipMethod> {
-        None
-    }
-
-    /// Returns whether the chain jails validators that double-sign or miss too many blocks.
-    fn has_jailing(&self) -> bool {
-        false
-    }
-
-    /// Returns whether downtime jailing happens soon enough for a scenario to wait for it.
-    fn has_fast_jailing(&self, _network: &Network) -> bool {
-        false
-    }
-
-    /// Returns the configuration key that makes a node exit with code 0 at a given height, if the chain has one.
-    fn halt_key(&self) -> Option<&'static str> {
-        None
-    }
-
-    /// Returns the function that configures a node for state sync, or `None` if nodes of this chain must fetch every
-    /// block.
-    fn state_sync(&self) -> Option<StateSync> {
-        None
-    }
-
-    /// Returns the files, relative to the node's home, that record what a validator has signed. `None` means that this
-    /// state cannot be separated from the node's other data, so a validator restored from older data may double-sign.
-    fn signing_state_files(&self) -> Option<&'static [&'static str]> {
-        None
-    }
-
-    /// Returns the files that must move with a consensus key to another node, or `None` if moving the key could cause
-    /// double-signing.
-    fn files_moved_with_key(&self) -> Option<&'static [&'static str]> {
-        self.signing_state_files()
-    }
-
-    /// Returns the interface for voting on upgrade plans, or `None` if the chain has no governance.
-    fn governance(&self) -> Option<&dyn Governance> {
-        None
-    }
-
-    /// Returns whether a node that reports this version can return the sum of all balances, or `None` if the chain has
-    /// no token.
-    fn reports_balances(&self, _version: &str) -> Option<bool> {
-        None
-    }
-
-    /// Returns the substrings that mark a fatal error in a node's log.
-    fn fatal_log_patterns(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    /// Returns the consensus key derived from the seed for a node, or `None` if the scenario supplies the keys.
-    fn key(&self, seed: u64, node: &str) -> Option<ValidatorKey> {
-        Some(keys::ed25519(seed, node))
-    }
-
-    /// Encodes the `tx` step `id` that carries a text. The default is the raw text, as CometBFT's kvstore applications
-    /// and the devnode expect.
-    fn text_tx(&self, _plan: &Plan, _id: &str, text: &str) -> Vec<u8> {
-        text.as_bytes().to_vec()
-    }
-
-    /// Encodes the `tx` step `id` that deploys the code `data`, or calls the contract deployed by the step `of` with
-    /// `data` as input. `data` is hex. Returns `None` if the chain has no contracts.
-    fn contract_tx(&self, _plan: &Plan, _id: &str, _of: Option<&str>, _data: &str) -> Option<Vec<u8>> {
-        None
-    }
-
-    /// Encodes the transaction of the step `id` that changes a validator's voting power, in the format of the receiving
-    /// node's version.
-    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, _version: &str) -> Vec<u8> {
-        membership::kvstore_tx("val=ed25519!", plan, id, change, key)
-    }
-
-    /// Sends the `n`th transaction of a load and returns its hash.
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
-        Box::pin(async move { rpc.send_tx(&load_tx(plan.seed, &load.id, n, load.size)).await })
-    }
-
-    /// Queries a node for the sum of all balances and the supply after the block at `height`.
-    fn balances<'a>(&'a self, _plan: &'a Plan, _rpc: &'a Rpc, _height: u64) -> RpcFuture<'a, Balances> {
-        let message = "this chain has no token".to_owned();
-        Box::pin(async { Err(RpcError::Refused { code: 0, message }) })
-    }
-
-    /// Returns the names of a node's volumes.
-    fn volumes(&self, network: &Network) -> Vec<String>;
-
-    /// Returns the names of a node's components, in start order.
-    fn components(&self, network: &Network) -> Vec<&'static str>;
 
     /// Returns defaults for (`max_stall`, `max_lag`) that hold even with as many nodes down as the network tolerates.
-    fn default_invariants(&self, network: &Network) -> (Ms, u64);
+    /// The default is generous, because the cost of a round without a leader and the sync interval are unknown.
+    fn default_invariants(&self, network: &Network) -> (Ms, u64) {
+        let block = network.block_time;
+        (
+            Ms(20_000 + 10 * block.0),
+            default_lag(block) + 10_000_u64.div_ceil(block.0.max(1)),
+        )
+    }
 
     /// Returns the binaries that a node runs, each with a display name such as `version 0.38.17`.
     ///
@@ -265,25 +94,7 @@ pub trait ChainAdapter: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns the prefixes of environment variables that override a node's flags and files. `binary` is the file name
-    /// of the node's binary.
-    fn overriding_env(&self, _binary: &str) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Returns the setup jobs that must run before rendering. The jobs of one node run in order, and those of different
-    /// nodes run concurrently.
-    ///
-    /// # Errors
-    /// If a job cannot be built from the plan.
-    fn prepare(&self, plan: &Plan, addresses: &Addresses) -> Result<Vec<Job>, ChainError>;
-
-    /// Returns placeholder output for the setup jobs, so that a plan can be rendered without running them.
-    fn placeholder_outputs(&self, _plan: &Plan) -> BTreeMap<String, JobOutput> {
-        BTreeMap::new()
-    }
-
-    /// Renders the nodes of a plan. `outputs` holds the output of the [`ChainAdapter::prepare`] jobs, keyed by job
+    /// Renders the nodes of a plan. `outputs` holds the output of the [`SetupJobs::prepare`] jobs, keyed by job
     /// name. The same plan, addresses and outputs always give the same bytes, because keys derive from the seed.
     ///
     /// # Errors
@@ -294,47 +105,115 @@ pub trait ChainAdapter: Send + Sync {
         addresses: &Addresses,
         outputs: &BTreeMap<String, JobOutput>,
     ) -> Result<Rendered, ChainError>;
+
+    /// Creates the client for one node. `dialect` is the one that `[network.custom]` declares; other chains get `None`.
+    fn client(&self, connection: Connection, dialect: Option<&Dialect>) -> Box<dyn NodeClient>;
+
+    /// Returns the rules for the keys under `config`. The default rejects every key.
+    fn configuration(&self) -> &dyn Configuration {
+        &capabilities::NoConfiguration
+    }
+
+    /// Returns the chain's optional capabilities. The default has none.
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities::default()
+    }
 }
 
-/// On-chain voting on upgrade plans. Requests fail in the same ways as [`Rpc::send_tx`] and [`Rpc::query`].
-pub trait Governance: Send + Sync {
-    /// Returns the length of the voting period.
-    fn voting_period(&self, network: &Network) -> Ms;
-
-    /// Submits the upgrade proposal of a step.
-    fn propose<'a>(&'a self, plan: &'a Plan, step: &'a str, proposal: &'a Proposal, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
-
-    /// Casts every operator's vote in favor of a step's proposal.
-    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ()>;
-
-    /// Queries a node for the status of a step's proposal. A node that does not know the proposal yet refuses the
-    /// request.
-    fn proposal_status<'a>(&'a self, plan: &'a Plan, step: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
+impl fmt::Debug for dyn Chain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.info().name)
+    }
 }
 
-/// The status of a governance proposal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalStatus {
-    /// The proposal is in its voting period.
-    Open,
-    /// The proposal passed.
-    Passed,
-    /// The proposal did not pass, for the given reason.
-    Failed(&'static str),
+/// The name and constants of a chain.
+#[derive(Clone, Copy, Debug)]
+pub struct ChainInfo {
+    /// The value of `network.chain` in scenarios.
+    pub name: &'static str,
+    /// One sentence for the schema and the command line help.
+    pub description: &'static str,
+    /// The consensus model, unless the scenario sets one.
+    pub consensus: ConsensusModel,
+    /// The version to use if the scenario names none.
+    pub default_version: &'static str,
+    /// The patterns that [`Chain::version`] accepts, for display. `*` matches any number.
+    pub versions: &'static [&'static str],
+    /// The block time to use if the scenario sets none.
+    pub default_block_time: Ms,
+    /// The granularity of the block time, which must be a multiple of this value.
+    pub block_time_step: Ms,
+    /// Whether a version must name a binary or an image. If not, nodes can run from the current executable.
+    pub needs_binary: bool,
+    /// How to install a built-in version, with the placeholders `{version}` and `{binary}`.
+    pub install_hint: Option<&'static str>,
+    /// The commented scenario that `trialnet init` writes.
+    pub template: Option<&'static str>,
+    /// The substrings that mark a fatal error in a node's log.
+    pub fatal_log_patterns: &'static [&'static str],
+    /// The configuration key that makes a node exit with code 0 at a given height, if the chain has one.
+    pub halt_key: Option<&'static str>,
+    /// The files, relative to the node's home, that record what a validator has signed. `None` means that this state
+    /// cannot be separated from the node's other data, so a validator restored from older data may double-sign.
+    pub signing_state_files: Option<&'static [&'static str]>,
+    /// The files that must move with a consensus key to another node, or `None` if moving the key could cause
+    /// double-signing.
+    pub files_moved_with_key: Option<&'static [&'static str]>,
+    /// Whether the application can run as a separate process (`[network.app]`).
+    pub supports_external_app: bool,
+    /// Whether the chain's binary can generate a validator key on the node itself (`keys = "in-place"`).
+    pub can_generate_keys: bool,
+    /// Whether nodes accept `misbehave` faults, through [`NodeClient::misbehavior`].
+    pub can_misbehave: bool,
 }
 
-/// A function that returns the configuration keys that make a node use state sync.
-pub type StateSync = fn(&TrustOptions) -> BTreeMap<String, serde_json::Value>;
+impl ChainInfo {
+    /// Returns the constants of a chain with an unknown consensus model, one block per second and no optional features.
+    #[must_use]
+    pub const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
+        Self {
+            name,
+            description,
+            consensus: ConsensusModel::Unknown,
+            default_version,
+            versions: &[],
+            default_block_time: Ms::secs(1),
+            block_time_step: Ms(1),
+            needs_binary: true,
+            install_hint: None,
+            template: None,
+            fatal_log_patterns: &[],
+            halt_key: None,
+            signing_state_files: None,
+            files_moved_with_key: None,
+            supports_external_app: false,
+            can_generate_keys: false,
+            can_misbehave: false,
+        }
+    }
+}
 
-/// The trusted block and RPC servers from which a node state-syncs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrustOptions {
-    /// A height that the network has already committed.
-    pub height: u64,
-    /// The hash of the block at `height`, in hex.
-    pub hash: String,
-    /// The RPC addresses (`host:port`) of other nodes, used to verify snapshots.
-    pub servers: Vec<String>,
+/// The resources that a backend reserves for each node.
+#[derive(Clone, Debug)]
+pub struct NodeLayout {
+    /// The ports. The observer polls [`RPC`], and peer links connect to [`P2P`].
+    pub ports: Vec<Port>,
+    /// The names of the volumes.
+    pub volumes: Vec<String>,
+    /// The names of the components, in start order.
+    pub components: Vec<&'static str>,
+}
+
+impl NodeLayout {
+    /// Returns the layout of a node with one component and only the [`HOME`] volume.
+    #[must_use]
+    pub fn single(component: &'static str, ports: Vec<Port>) -> Self {
+        Self {
+            ports,
+            volumes: vec![HOME.to_owned()],
+            components: vec![component],
+        }
+    }
 }
 
 /// The result of rendering a plan.
@@ -402,7 +281,7 @@ pub fn chain_id(plan: &Plan) -> String {
 pub(crate) const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
 
 /// The volume that holds a node's home directory. Every node has it.
-pub(crate) const HOME: &str = "home";
+pub const HOME: &str = "home";
 
 /// Returns CometBFT's default P2P and RPC ports.
 pub(crate) fn comet_ports() -> Vec<Port> {
@@ -415,7 +294,8 @@ fn port_list<const N: usize>(ports: [(&'static str, u16); N]) -> Vec<Port> {
 }
 
 /// Builds the spec of a node that has one component, named `chain`, with all ports and the home volume only.
-pub(crate) fn single_component_spec(
+#[must_use]
+pub fn single_component_spec(
     node: &Node,
     chain: &str,
     program: Program,
@@ -442,17 +322,22 @@ pub(crate) fn single_component_spec(
 }
 
 /// Resolves the binary or image for a node's version, from the plan or else from the adapter's defaults. `default_name`
-/// is the binary's name in an image. `install_hint` has the placeholders `{version}` and `{binary}`.
-pub(crate) fn resolve_program(
-    adapter: &dyn ChainAdapter,
+/// is the binary's name in an image. `overriding_env` returns, for a binary's file name, the prefixes of environment
+/// variables that would override the node's flags and files.
+///
+/// # Errors
+/// If the version has neither.
+pub fn resolve_program(
+    adapter: &dyn Chain,
     plan: &Plan,
     node: &Node,
     default_name: &str,
-    install_hint: &str,
+    overriding_env: fn(&str) -> Vec<String>,
 ) -> Result<Program, ChainError> {
     let name = &node.version;
     let own = adapter.version(name);
-    let hint = own.is_some().then(|| install_hint.replace("{version}", name));
+    let hint = adapter.info().install_hint.filter(|_| own.is_some());
+    let hint = hint.map(|hint| hint.replace("{version}", name));
     let known = own.unwrap_or_default();
     let given = plan.versions.get(name).cloned().unwrap_or_default();
     // If the plan defines the version, its omitted fields are intentional and get no defaults.
@@ -479,7 +364,7 @@ pub(crate) fn resolve_program(
     Ok(Program::Chain {
         binary,
         image,
-        unset_env: adapter.overriding_env(program.rsplit('/').next().unwrap_or(&program)),
+        unset_env: overriding_env(program.rsplit('/').next().unwrap_or(&program)),
         program,
         hint,
         table: version_table(name),
@@ -491,7 +376,7 @@ fn version_table(version: &str) -> String {
     format!("`[versions.\"{version}\"]`")
 }
 
-/// Labels a node's main binary with its version, for [`ChainAdapter::programs`].
+/// Labels a node's main binary with its version, for [`Chain::programs`].
 fn named_by_version(node: &Node, program: Program) -> (String, Program) {
     (format!("version {}", node.version), program)
 }
@@ -521,7 +406,10 @@ pub(crate) fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
 }
 
 /// Returns the addresses reserved for a node.
-pub(crate) fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a NodeAddresses, ChainError> {
+///
+/// # Errors
+/// If the backend did not reserve what is needed.
+pub fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<&'a NodeAddresses, ChainError> {
     addresses.nodes.get(&node.name).ok_or_else(|| ChainError {
         subject: node.name.clone(),
         reason: "no addresses were reserved for it".into(),
@@ -529,7 +417,10 @@ pub(crate) fn addresses_of<'a>(addresses: &'a Addresses, node: &Node) -> Result<
 }
 
 /// Returns the listen address of one of a node's ports.
-pub(crate) fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
+///
+/// # Errors
+/// If the backend did not reserve what is needed.
+pub fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) -> Result<SocketAddr, ChainError> {
     let number = reserved.ports.get(port).ok_or_else(|| ChainError {
         subject: node.name.clone(),
         reason: format!("no port `{port}` was reserved for it"),
@@ -538,7 +429,10 @@ pub(crate) fn listen_address(node: &Node, reserved: &NodeAddresses, port: &str) 
 }
 
 /// Returns a node's home directory as its process sees it.
-pub(crate) fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
+///
+/// # Errors
+/// If the backend did not reserve what is needed.
+pub fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, ChainError> {
     let path = reserved.volumes.get(HOME).ok_or_else(|| ChainError {
         subject: node.name.clone(),
         reason: format!("no volume `{HOME}` was reserved for it"),
@@ -550,7 +444,10 @@ pub(crate) fn home(node: &Node, reserved: &NodeAddresses) -> Result<String, Chai
 }
 
 /// Returns the peers that the node at `index` dials, each with the address of the link.
-pub(crate) fn dialed_peers<'a>(
+///
+/// # Errors
+/// If the backend did not reserve what is needed.
+pub fn dialed_peers<'a>(
     plan: &'a Plan,
     addresses: &Addresses,
     index: usize,

@@ -6,24 +6,40 @@ use trialnet_model::membership::PowerChange;
 use trialnet_model::{Action, Plan, Step};
 
 use super::keys::{ValidatorKey, validator_key};
-use super::{ChainAdapter, ChainError, ExternalKeys};
+use super::rpc::Rpc;
+use super::{Chain, ChainError, ExternalKeys, RpcFuture};
 
 /// The way in which a chain's validator set is changed at runtime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub enum MembershipMethod {
     /// A transaction sent to any node. Used by CometBFT's kvstore applications, the devnode and Cosmos SDK staking.
-    Transaction,
+    Transaction(&'static dyn PowerTransactions),
     /// A vote of more than half of the sealers (Clique, EIP-225).
-    Votes,
+    Votes(&'static dyn ValidatorVotes),
+}
+
+/// Transactions that change a validator's voting power.
+pub trait PowerTransactions: Send + Sync {
+    /// Encodes the transaction of the step `id`, in the format of the receiving node's version.
+    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8>;
+}
+
+/// Votes by which validators add and remove other validators. Accounts are in lower-case hex.
+pub trait ValidatorVotes: Send + Sync {
+    /// Makes a node vote, in the blocks that it produces from now on, to add (`authorize`) or remove an account.
+    fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()>;
+
+    /// Makes a node stop voting on an account. Does nothing if it has no such vote.
+    fn discard<'a>(&'a self, rpc: &'a Rpc, account: &'a str) -> RpcFuture<'a, ()>;
 }
 
 /// Encodes the transaction that changes a validator's voting power, in the format of the receiving node's `version`.
 /// `id` is the step that sends it.
 ///
 /// # Errors
-/// If the plan has no such node.
+/// If the plan has no such node, or the chain has no such transaction.
 pub fn power_tx(
-    chain: &dyn ChainAdapter,
+    chain: &dyn Chain,
     plan: &Plan,
     keys: &ExternalKeys,
     id: &str,
@@ -35,7 +51,13 @@ pub fn power_tx(
         subject: format!("the transaction `{id}`"),
         reason: format!("the network has no node `{validator}`"),
     })?;
-    Ok(chain.power_tx(plan, id, change, &key, version))
+    let Some(MembershipMethod::Transaction(encoder)) = chain.capabilities().membership else {
+        return Err(ChainError {
+            subject: format!("the transaction `{id}`"),
+            reason: "this chain has no transaction that changes voting power".to_owned(),
+        });
+    };
+    Ok(encoder.power_tx(plan, id, change, &key, version))
 }
 
 /// Encodes a power change for a kvstore application, which recognizes it by the prefix `begins`.

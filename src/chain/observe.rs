@@ -26,10 +26,9 @@ use tokio_util::sync::CancellationToken;
 use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, NodeName};
 
-use crate::Dialect;
 use crate::clock::Clock;
 use crate::endpoint::Endpoint;
-use crate::rpc::{Client, Rpc, RpcError, Status};
+use crate::rpc::{Client, ClientFactory, Rpc, RpcError, Status};
 
 /// The interval at which an unchanged sample is recorded again.
 pub const HEARTBEAT: Ms = Ms::secs(1);
@@ -65,8 +64,8 @@ pub struct Target {
     pub node: NodeName,
     /// Its RPC endpoint, stable across restarts.
     pub endpoint: Endpoint,
-    /// Its RPC dialect.
-    pub dialect: Dialect,
+    /// Creates its client.
+    pub client: ClientFactory,
 }
 
 /// Spawns a task that observes until `cancel` fires or `out` is closed. A full channel slows the observer down; no
@@ -149,7 +148,7 @@ async fn observe_all(config: Config, client: &Client, output: Output, cancel: Ca
         let (sender, receiver) = watch::channel(NodeView::default());
         // Stagger the polls, in groups, so that this process wakes up less often.
         let offset = Ms(interval.0 * index / count / OFFSET_STEP.0 * OFFSET_STEP.0).duration();
-        let rpc = client.node(target.endpoint, target.dialect, timeout);
+        let rpc = client.node(target.endpoint, target.client, timeout);
         let details = details::Details::new(
             target.node.clone(),
             rpc.clone(),

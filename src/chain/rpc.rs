@@ -1,5 +1,5 @@
-//! The RPC client for nodes. It supports CometBFT's dialect (also used by the devnode), Ethereum's, and dialects that a
-//! scenario defines.
+//! The [`NodeClient`] trait and its built-in implementations: CometBFT's RPC (also used by the devnode), Ethereum's
+//! JSON-RPC, and queries that a scenario defines.
 //!
 //! No response can cause worse than an [`RpcError`]: bodies are bounded, redirects are not followed, numbers may be
 //! JSON numbers or strings, and every request has a timeout.
@@ -9,17 +9,21 @@ mod custom;
 mod eth;
 
 use std::error::Error as _;
+use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use futures::future::BoxFuture;
+pub use comet::CometClient;
+pub(crate) use custom::QueryClient;
+pub use eth::EthClient;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use trialnet_model::Ms;
 use trialnet_model::record::{Header, RpcFailure};
 
-use super::Dialect;
+use super::{Chain, Dialect, RpcFuture};
 use crate::endpoint::{Endpoint, Tunnel};
 
 /// The maximum size of a response body, in bytes.
@@ -44,43 +48,107 @@ pub struct Client {
     unpooled: reqwest::Client,
 }
 
-/// An RPC client for one node.
-#[derive(Clone, Debug)]
+/// The requests that trialnet sends to a node of any chain. Hashes and addresses are in upper-case hex.
+///
+/// Every request must end within the timeout of the client's [`Connection`].
+pub trait NodeClient: Send + Sync {
+    /// Returns the node's status.
+    fn status(&self) -> RpcFuture<'_, Status>;
+
+    /// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`]
+    /// are returned.
+    fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>>;
+
+    /// Returns the application hash after the block at `height`, or `None` if the node does not keep it per height
+    /// (CometBFT before 0.38).
+    fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>>;
+
+    /// Returns the application's latest height and hash, if the node reports them. The observer polls this only if
+    /// [`Self::app_state`] returns `None`.
+    fn latest_app_state(&self) -> RpcFuture<'_, Option<AppState>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns the node's peers.
+    fn peers(&self) -> RpcFuture<'_, Peers>;
+
+    /// Returns the validator set at a height, or the latest one for `None`.
+    fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet>;
+
+    /// Returns the proposer of the node's current round.
+    fn leader(&self) -> RpcFuture<'_, Leader>;
+
+    /// Submits a transaction and returns its hash once the node's mempool check has accepted it. Fails with
+    /// [`RpcError::Refused`] if the check rejects it.
+    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String>;
+
+    /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
+    fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>>;
+
+    /// Returns the control of the node's Byzantine behavior, if the protocol has one.
+    fn misbehavior(&self) -> Option<&dyn Misbehavior> {
+        None
+    }
+}
+
+/// Control of a node's Byzantine behavior.
+pub trait Misbehavior: Send + Sync {
+    /// Enables a misbehavior.
+    fn misbehave<'a>(&'a self, spec: &'a str) -> RpcFuture<'a, ()>;
+
+    /// Clears all misbehaviors.
+    fn behave(&self) -> RpcFuture<'_, ()>;
+}
+
+/// A function that creates the [`NodeClient`] for a connection.
+#[derive(Clone)]
+pub struct ClientFactory(Arc<dyn Fn(Connection) -> Box<dyn NodeClient> + Send + Sync>);
+
+impl ClientFactory {
+    /// Wraps a function.
+    pub fn new(create: impl Fn(Connection) -> Box<dyn NodeClient> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(create))
+    }
+
+    /// Returns the factory that calls [`Chain::client`].
+    #[must_use]
+    pub fn for_chain(chain: &'static dyn Chain, dialect: Option<Dialect>) -> Self {
+        Self::new(move |connection| chain.client(connection, dialect.as_ref()))
+    }
+}
+
+impl From<Dialect> for ClientFactory {
+    fn from(dialect: Dialect) -> Self {
+        Self::for_chain(&crate::custom::Custom, Some(dialect))
+    }
+}
+
+impl fmt::Debug for ClientFactory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientFactory")
+    }
+}
+
+/// A shared handle to the [`NodeClient`] of one node.
+#[derive(Clone)]
 pub struct Rpc {
+    client: Arc<dyn NodeClient>,
+    connection: Connection,
+    factory: ClientFactory,
+}
+
+/// The HTTP transport to one node's RPC port, with a request timeout.
+#[derive(Clone, Debug)]
+pub struct Connection {
     client: reqwest::Client,
     /// Opens a new connection for each request.
     unpooled: reqwest::Client,
-    dialect: Arc<Dialect>,
+    address: SocketAddr,
     base: reqwest::Url,
     status: reqwest::Url,
     timeout: Duration,
     /// The port-forward to the node, if the node does not run on the host.
     tunnel: Option<Tunnel>,
-    in_process: Option<Arc<dyn InProcessNode>>,
-}
-
-/// A node that is simulated inside this process. It is called without a connection and supports only these requests.
-pub trait InProcessNode: fmt::Debug + Send + Sync {
-    /// Returns the node's status. Each method behaves like the [`Rpc`] method of the same name.
-    fn status(&self) -> BoxFuture<'_, Result<Status, RpcError>>;
-    /// Returns the headers from `from` to `to`.
-    fn headers(&self, from: u64, to: u64) -> BoxFuture<'_, Result<Vec<Header>, RpcError>>;
-    /// Returns the application hash after a height.
-    fn app_state(&self, height: u64) -> BoxFuture<'_, Result<Option<String>, RpcError>>;
-    /// Returns the node's peers.
-    fn peers(&self) -> BoxFuture<'_, Result<Peers, RpcError>>;
-    /// Returns the latest validator set that the node knows.
-    fn validators(&self) -> BoxFuture<'_, Result<ValidatorSet, RpcError>>;
-    /// Returns the current proposer.
-    fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>>;
-    /// Enables a misbehavior.
-    fn misbehave<'a>(&'a self, spec: &'a str) -> BoxFuture<'a, Result<(), RpcError>>;
-    /// Clears all misbehaviors.
-    fn behave(&self) -> BoxFuture<'_, Result<(), RpcError>>;
-    /// Submits a transaction.
-    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>>;
-    /// Looks up a committed transaction.
-    fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>>;
 }
 
 /// The failure of an RPC request.
@@ -163,9 +231,9 @@ pub struct Leader {
     pub address: String,
 }
 
-/// The application's response to `abci_info`.
+/// The latest state of a node's application.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AbciInfo {
+pub struct AppState {
     /// The last height that it executed, or 0 before the first block.
     pub height: u64,
     /// The application hash after that height, in upper-case hex.
@@ -197,27 +265,27 @@ impl Client {
 
     /// Returns a client for the node at `endpoint`, with the given request timeout.
     #[must_use]
-    pub fn node(&self, endpoint: impl Into<Endpoint>, dialect: Dialect, timeout: Ms) -> Rpc {
+    pub fn node(&self, endpoint: impl Into<Endpoint>, factory: impl Into<ClientFactory>, timeout: Ms) -> Rpc {
         let Endpoint {
             address,
             tunnel,
-            in_process: inside,
+            client,
         } = endpoint.into();
         let base: reqwest::Url = format!("http://{address}/")
             .parse()
             .expect("a socket address makes a URL");
         let mut status = base.clone();
         status.set_path("status");
-        Rpc {
+        let connection = Connection {
             client: self.pooled.clone(),
             unpooled: self.unpooled.clone(),
-            dialect: Arc::new(dialect),
+            address,
             base,
             status,
             timeout: timeout.duration(),
             tunnel,
-            in_process: inside,
-        }
+        };
+        Rpc::new(connection, client.unwrap_or_else(|| factory.into()))
     }
 }
 
@@ -248,6 +316,15 @@ impl RpcError {
         }
     }
 
+    /// Returns the error for a request that the chain's RPC does not have.
+    #[must_use]
+    pub fn unsupported(request: &str) -> Self {
+        Self::Refused {
+            code: -32601,
+            message: format!("this chain's RPC has no {request}"),
+        }
+    }
+
     pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {
         Self::Failed {
             cause: RpcFailure::InvalidResponse,
@@ -257,208 +334,61 @@ impl RpcError {
 }
 
 impl Rpc {
+    fn new(connection: Connection, factory: ClientFactory) -> Self {
+        Self {
+            client: (factory.0)(connection.clone()).into(),
+            connection,
+            factory,
+        }
+    }
+
     /// Returns a client that opens a new connection for each request, with the given timeout. An existing connection
     /// may be stale: a port-forward reports a close a second after the node closed it.
     #[must_use]
     pub fn with_fresh_connections(&self, timeout: Ms) -> Self {
-        Self {
-            client: self.unpooled.clone(),
+        let connection = Connection {
+            client: self.connection.unpooled.clone(),
             timeout: timeout.duration(),
-            ..self.clone()
-        }
+            ..self.connection()
+        };
+        Self::new(connection, self.factory.clone())
     }
 
-    /// Returns the node's status.
+    /// Returns the node's connection, from which a chain builds its concrete client for protocol-specific requests.
+    #[must_use]
+    pub fn connection(&self) -> Connection {
+        self.connection.clone()
+    }
+}
+
+impl Deref for Rpc {
+    type Target = dyn NodeClient;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.client
+    }
+}
+
+impl fmt::Debug for Rpc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Rpc").field(&self.connection.address).finish()
+    }
+}
+
+impl Connection {
+    /// Returns the address of the RPC port, for clients that bring their own transport.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Sends a GET request for a path and parses the response as JSON.
     ///
     /// # Errors
-    /// See [`RpcError`]. The same applies to all other methods.
-    pub async fn status(&self) -> Result<Status, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.status()).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet => comet::status(self).await,
-            Dialect::Cosmos => comet::status_with_app_version(self).await,
-            Dialect::Eth => eth::status(self).await,
-            Dialect::Own(queries) => custom::status(self, queries).await,
-        }
-    }
-
-    /// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`]
-    /// are returned.
-    pub async fn headers(&self, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.headers(from, to)).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::headers(self, from, to).await,
-            Dialect::Eth => eth::headers(self, from, to).await,
-            Dialect::Own(queries) => custom::headers(self, queries, from, to).await,
-        }
-    }
-
-    /// Returns the application hash after the block at `height`, in upper-case hex. Returns `None` for versions that do
-    /// not keep it per height (CometBFT before 0.38), where only [`Self::abci_info`] is available.
-    pub async fn app_state(&self, height: u64) -> Result<Option<String>, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.app_state(height)).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::app_state(self, height).await,
-            Dialect::Eth => eth::app_state(self, height).await.map(Some),
-            Dialect::Own(queries) => custom::app_state(self, queries, height).await,
-        }
-    }
-
-    /// Returns the application's height and hash.
-    pub async fn abci_info(&self) -> Result<AbciInfo, RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::abci_info(self).await,
-            Dialect::Eth | Dialect::Own(_) => Err(unsupported("abci_info")),
-        }
-    }
-
-    /// Sends an ABCI query with the encoded request `data` to `path`. With `height`, queries the state after that
-    /// block.
-    pub async fn query(&self, path: &str, data: &[u8], height: Option<u64>) -> Result<Vec<u8>, RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::query(self, path, data, height).await,
-            Dialect::Eth | Dialect::Own(_) => Err(unsupported("abci_query")),
-        }
-    }
-
-    /// Returns the node's peers.
-    pub async fn peers(&self) -> Result<Peers, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.peers()).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::peers(self).await,
-            Dialect::Eth => eth::peers(self).await,
-            Dialect::Own(queries) => custom::peers(self, queries).await,
-        }
-    }
-
-    /// Returns the validator set at a height, or the latest one for `None`.
-    pub async fn validators(&self, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
-        if let Some(node) = self.in_process.as_ref().filter(|_| height.is_none()) {
-            return self.with_timeout(node.validators()).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::validators(self, height).await,
-            Dialect::Eth => eth::validators(self, height).await,
-            Dialect::Own(_) => Err(unsupported("validators")),
-        }
-    }
-
-    /// Returns the proposer of the node's current round.
-    pub async fn leader(&self) -> Result<Leader, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.leader()).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::leader(self).await,
-            Dialect::Eth => eth::leader(self).await,
-            Dialect::Own(_) => Err(unsupported("leader")),
-        }
-    }
-
-    /// Submits a transaction and returns its hash (upper-case hex) once the node's mempool check has accepted it.
-    ///
-    /// # Errors
-    /// [`RpcError::Refused`] if the check rejects it.
-    pub async fn send_tx(&self, bytes: &[u8]) -> Result<String, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.send_tx(bytes)).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::send_tx(self, bytes).await,
-            Dialect::Eth => eth::send_tx(self, bytes).await,
-            Dialect::Own(_) => Err(unsupported("send_tx")),
-        }
-    }
-
-    /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
-    pub async fn tx(&self, hash: &str) -> Result<Option<Committed>, RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.tx(hash)).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::tx(self, hash).await,
-            Dialect::Eth => eth::tx(self, hash).await,
-            Dialect::Own(_) => Err(unsupported("tx")),
-        }
-    }
-
-    /// Returns the next nonce of an account (40 hex digits), counting pending transactions.
-    pub async fn nonce(&self, account: &str) -> Result<u64, RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("nonce")),
-            Dialect::Eth => eth::nonce(self, account).await,
-        }
-    }
-
-    /// Returns the node's chain configuration, in the format of an Ethereum genesis `config`.
-    pub async fn chain_config(&self) -> Result<serde_json::Value, RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("admin_nodeInfo")),
-            Dialect::Eth => eth::chain_config(self).await,
-        }
-    }
-
-    /// Returns the total balance of these accounts (40 hex digits each) after the block at `height`.
-    pub async fn total_balance(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("balances")),
-            Dialect::Eth => eth::total_balance(self, accounts, height).await,
-        }
-    }
-
-    /// Returns the fees burned by all blocks up to `height`.
-    pub async fn burned_fees(&self, height: u64) -> Result<u128, RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("base fee")),
-            Dialect::Eth => eth::burned_fees(self, height).await,
-        }
-    }
-
-    /// Makes a sealer vote, in the blocks that it seals from now on, to add or remove an account (40 hex digits) as a
-    /// sealer.
-    pub async fn propose(&self, account: &str, authorize: bool) -> Result<(), RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("propose")),
-            Dialect::Eth => eth::propose(self, account, authorize).await,
-        }
-    }
-
-    /// Makes a sealer stop voting on an account. Does nothing if it has no such vote.
-    pub async fn discard(&self, account: &str) -> Result<(), RpcError> {
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos | Dialect::Own(_) => Err(unsupported("discard")),
-            Dialect::Eth => eth::discard(self, account).await,
-        }
-    }
-
-    /// Enables a misbehavior on a devnode.
-    pub async fn misbehave(&self, spec: &str) -> Result<(), RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.misbehave(spec)).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::misbehave(self, spec).await,
-            Dialect::Eth | Dialect::Own(_) => Err(unsupported("misbehave")),
-        }
-    }
-
-    /// Clears all misbehaviors on a devnode.
-    pub async fn behave(&self) -> Result<(), RpcError> {
-        if let Some(node) = &self.in_process {
-            return self.with_timeout(node.behave()).await;
-        }
-        match &*self.dialect {
-            Dialect::Comet | Dialect::Cosmos => comet::behave(self).await,
-            Dialect::Eth | Dialect::Own(_) => Err(unsupported("behave")),
-        }
+    /// If the node does not respond in time, or the response is too large or not a `T`.
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, RpcError> {
+        let url = format!("{}{}", self.base, path.trim_start_matches('/'));
+        self.exchange(self.client.get(url), MAX_BODY, from_json).await
     }
 
     /// Sends a JSON-RPC request and returns its result.
@@ -474,9 +404,6 @@ impl Rpc {
         max_bytes: usize,
         decode: impl FnOnce(&[u8]) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
-        if self.in_process.is_some() {
-            return Err(unsupported("support for this request"));
-        }
         let fetched = self.with_timeout(fetch(request, max_bytes)).await;
         let (response, body) = fetched.map_err(|error| self.attribute_error(error))?;
         decode(&body).map_err(|error| match error {
@@ -493,7 +420,10 @@ impl Rpc {
     }
 
     /// Applies the request timeout to a future.
-    async fn with_timeout<T>(&self, future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
+    ///
+    /// # Errors
+    /// If the future fails or does not finish in time.
+    pub async fn with_timeout<T>(&self, future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
         let result = tokio::time::timeout(self.timeout, future).await;
         result.unwrap_or_else(|_| {
             Err(RpcError::Failed {
@@ -562,14 +492,6 @@ fn quote(body: &[u8]) -> String {
         0 => "an empty body".to_owned(),
         1..=BYTES => format!("`{text}`"),
         _ => format!("`{text}…`"),
-    }
-}
-
-/// Returns the error for a request that the node's dialect does not support.
-fn unsupported(what: &str) -> RpcError {
-    RpcError::Refused {
-        code: -32601,
-        message: format!("this chain's RPC has no {what}"),
     }
 }
 

@@ -27,9 +27,9 @@ pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
 
 /// Builds a plan with a validator group and a full node group, the adapter's topology and no steps.
 #[must_use]
-pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
+pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
     let adapter = adapter(chain);
-    let version = adapter.default_version().to_owned();
+    let version = adapter.info().default_version.to_owned();
     let groups = [
         ("validator", Role::Validator, validators, 10),
         ("full", Role::Full, full, 0),
@@ -59,11 +59,11 @@ pub fn plan(chain: ChainKind, validators: usize, full: usize) -> Plan {
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain,
-            consensus: adapter.engine(),
+            chain: chain.to_owned(),
+            consensus: adapter.info().consensus,
             jails: false,
             custom: None,
-            block_time: adapter.default_block_time(),
+            block_time: adapter.info().default_block_time,
             initial_height: Some(1),
             persistence: Persistence::Volume,
             config: BTreeMap::new(),

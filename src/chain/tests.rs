@@ -7,7 +7,7 @@ use crate::sample::{addresses, plan};
 
 #[test]
 fn rendering_is_deterministic_and_depends_on_the_seed() {
-    for chain in [ChainKind::Devnode, ChainKind::Cometbft, ChainKind::Ethereum] {
+    for chain in ["devnode", "cometbft", "ethereum"] {
         let mut plan = plan(chain, 4, 1);
         let addresses = addresses(&plan);
         let one = adapter(chain).render(&plan, &addresses, &BTreeMap::new()).unwrap();
@@ -20,7 +20,7 @@ fn rendering_is_deterministic_and_depends_on_the_seed() {
 
 #[test]
 fn all_nodes_have_the_same_genesis() {
-    for chain in [ChainKind::Devnode, ChainKind::Cometbft] {
+    for chain in ["devnode", "cometbft"] {
         let plan = plan(chain, 4, 1);
         let rendered = adapter(chain)
             .render(&plan, &addresses(&plan), &BTreeMap::new())
@@ -38,7 +38,7 @@ fn all_nodes_have_the_same_genesis() {
 
 #[test]
 fn keys_are_secret_files() {
-    for chain in [ChainKind::Devnode, ChainKind::Cometbft] {
+    for chain in ["devnode", "cometbft"] {
         let plan = plan(chain, 1, 0);
         let rendered = adapter(chain)
             .render(&plan, &addresses(&plan), &BTreeMap::new())
@@ -52,7 +52,7 @@ fn keys_are_secret_files() {
 
 #[test]
 fn error_names_the_missing_address() {
-    for chain in [ChainKind::Devnode, ChainKind::Cometbft, ChainKind::Ethereum] {
+    for chain in ["devnode", "cometbft", "ethereum"] {
         let plan = plan(chain, 2, 0);
         let mut short = addresses(&plan);
         short.nodes.remove("validator-1");
@@ -67,7 +67,7 @@ fn error_names_the_missing_address() {
 
 #[test]
 fn chain_id_includes_seed_and_fits_length_limit() {
-    let mut plan = plan(ChainKind::Cometbft, 1, 0);
+    let mut plan = plan("cometbft", 1, 0);
     assert_eq!(chain_id(&plan), "a-test-c0ffee");
     plan.scenario = "ä long name/with everything: and more than enough of it".into();
     plan.seed = u64::MAX;
@@ -77,7 +77,7 @@ fn chain_id_includes_seed_and_fits_length_limit() {
 #[test]
 fn tolerated_counts_less_than_a_third() {
     let of = |powers: &[u64]| {
-        let mut plan = plan(ChainKind::Devnode, powers.len(), 1);
+        let mut plan = plan("devnode", powers.len(), 1);
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
             node.power = *power;
         }

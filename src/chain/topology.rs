@@ -65,13 +65,12 @@ fn chords(nodes: &[usize], pairs: &mut Vec<(usize, usize)>) {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::ChainKind;
 
     use super::*;
     use crate::sample::plan;
 
     fn pairs_of(validators: usize, full: usize) -> Vec<(usize, usize)> {
-        pairs(&plan(ChainKind::Devnode, validators, full).network.nodes, 12)
+        pairs(&plan("devnode", validators, full).network.nodes, 12)
     }
 
     #[test]

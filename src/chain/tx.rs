@@ -3,31 +3,37 @@
 
 use sha2::{Digest, Sha256};
 use trialnet_model::membership::PowerChange;
-use trialnet_model::{Call, Plan, Tx, TxBody};
+use trialnet_model::{Call, Load, Plan, Tx, TxBody};
 
 use super::membership::power_tx;
-use super::{ChainAdapter, ChainError, ExternalKeys};
+use super::rpc::Rpc;
+use super::{Chain, ChainError, ExternalKeys, RpcFuture, Transactions};
 
 /// Encodes a `tx` step. `version` is the version of the receiving node.
 ///
 /// # Errors
 /// If the plan has no such node, or the step needs contracts and the chain has none.
 pub fn tx_bytes(
-    chain: &dyn ChainAdapter,
+    chain: &dyn Chain,
     plan: &Plan,
     keys: &ExternalKeys,
     tx: &Tx,
     version: &str,
 ) -> Result<Vec<u8>, ChainError> {
+    let capabilities = chain.capabilities();
+    let unsupported = |feature: &str| ChainError {
+        subject: format!("the transaction `{}`", tx.id),
+        reason: format!("this chain does not support {feature}"),
+    };
     let contract = |of, data| {
-        let bytes = chain.contract_tx(plan, &tx.id, of, data);
-        bytes.ok_or_else(|| ChainError {
-            subject: format!("the transaction `{}`", tx.id),
-            reason: "this chain does not support contracts".to_owned(),
-        })
+        let contracts = capabilities.contracts.ok_or_else(|| unsupported("contracts"))?;
+        Ok(contracts.contract_tx(plan, &tx.id, of, data))
     };
     match &tx.body {
-        TxBody::Raw(text) => Ok(chain.text_tx(plan, &tx.id, text)),
+        TxBody::Raw(text) => {
+            let transactions = capabilities.transactions.ok_or_else(|| unsupported("transactions"))?;
+            Ok(transactions.text_tx(plan, &tx.id, text))
+        }
         TxBody::Code(code) => contract(None, code),
         TxBody::Call(Call { contract: of, input }) => contract(Some(of), input),
         TxBody::Power { validator, power } => {
@@ -37,6 +43,19 @@ pub fn tx_bytes(
             };
             power_tx(chain, plan, keys, &tx.id, &change, version)
         }
+    }
+}
+
+/// The transactions of CometBFT's kvstore applications and the devnode, which are plain text.
+pub(crate) struct Kvstore;
+
+impl Transactions for Kvstore {
+    fn text_tx(&self, _plan: &Plan, _id: &str, text: &str) -> Vec<u8> {
+        text.as_bytes().to_vec()
+    }
+
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
+        Box::pin(async move { rpc.send_tx(&load_tx(plan.seed, &load.id, n, load.size)).await })
     }
 }
 
@@ -64,7 +83,7 @@ pub fn tx_hash(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::{ChainKind, TxBody};
+    use trialnet_model::TxBody;
 
     use super::*;
     use crate::sample::{plan, set_tx_steps};
@@ -84,7 +103,7 @@ mod tests {
     fn text(plan: &Plan, tx: &Tx, version: &str) -> String {
         String::from_utf8(
             tx_bytes(
-                crate::adapter(plan.network.chain),
+                crate::adapter(&plan.network.chain),
                 plan,
                 &ExternalKeys::new(),
                 tx,
@@ -97,7 +116,7 @@ mod tests {
 
     #[test]
     fn power_change_uses_format_of_receiving_version() {
-        let plan = plan(ChainKind::Cometbft, 4, 0);
+        let plan = plan("cometbft", 4, 0);
         let key = validator_key(&plan, &ExternalKeys::new(), "validator-1")
             .unwrap()
             .public;
@@ -110,7 +129,7 @@ mod tests {
         };
         assert!(
             tx_bytes(
-                crate::adapter(plan.network.chain),
+                crate::adapter(&plan.network.chain),
                 &plan,
                 &ExternalKeys::new(),
                 &unknown,
@@ -122,7 +141,7 @@ mod tests {
 
     #[test]
     fn repeated_power_change_has_different_bytes() {
-        let mut plan = plan(ChainKind::Devnode, 4, 0);
+        let mut plan = plan("devnode", 4, 0);
         set_tx_steps(&mut plan, &[power("a", 0), power("b", 7), power("c", 0)]);
         // This must also hold for steps without IDs.
         plan.steps.iter_mut().for_each(|step| step.id = None);

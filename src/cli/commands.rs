@@ -29,10 +29,12 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
+use trialnet_chain::Registry;
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::provider::Flags;
-use trialnet_model::{BackendKind, ChainKind, Provider, PullSecret, env};
+use trialnet_model::{BackendKind, Provider, PullSecret, env};
 use trialnet_report::ui::{Color, Ui};
 
 use crate::exit;
@@ -685,36 +687,16 @@ pub struct InitArgs {
     pub file: PathBuf,
 
     /// The chain.
-    #[arg(long, value_enum, value_name = "CHAIN", default_value_t)]
-    pub chain: Chain,
+    #[arg(long = "chain", value_name = "CHAIN", default_value = "devnode", value_parser = template_parser())]
+    pub template: &'static str,
 }
 
-/// A chain that can be chosen on the command line.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Chain {
-    /// Trialnet's built-in BFT chain; needs no installation.
-    #[default]
-    Devnode,
-    /// CometBFT.
-    Cometbft,
-    /// Ethereum: geth with Clique.
-    Ethereum,
-    /// The Cosmos SDK.
-    CosmosSdk,
-    /// Your own chain, defined in the scenario file.
-    Custom,
-}
-
-impl From<Chain> for ChainKind {
-    fn from(chain: Chain) -> Self {
-        match chain {
-            Chain::Devnode => Self::Devnode,
-            Chain::Cometbft => Self::Cometbft,
-            Chain::Ethereum => Self::Ethereum,
-            Chain::CosmosSdk => Self::CosmosSdk,
-            Chain::Custom => Self::Custom,
-        }
-    }
+/// Returns a parser that maps the name of a registered chain to its scenario template.
+fn template_parser() -> impl TypedValueParser<Value = &'static str> {
+    let chains = Registry::current().chains().map(|chain| chain.info());
+    let with_template = chains.filter(|info| info.template.is_some());
+    PossibleValuesParser::new(with_template.map(|info| PossibleValue::new(info.name).help(info.description)))
+        .map(|name| trialnet_chain::adapter(&name).info().template.unwrap_or_default())
 }
 
 /// `trialnet completions`.

@@ -100,7 +100,6 @@ pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scena
         seed,
         backend,
         capabilities: capabilities(backend),
-        adapter,
     }
 }
 
@@ -197,7 +196,7 @@ pub async fn run(
             Arc::new(Local::new(options, records.clone()))
         }
     };
-    let adapter = adapter(plan.network.chain);
+    let adapter = adapter(&plan.network.chain);
     let mut sink = |event: Event| watch(&path, &evidence.store(event));
     let plan = Arc::new(plan);
     let (healer, heal_requests) = trialnet_engine::heal_channel();
@@ -311,7 +310,6 @@ pub(crate) fn run_id() -> String {
 #[cfg(test)]
 mod tests {
     use trialnet_chain::sample::plan;
-    use trialnet_model::ChainKind;
     use trialnet_model::verdict::Verdict;
     use trialnet_report::sample;
 
@@ -365,7 +363,7 @@ mod tests {
     }
 
     fn budget(powers: &[u64], manual: &[usize]) -> (usize, u32) {
-        let mut plan = plan(ChainKind::Devnode, powers.len(), 2);
+        let mut plan = plan("devnode", powers.len(), 2);
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
             node.power = *power;
         }
@@ -406,7 +404,7 @@ mod tests {
 
     #[test]
     fn without_voters_there_is_no_budget() {
-        assert_eq!(min_available(&plan(ChainKind::Devnode, 0, 2)), None);
+        assert_eq!(min_available(&plan("devnode", 0, 2)), None);
     }
 
     #[test]

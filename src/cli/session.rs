@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use trialnet_agent::registry;
 use trialnet_agent::registry::{RunEntry, RunLiveness};
-use trialnet_chain::{ChainAdapter, adapter};
+use trialnet_chain::{Chain, Registry, adapter};
 use trialnet_engine::backend::{Deployer, Teardown};
 use trialnet_engine::{Cancel, FaultSet, RenderInputs, SessionClient, StoredFault};
 use trialnet_kubernetes::provider::Flags;
@@ -117,8 +117,8 @@ impl SessionState {
         self.present = present;
     }
 
-    fn adapter(&self) -> &'static dyn ChainAdapter {
-        adapter(self.plan.network.chain)
+    fn adapter(&self) -> &'static dyn Chain {
+        adapter(&self.plan.network.chain)
     }
 }
 
@@ -184,7 +184,12 @@ impl Session {
                 .map_err(|error| read_error(error.to_string()))?,
             Self::Cluster(session) => session.load().await?,
         };
-        serde_json::from_str(&text).map_err(|error| read_error(error.to_string()))
+        let state: SessionState = serde_json::from_str(&text).map_err(|error| read_error(error.to_string()))?;
+        let chain = &state.plan.network.chain;
+        if Registry::current().get(chain).is_none() {
+            return Err(read_error(format!("this build does not have the chain `{chain}`")));
+        }
+        Ok(state)
     }
 
     async fn save(&self, state: &SessionState) -> Result<(), InfraError> {
@@ -538,7 +543,6 @@ fn parse_step(state: &SessionState, text: &str, id: Option<&str>) -> Result<Step
         seed: Some(state.plan.seed),
         backend: state.plan.backend,
         capabilities: run::capabilities(state.plan.backend),
-        adapter,
     };
     trialnet_scenario::load_step("the step", text, id, &given, &options)
         .map_err(|problems| SessionError::Invalid(Box::new(problems)))
@@ -803,7 +807,7 @@ pub async fn components(session: &Session, node: &str, component: Option<&str>) 
             observed,
         ));
     }
-    let all = state.adapter().components(&state.plan.network);
+    let all = state.adapter().layout(&state.plan.network).components;
     let is_selected = |name: &&str| component.is_none_or(|component| component == *name);
     let selected: Vec<String> = all.iter().copied().filter(is_selected).map(str::to_owned).collect();
     if selected.is_empty() {

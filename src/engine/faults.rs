@@ -1730,9 +1730,10 @@ async fn set_misbehavior(prober: &Prober, node: &str, behavior: Option<&str>) ->
     let Some(rpc) = prober.rpc.get(node) else {
         return Ok(());
     };
-    let result = match behavior {
-        Some(behavior) => rpc.misbehave(behavior).await,
-        None => rpc.behave().await,
+    let result = match (rpc.misbehavior(), behavior) {
+        (Some(control), Some(behavior)) => control.misbehave(behavior).await,
+        (Some(control), None) => control.behave().await,
+        (None, _) => Err(trialnet_chain::rpc::RpcError::unsupported("misbehave")),
     };
     result.map_err(|error| InfraError {
         code: "infra/rpc".to_owned(),

@@ -42,7 +42,11 @@ impl Network {
         within: Ms,
     ) -> Result<(), String> {
         let plan = &self.plan;
-        let governance: &dyn Governance = self.adapter.governance().ok_or("this chain has no governance")?;
+        let governance: &dyn Governance = self
+            .adapter
+            .capabilities()
+            .governance
+            .ok_or("this chain has no governance")?;
         let record = |state| {
             self.engine.record(Record::Proposal {
                 id: step.to_owned(),

@@ -33,7 +33,7 @@ pub use session::{RenderInputs, SessionClient};
 pub use steps::{node_requests, observer};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::ChainAdapter;
+use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_judge::{GateStatus, Judge, StepOutcome};
@@ -58,7 +58,7 @@ pub struct Setup<'a> {
     /// The receiver of `records`.
     pub events: mpsc::UnboundedReceiver<Record>,
     /// The chain.
-    pub adapter: &'static dyn ChainAdapter,
+    pub adapter: &'static dyn Chain,
     /// Ends the run early.
     pub cancel: Cancel,
     /// Requests to heal faults manually.
@@ -608,7 +608,7 @@ mod tests {
     /// Simulates a record that another thread sends between the polls of the two channels.
     #[test]
     fn earlier_records_are_processed_before_a_query_or_shutdown() {
-        let plan = Arc::new(trialnet_chain::sample::plan(trialnet_model::ChainKind::Devnode, 4, 0));
+        let plan = Arc::new(trialnet_chain::sample::plan("devnode", 4, 0));
         let mut received = 0;
         let mut sink = |event| received += usize::from(matches!(event, Event::Record(_)));
         let mut dispatcher = Dispatcher {

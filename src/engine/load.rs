@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
-use trialnet_chain::{Balances, ChainAdapter, SENDERS, tx_bytes};
+use trialnet_chain::{Balances, Chain, SENDERS, tx_bytes};
 use trialnet_model::record::{BalancesResult, Record, TxEvent};
 use trialnet_model::{Condition, Expect, Load, Ms, NodeName, Plan, Tx, TxBody, effects};
 
@@ -218,7 +218,10 @@ impl Network {
             counts.sent += 1;
             sending.spawn(async move {
                 let begun = Instant::now();
-                let sent = adapter.send_load(&plan, &of, &rpc, n).await;
+                let sent = match adapter.capabilities().transactions {
+                    Some(transactions) => transactions.send_load(&plan, &of, &rpc, n).await,
+                    None => Err(RpcError::unsupported("transactions")),
+                };
                 let slot = slots.try_acquire_owned().ok().filter(|_| followed);
                 if let (Ok(hash), Some(slot)) = (&sent, slot) {
                     let tracking = track_load_tx(
@@ -280,7 +283,7 @@ impl Network {
 
 /// Returns a node's balances at a height, once that block is final on the node.
 async fn final_balances(
-    adapter: &dyn ChainAdapter,
+    adapter: &dyn Chain,
     plan: &Plan,
     rpc: &Rpc,
     height: u64,
@@ -292,7 +295,11 @@ async fn final_balances(
             message: format!("block {height} is not final yet"),
         });
     }
-    adapter.balances(plan, rpc, height).await
+    let queries = adapter
+        .capabilities()
+        .balances
+        .ok_or_else(|| RpcError::unsupported("balances"))?;
+    queries.balances(plan, rpc, height).await
 }
 
 /// Assigns a load's transactions to nodes and selects those to track. Each node gets the same share, evenly spaced

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::ChainAdapter;
+use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::record::Record;
@@ -49,7 +49,7 @@ fn expected_texts<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item 
 impl Logs {
     /// Starts the search, which runs until `over`.
     pub(super) fn start(
-        (plan, adapter): (&Plan, &dyn ChainAdapter),
+        (plan, adapter): (&Plan, &dyn Chain),
         specs: &[NodeSpec],
         ops: Arc<dyn NodeOps>,
         (engine, clock): (EngineHandle, Clock),

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::{MembershipMethod, power_tx, validator_key};
+use trialnet_chain::{MembershipMethod, ValidatorVotes, power_tx, validator_key};
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
 use trialnet_model::verdict::Class;
@@ -55,11 +55,13 @@ impl Network {
     async fn wait_for_change(&self, membership: &Membership, change: &PowerChange, deadline: Instant) -> Option<u64> {
         let left = || Ms::from(deadline.saturating_duration_since(Instant::now()));
         let in_force = |reply| Message::Power(change.validator.clone(), change.power, reply);
-        while self.adapter.membership_method() == Some(MembershipMethod::Votes) && left() > VOTE_INTERVAL {
+        while let Some(MembershipMethod::Votes(votes)) = self.adapter.capabilities().membership
+            && left() > VOTE_INTERVAL
+        {
             if let Some(height) = self.engine.query_within(VOTE_INTERVAL, in_force).await {
                 return Some(height);
             }
-            if let Err(observed) = self.vote(membership, change).await {
+            if let Err(observed) = self.vote(votes, membership, change).await {
                 tracing::debug!("cannot vote on {} now: {observed}", change.validator);
             }
         }
@@ -93,9 +95,9 @@ impl Network {
         membership: &Membership,
         change: &PowerChange,
     ) -> Result<Vec<NodeName>, StepFailure> {
-        let result = match self.adapter.membership_method() {
-            Some(MembershipMethod::Transaction) => self.send_change(membership, change).await,
-            Some(MembershipMethod::Votes) => self.vote(membership, change).await,
+        let result = match self.adapter.capabilities().membership {
+            Some(MembershipMethod::Transaction(_)) => self.send_change(membership, change).await,
+            Some(MembershipMethod::Votes(votes)) => self.vote(votes, membership, change).await,
             None => Err("trialnet cannot change the validators of this chain".to_owned()),
         };
         result.map_err(|observed| StepFailure::Step {
@@ -168,11 +170,16 @@ impl Network {
     }
 
     /// Sends the vote to all reachable nodes. Non-sealers have no vote, so it is harmless there.
-    async fn vote(&self, membership: &Membership, change: &PowerChange) -> Result<Vec<NodeName>, String> {
+    async fn vote(
+        &self,
+        votes: &dyn ValidatorVotes,
+        membership: &Membership,
+        change: &PowerChange,
+    ) -> Result<Vec<NodeName>, String> {
         let account = self.account(change)?;
         let (mut through, mut observed) = (Vec::new(), "no node is available".to_owned());
         for (node, rpc) in self.request_targets(membership) {
-            match rpc.propose(&account, change.power > 0).await {
+            match votes.propose(rpc, &account, change.power > 0).await {
                 Ok(()) => through.push(node.clone()),
                 Err(error) => observed = format!("{node}: {error}"),
             }
@@ -182,12 +189,12 @@ impl Network {
 
     /// Withdraws the votes. A node that is unreachable loses its vote when it restarts.
     async fn discard_votes(&self, membership: &Membership, change: &PowerChange) {
-        if self.adapter.membership_method() != Some(MembershipMethod::Votes) {
+        let Some(MembershipMethod::Votes(votes)) = self.adapter.capabilities().membership else {
             return;
-        }
+        };
         let Ok(account) = self.account(change) else { return };
         for (node, rpc) in self.request_targets(membership) {
-            if let Err(error) = rpc.discard(&account).await {
+            if let Err(error) = votes.discard(rpc, &account).await {
                 tracing::debug!("{node} may still vote on {}: {error}", change.validator);
             }
         }

@@ -9,8 +9,8 @@ use std::sync::atomic::AtomicUsize;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::rpc::Rpc;
-use trialnet_chain::{ChainAdapter, Rendered};
+use trialnet_chain::rpc::{ClientFactory, Rpc};
+use trialnet_chain::{Chain, Rendered};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
@@ -56,7 +56,7 @@ impl RenderInputs {
     ///
     /// # Errors
     /// Rendering fails, for example because another version of trialnet created the plan.
-    pub fn render(&self, plan: &Plan, adapter: &dyn ChainAdapter) -> Result<Rendered, InfraError> {
+    pub fn render(&self, plan: &Plan, adapter: &dyn Chain) -> Result<Rendered, InfraError> {
         let output = |stdout: &Vec<u8>| JobOutput { stdout: stdout.clone() };
         let outputs = self.outputs.iter().map(|(name, stdout)| (name.clone(), output(stdout)));
         let rendered = adapter.render(plan, &self.addresses(), &outputs.collect());
@@ -89,7 +89,7 @@ impl SessionClient {
     pub fn new(
         plan: Arc<Plan>,
         (inputs, rendered): (&RenderInputs, &Rendered),
-        adapter: &'static dyn ChainAdapter,
+        adapter: &'static dyn Chain,
         ops: Arc<dyn NodeOps>,
         fault_set: FaultSet,
         records: mpsc::UnboundedSender<Record>,
@@ -103,8 +103,8 @@ impl SessionClient {
         for spec in &rendered.nodes {
             let endpoint = rpc_endpoint(ops.as_ref(), spec)?;
             addresses.insert(spec.name.clone(), endpoint.address);
-            let dialect = adapter.dialect(&plan.network);
-            rpc.insert(spec.name.clone(), client.node(endpoint, dialect, RPC_TIMEOUT));
+            let factory = ClientFactory::for_chain(adapter, plan.network.custom_dialect());
+            rpc.insert(spec.name.clone(), client.node(endpoint, factory, RPC_TIMEOUT));
         }
         let prober = Prober {
             ops: Arc::clone(&ops),

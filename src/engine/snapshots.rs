@@ -12,7 +12,7 @@ use crate::backend::NodeOps;
 impl Network {
     /// Saves or restores the step's snapshots.
     pub(super) async fn snapshot(&self, snapshot: &Snapshot) -> Result<(), StepFailure> {
-        let signed = self.adapter.signing_state_files().unwrap_or_default();
+        let signed = self.adapter.info().signing_state_files.unwrap_or_default();
         for node in &snapshot.nodes {
             let done = if snapshot.restore {
                 restore((&*self.ops, &self.engine), node, &snapshot.id, signed).await

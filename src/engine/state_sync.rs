@@ -24,7 +24,7 @@ impl Network {
     /// The other nodes do not agree on a block.
     pub(super) async fn state_sync_specs(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
         let chain = self.adapter;
-        let (Some(settings), Some(setup)) = (chain.state_sync(), &self.render_inputs) else {
+        let (Some(settings), Some(setup)) = (chain.capabilities().state_sync, &self.render_inputs) else {
             return Ok(Vec::new());
         };
         // A node that has run before keeps its own state. If the fault controller has stopped, the start reports that.

@@ -16,8 +16,8 @@ use trialnet_chain::endpoint::{Dialer, Endpoint};
 use trialnet_chain::observe::pod::Settings;
 use trialnet_chain::observe::stream;
 use trialnet_chain::observe::stream::StreamEvent;
-use trialnet_chain::rpc::{Client, Leader, Rpc};
-use trialnet_chain::{ChainAdapter, ExternalKeys, RPC, Rendered, observe, validator_key};
+use trialnet_chain::rpc::{Client, ClientFactory, Leader, Rpc};
+use trialnet_chain::{Chain, ExternalKeys, RPC, Rendered, observe, validator_key};
 use trialnet_judge::StepOutcome;
 use trialnet_model::error::InfraError;
 use trialnet_model::record::{Phase, Record, StepState};
@@ -63,7 +63,7 @@ pub(super) const RPC_TIMEOUT: Ms = Ms::secs(5);
 pub(super) struct RunDriver {
     pub(super) plan: Arc<Plan>,
     pub(super) deployer: Arc<dyn Deployer>,
-    pub(super) adapter: &'static dyn ChainAdapter,
+    pub(super) adapter: &'static dyn Chain,
     pub(super) engine: EngineHandle,
     pub(super) clock: Clock,
     pub(super) cancel: Cancel,
@@ -89,7 +89,7 @@ pub(super) struct RunDriver {
 /// A network that has been started.
 pub(super) struct Network {
     pub(super) plan: Arc<Plan>,
-    pub(super) adapter: &'static dyn ChainAdapter,
+    pub(super) adapter: &'static dyn Chain,
     pub(super) engine: EngineHandle,
     pub(super) rpc: BTreeMap<NodeName, Rpc>,
     /// The consensus keys that are not derived from the seed.
@@ -336,13 +336,17 @@ impl RunDriver {
             expected: "the network can be rendered".to_owned(),
             observed: error.to_string(),
         };
-        let jobs = self.adapter.prepare(&self.plan, &addresses).map_err(refused)?;
+        let jobs = match self.adapter.capabilities().setup {
+            Some(setup) => setup.prepare(&self.plan, &addresses).map_err(refused)?,
+            None => Vec::new(),
+        };
         let outputs = self.run_jobs(&jobs).await?;
         // Prepared once.
         drop(self.render_inputs.set(RenderInputs::new(&addresses, &outputs)));
         let render = |plan: &Plan| self.adapter.render(plan, &addresses, &outputs);
         let rendered = render(&self.plan).map_err(refused)?;
-        let upgrade_specs = render_upgrades(&self.plan, &rendered, self.adapter.halt_key(), render).map_err(refused)?;
+        let upgrade_specs =
+            render_upgrades(&self.plan, &rendered, self.adapter.info().halt_key, render).map_err(refused)?;
         // Detect missing binaries before anything runs. State sync nodes get new files when they start.
         let nodes = self.plan.network.nodes.iter().zip(&rendered.nodes);
         let state_sync = nodes
@@ -378,7 +382,8 @@ impl RunDriver {
     async fn attach(&self, attach: &Attach) -> Result<Rendered, InfraError> {
         let ports: Vec<_> = self
             .adapter
-            .ports(&self.plan.network)
+            .layout(&self.plan.network)
+            .ports
             .into_iter()
             .filter(|port| port.name == RPC)
             .collect();
@@ -433,17 +438,17 @@ impl RunDriver {
         let client = http_client()?;
         let mut rpc = BTreeMap::new();
         let mut targets = Vec::new();
+        let factory = ClientFactory::for_chain(self.adapter, self.plan.network.custom_dialect());
         for spec in specs {
             let endpoint = rpc_endpoint(ops.as_ref(), spec)?;
-            let dialect = self.adapter.dialect(&self.plan.network);
             rpc.insert(
                 spec.name.clone(),
-                client.node(endpoint.clone(), dialect.clone(), RPC_TIMEOUT),
+                client.node(endpoint.clone(), factory.clone(), RPC_TIMEOUT),
             );
             targets.push(observe::Target {
                 node: spec.name.clone(),
                 endpoint,
-                dialect,
+                client: factory.clone(),
             });
         }
         let recording = (self.engine.clone(), self.clock);
@@ -563,12 +568,12 @@ pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoin
 }
 
 /// Returns the ports and volumes to reserve for each node.
-pub fn node_requests(plan: &Plan, adapter: &dyn ChainAdapter) -> Vec<NodeRequest> {
+pub fn node_requests(plan: &Plan, adapter: &dyn Chain) -> Vec<NodeRequest> {
     let nodes = plan.network.nodes.iter();
     let requests = nodes.map(|node| NodeRequest {
         node: node.name.clone(),
-        ports: adapter.ports(&plan.network),
-        volumes: adapter.volumes(&plan.network),
+        ports: adapter.layout(&plan.network).ports,
+        volumes: adapter.layout(&plan.network).volumes,
     });
     requests.collect()
 }
@@ -983,7 +988,7 @@ fn background_result(id: &str, ended: Result<Result<(), Abort>, tokio::task::Joi
 }
 
 /// Returns the in-cluster observer, if the scenario requests one.
-pub fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) -> Option<Observer> {
+pub fn observer(plan: &Plan, adapter: &dyn Chain, rendered: &Rendered) -> Option<Observer> {
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;
     }
@@ -997,7 +1002,8 @@ pub fn observer(plan: &Plan, adapter: &dyn ChainAdapter, rendered: &Rendered) ->
     } = observer_config(plan, &rendered.keys, Vec::new());
     let settings = Settings {
         protocol: observe::pod::PROTOCOL,
-        dialect: adapter.dialect(&plan.network),
+        chain: adapter.info().name.to_owned(),
+        dialect: plan.network.custom_dialect(),
         interval,
         timeout,
         validators,

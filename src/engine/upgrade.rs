@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::{join_all, try_join_all};
-use trialnet_chain::{ChainAdapter, ChainError, RPC, Rendered, validator_key};
+use trialnet_chain::{Chain, ChainError, RPC, Rendered, validator_key};
 use trialnet_judge::GateStatus;
 use trialnet_model::error::InfraError;
 use trialnet_model::record::{FaultState, Record, UpgradeState};
@@ -126,9 +126,9 @@ pub fn render_upgrades(
 }
 
 /// Returns the chain's fatal log patterns, if the plan needs them as evidence.
-pub(super) fn fatal_log_patterns(plan: &Plan, adapter: &dyn ChainAdapter) -> &'static [&'static str] {
+pub(super) fn fatal_log_patterns(plan: &Plan, adapter: &dyn Chain) -> &'static [&'static str] {
     if plan.upgrades().next().is_some() {
-        adapter.fatal_log_patterns()
+        adapter.info().fatal_log_patterns
     } else {
         &[]
     }
@@ -319,9 +319,10 @@ impl Network {
                 format!("no spec was rendered for {node} at version {}", to.version),
             )
         })?;
-        let signed = self.adapter.signing_state_files().unwrap_or_default();
+        let signed = self.adapter.info().signing_state_files.unwrap_or_default();
         let before = self.upgrade_specs.get(&(node.clone(), from.upgrade));
-        let before = before.and_then(|spec| self.adapter.configured_genesis(spec));
+        let reports = self.adapter.capabilities().genesis_reports;
+        let before = before.and_then(|spec| reports?.configured_genesis(spec));
         Ok(NodeUpgrade {
             id: upgrade.id.clone(),
             node: node.clone(),
@@ -329,13 +330,16 @@ impl Network {
             to: to.version,
             rollback,
             expected_version,
-            genesis: self
-                .adapter
-                .configured_genesis(&spec)
+            genesis: reports
+                .and_then(|reports| reports.configured_genesis(&spec))
                 .filter(|now| Some(now) != before.as_ref()),
             spec,
             stop: None,
-            key_files: self.adapter.files_moved_with_key().filter(|_| upgrade.keys.is_some()),
+            key_files: self
+                .adapter
+                .info()
+                .files_moved_with_key
+                .filter(|_| upgrade.keys.is_some()),
             snapshot: (upgrade.on_failure == OnFailure::Restore).then_some(signed),
         })
     }
@@ -385,12 +389,8 @@ impl Network {
     /// Checks that a node whose genesis was changed reports the new one.
     async fn check_genesis(&self, one: &NodeUpgrade) -> Option<FailedCheck> {
         let (given, rpc) = (one.genesis.as_ref()?, self.rpc.get(&one.node)?);
-        let request = || async {
-            self.adapter
-                .reported_genesis(rpc)
-                .await
-                .map_err(|error| error.to_string())
-        };
+        let genesis = self.adapter.capabilities().genesis_reports?;
+        let request = || async { genesis.reported_genesis(rpc).await.map_err(|error| error.to_string()) };
         let observed = match poll_until(self.plan.timeouts.start, request).await {
             Ok(reports) if reports == *given => {
                 one.record(

@@ -91,7 +91,7 @@ fn plan(nodes: usize) -> Plan {
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain: ChainKind::Devnode,
+            chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,

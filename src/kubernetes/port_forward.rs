@@ -115,7 +115,7 @@ pub fn open_dynamic(
         endpoint: Endpoint {
             address,
             tunnel: Some(tunnel),
-            in_process: None,
+            client: None,
         },
         _accepting: AbortOnDropHandle::new(accepting),
     })

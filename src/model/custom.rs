@@ -53,15 +53,13 @@ pub const PEER_PLACEHOLDERS: [(&str, &str); 6] = [
     ("enode", "the public key of its `{nodekey}`, 64 bytes in hex"),
 ];
 
-/// The RPC dialect of the nodes.
+/// The RPC dialect of a custom chain's nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(clippy::large_enum_variant, reason = "a network has one")]
 pub enum Dialect {
     /// CometBFT's RPC, which the devnode speaks too.
     Comet,
-    /// CometBFT's RPC for the Cosmos SDK, where a node's version is that of its application.
-    Cosmos,
     /// Ethereum's JSON-RPC.
     Eth,
     /// Queries defined in the scenario.

@@ -208,27 +208,11 @@ pub enum ObserveFrom {
     Cluster,
 }
 
-/// The chain adapter that configures and queries the nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ChainKind {
-    /// Trialnet's own small BFT chain.
-    Devnode,
-    /// CometBFT with its built-in kvstore application.
-    Cometbft,
-    /// Ethereum on geth, with Clique proof of authority.
-    Ethereum,
-    /// A Cosmos SDK application on CometBFT.
-    CosmosSdk,
-    /// A chain defined in the scenario: see [`Network::custom`].
-    Custom,
-}
-
 /// The network as the scenario describes it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Network {
-    /// The chain.
-    pub chain: ChainKind,
+    /// The name of the chain.
+    pub chain: String,
     /// The consensus model.
     #[serde(default)]
     pub consensus: ConsensusModel,
@@ -282,12 +266,18 @@ pub enum RpcData {
 }
 
 impl Network {
+    /// Returns the RPC dialect that `[network.custom]` declares.
+    #[must_use]
+    pub fn custom_dialect(&self) -> Option<custom::Dialect> {
+        self.custom.as_ref().map(|custom| custom.dialect.clone())
+    }
+
     /// Returns whether nodes expose this data over RPC.
     #[must_use]
     pub fn exposes(&self, data: RpcData) -> bool {
         use custom::{BlockQuery, Dialect, RpcQueries};
         match self.custom.as_ref().map(|custom| &custom.dialect) {
-            None | Some(Dialect::Comet | Dialect::Cosmos) => true,
+            None | Some(Dialect::Comet) => true,
             // Only Clique names its sealers.
             Some(Dialect::Eth) => data != RpcData::Validators || self.consensus == ConsensusModel::Clique,
             Some(Dialect::Own(RpcQueries {

@@ -53,7 +53,7 @@ pub fn plan() -> Plan {
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain: ChainKind::Devnode,
+            chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,

@@ -437,7 +437,6 @@ mod tests {
                 backend: "local",
                 unsupported: [].into(),
             },
-            adapter: trialnet_chain::adapter,
         };
         let text = include_str!("../../scenarios/upgrades/cometbft-key-moves.toml");
         let plan = trialnet_scenario::load_text("key-moves.toml", text, &options).unwrap();

@@ -371,7 +371,6 @@ fn len<'a, T: 'a>(items: impl IntoIterator<Item = &'a T>) -> u64 {
 mod tests {
     use proptest::prelude::*;
     use trialnet_chain::sample::plan;
-    use trialnet_model::ChainKind;
 
     use super::*;
 
@@ -412,7 +411,7 @@ mod tests {
     }
 
     fn seeded_plan(seed: u64, powers: &[u64]) -> Plan {
-        let mut plan = plan(ChainKind::Devnode, powers.len(), 2);
+        let mut plan = plan("devnode", powers.len(), 2);
         plan.seed = seed;
         for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
             node.power = *power;

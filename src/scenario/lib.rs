@@ -13,7 +13,6 @@ mod paths;
 mod raw;
 mod schema;
 mod select;
-mod template;
 mod validate;
 
 use std::collections::BTreeSet;
@@ -22,11 +21,9 @@ use std::path::Path;
 
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 pub use schema::schema;
-pub use template::template;
 use toml::de::DeValue;
-use trialnet_chain::ChainAdapter;
 use trialnet_model::spec::Capabilities;
-use trialnet_model::{BackendKind, ChainKind, Fault, NodeName, Plan, Step};
+use trialnet_model::{BackendKind, Fault, NodeName, Plan, Step};
 
 /// The settings and backend that a scenario is validated against.
 #[derive(Clone, Copy)]
@@ -37,8 +34,6 @@ pub struct Options<'a> {
     pub backend: BackendKind,
     /// The capabilities of that backend.
     pub capabilities: &'a Capabilities,
-    /// Returns the adapter for a chain.
-    pub adapter: fn(ChainKind) -> &'static dyn ChainAdapter,
 }
 
 /// One validated run of a scenario file.

@@ -91,7 +91,6 @@ mod tests {
                 backend: "local",
                 unsupported: [].into(),
             },
-            adapter: trialnet_chain::adapter,
         };
         for directory in [&original, &other] {
             let file = directory.path().join("scenario.toml");

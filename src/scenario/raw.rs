@@ -1467,21 +1467,37 @@ keywords! {
     } later {}
 }
 
-keywords! {
-    /// The chain that the nodes run.
-    Chain "chain" -> trialnet_model::ChainKind {
-        /// Trialnet's built-in minimal BFT chain. Needs no installation.
-        "devnode" => trialnet_model::ChainKind::Devnode,
-        /// CometBFT with its built-in key-value application.
-        "cometbft" => trialnet_model::ChainKind::Cometbft,
-        /// Ethereum: geth with Clique (proof of authority).
-        "ethereum" => trialnet_model::ChainKind::Ethereum,
-        /// The Cosmos SDK's `simd`, or any binary built with the SDK.
-        "cosmos-sdk" => trialnet_model::ChainKind::CosmosSdk,
-        /// Any binary, as defined in `custom`.
-        "custom" => trialnet_model::ChainKind::Custom,
-    } later {
-        "cita-cloud",
+/// The chain that the nodes run, looked up in the registry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Chain(pub(super) &'static dyn trialnet_chain::Chain);
+
+impl read::Read for Chain {
+    fn read(from: &read::Input<'_, '_>, out: &mut Vec<crate::diag::Problem>) -> Option<Self> {
+        let name = <String as read::Read>::read(from, out)?;
+        let registry = trialnet_chain::Registry::current();
+        let chain = registry.get(&name);
+        if chain.is_none() {
+            let known: Vec<_> = registry.chains().map(|chain| chain.info().name).collect();
+            out.push(read::unknown_value(from, &name, &known, &["cita-cloud"]));
+        }
+        chain.map(Self)
+    }
+}
+
+impl JsonSchema for Chain {
+    fn inline_schema() -> bool {
+        true
+    }
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "chain".into()
+    }
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        let mut choices: Vec<_> = (trialnet_chain::Registry::current().chains())
+            .map(|chain| serde_json::json!({ "const": chain.info().name, "description": chain.info().description }))
+            .collect();
+        choices
+            .push(serde_json::json!({ "type": "string", "description": "A chain that your test binary registers." }));
+        schemars::json_schema!({ "anyOf": choices })
     }
 }
 

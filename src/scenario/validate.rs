@@ -26,10 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use indexmap::IndexMap;
-use trialnet_chain::ChainAdapter;
+use trialnet_chain::Chain;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{ChainKind, FORMAT, Invariants, Ms, Network, Outcome, Persistence, Plan, Timeouts};
+use trialnet_model::{FORMAT, Invariants, Ms, Network, Outcome, Persistence, Plan, Timeouts};
 
 use super::Options;
 use super::diag::{Problem, Severity, did_you_mean, line_column, nearest};
@@ -100,7 +100,7 @@ pub(super) struct Checker<'a> {
     /// The plan under construction. Complete only if there are no problems.
     pub(super) plan: Plan,
     /// The chain adapter, or `None` if the chain is unknown.
-    pub(super) adapter: Option<&'static dyn ChainAdapter>,
+    pub(super) adapter: Option<&'static dyn Chain>,
     /// Whether the node list is complete, so that an unknown node name is an error.
     pub(super) nodes_known: bool,
     pub(super) timeline: Timeline,
@@ -186,7 +186,7 @@ impl<'a> Checker<'a> {
             backend: options.backend,
             kubernetes: trialnet_model::Kubernetes::default(),
             network: Network {
-                chain: ChainKind::Devnode,
+                chain: "devnode".to_owned(),
                 consensus: ConsensusModel::default(),
                 jails: false,
                 custom: None,

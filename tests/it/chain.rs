@@ -17,14 +17,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::{Config, Target, observe};
-use trialnet_chain::rpc::{Client, Rpc, Status};
+use trialnet_chain::rpc::{Client, ClientFactory, Rpc, Status};
 use trialnet_chain::{adapter, validator_key};
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
 use trialnet_model::{
-    BackendKind, ChainKind, FORMAT, Invariants, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start, Timeouts,
-    Tx, TxBody,
+    BackendKind, FORMAT, Invariants, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start, Timeouts, Tx, TxBody,
 };
 
 use crate::support::{exe, isolate, require_binary};
@@ -56,7 +55,7 @@ impl Net {
         };
         let version = &self.plan.network.version;
         trialnet_chain::tx_bytes(
-            adapter(self.plan.network.chain),
+            adapter(&self.plan.network.chain),
             &self.plan,
             &trialnet_chain::ExternalKeys::new(),
             &change,
@@ -67,7 +66,7 @@ impl Net {
 
     /// Renders a network of CometBFT validators.
     fn render(version: &str, validators: usize, block_time: Ms, slot: u8) -> Self {
-        Self::new(plan(ChainKind::Cometbft, version, validators, 0, block_time), slot)
+        Self::new(plan("cometbft", version, validators, 0, block_time), slot)
     }
 
     /// Renders `plan`. `slot` separates the addresses of the tests in this process; the PID separates processes.
@@ -102,7 +101,7 @@ impl Net {
                 .links
                 .insert(link, via(SocketAddr::new(IpAddr::V4(ip(*to)), 26656)));
         }
-        let specs = adapter(plan.network.chain)
+        let specs = adapter(&plan.network.chain)
             .render(&plan, &addresses, &BTreeMap::new())
             .unwrap()
             .nodes;
@@ -154,8 +153,8 @@ impl Net {
     }
 
     fn rpc(&self, index: usize) -> Rpc {
-        let dialect = adapter(self.plan.network.chain).dialect(&self.plan.network);
-        self.client.node(self.addresses[index], dialect, Ms::secs(5))
+        let factory = ClientFactory::for_chain(adapter(&self.plan.network.chain), None);
+        self.client.node(self.addresses[index], factory, Ms::secs(5))
     }
 
     /// Waits until a node's status satisfies the predicate. Panics after [`TIMEOUT`].
@@ -187,7 +186,7 @@ impl Drop for Net {
     }
 }
 
-fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_time: Ms) -> Plan {
+fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: Ms) -> Plan {
     let adapter = adapter(chain);
     let node = |(group, role, index, power): (&str, Role, usize, u64)| Node {
         name: format!("{group}-{index}"),
@@ -212,8 +211,8 @@ fn plan(chain: ChainKind, version: &str, validators: usize, full: usize, block_t
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain,
-            consensus: adapter.engine(),
+            chain: chain.to_owned(),
+            consensus: adapter.info().consensus,
             jails: false,
             custom: None,
             version: version.into(),
@@ -299,7 +298,7 @@ async fn a_single_validator_produces_blocks() {
         let status = net
             .wait_for_status(0, "three blocks", |status| status.height >= 3)
             .await;
-        let known = adapter(ChainKind::Cometbft).version(version).unwrap();
+        let known = adapter("cometbft").version(version).unwrap();
         assert_eq!(Some(status.version), known.reported_version);
         assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
@@ -326,7 +325,7 @@ async fn a_single_validator_produces_blocks() {
         assert_eq!(rpc.validators(None).await.unwrap().validators[0].power, 25);
         let state = rpc.app_state(at).await.unwrap();
         assert_eq!(state.is_some(), version != "0.37.18");
-        assert!(rpc.abci_info().await.unwrap().height >= at);
+        assert!(rpc.latest_app_state().await.unwrap().unwrap().height >= at);
     }
 }
 
@@ -352,7 +351,7 @@ async fn relay(listener: TcpListener, target: SocketAddr, open: watch::Receiver<
 async fn validators_connect_only_through_their_links() {
     let (open, opened) = watch::channel(true);
     let mut relays = Vec::new();
-    let plan = plan(ChainKind::Cometbft, "0.38.17", 2, 0, Ms(500));
+    let plan = plan("cometbft", "0.38.17", 2, 0, Ms(500));
     let mut net = Net::with_routes(plan, 80, |end| {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -392,7 +391,7 @@ async fn validators_connect_only_through_their_links() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn the_observer_records_devnode_headers_state_peers_and_power() {
-    let mut plan = plan(ChainKind::Devnode, env!("CARGO_PKG_VERSION"), 4, 1, Ms(200));
+    let mut plan = plan("devnode", env!("CARGO_PKG_VERSION"), 4, 1, Ms(200));
     plan.network.nodes[1]
         .config
         .insert("misbehave".into(), "wrong-hash@4".into());
@@ -401,7 +400,7 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
     let target = |(node, address): (&String, &SocketAddr)| Target {
         node: node.clone(),
         endpoint: (*address).into(),
-        dialect: trialnet_chain::Dialect::Comet,
+        client: trialnet_chain::Dialect::Comet.into(),
     };
     let key = |name: &String| {
         (
@@ -466,9 +465,14 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
         assert_eq!(differ, liar, "at height {height}");
     }
     // The node may exit before it responds.
-    net.rpc(2).misbehave("crash@1").await.ok();
-    net.rpc(3).misbehave("no such thing").await.unwrap_err();
-    net.rpc(1).behave().await.unwrap();
+    net.rpc(2).misbehavior().unwrap().misbehave("crash@1").await.ok();
+    net.rpc(3)
+        .misbehavior()
+        .unwrap()
+        .misbehave("no such thing")
+        .await
+        .unwrap_err();
+    net.rpc(1).misbehavior().unwrap().behave().await.unwrap();
     let leader = net.rpc(0).leader().await.unwrap().address;
     assert!(names.iter().any(|name| {
         validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), name)

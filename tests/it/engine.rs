@@ -63,7 +63,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain: ChainKind::Devnode,
+            chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,
@@ -199,11 +199,11 @@ impl EndedRun {
 
 /// Runs a plan and calls `during` on every event.
 async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> EndedRun {
-    run_with_adapter(trialnet_chain::adapter(plan.network.chain), plan, tamper, during).await
+    run_with_adapter(trialnet_chain::adapter(&plan.network.chain), plan, tamper, during).await
 }
 
 async fn run_with_adapter(
-    adapter: &'static dyn trialnet_chain::ChainAdapter,
+    adapter: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
@@ -213,7 +213,7 @@ async fn run_with_adapter(
 
 async fn run_with_driver(
     driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
-    adapter: &'static dyn trialnet_chain::ChainAdapter,
+    adapter: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
@@ -294,7 +294,7 @@ async fn up_tears_down_if_a_node_exits_while_another_catches_up() {
                 later.call_once(|| memory.die("validator-2", 3));
             }
         };
-        let devnode = trialnet_chain::adapter(ChainKind::Devnode);
+        let devnode = trialnet_chain::adapter("devnode");
         let up = async |setup: Setup<'_>| trialnet_engine::up(setup).await.0;
         let ended = run_with_driver(up, devnode, plan(Vec::new()), Tamper::None, during).await;
         assert_eq!(ended.memory.is_empty(), exits);
@@ -364,7 +364,7 @@ async fn a_node_start_is_recorded_before_the_verified_revert() {
         }
         dispatcher.await
     };
-    let devnode = trialnet_chain::adapter(ChainKind::Devnode);
+    let devnode = trialnet_chain::adapter("devnode");
     let ended = run_with_driver(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
     ended.assert_verdict(Verdict::Passed);
     let position =

@@ -47,6 +47,13 @@ fn downstream_scenarios_can_be_listed_filtered_and_run_as_tests() {
 
 #[test]
 #[ignore = "starts node processes; slow"]
+fn a_downstream_test_binary_runs_its_own_chain() {
+    let (ok, text) = cargo_test("counter", None, &[]);
+    assert!(ok && text.contains("1 passed; 0 failed; 0 ignored"), "{text}");
+}
+
+#[test]
+#[ignore = "starts node processes; slow"]
 fn an_unexpected_outcome_fails_the_test() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = |name: &str, outcome: &str, least: u64, within: &str| {

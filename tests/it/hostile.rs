@@ -22,7 +22,7 @@ use nix::sys::resource::{Resource, setrlimit};
 use rand::RngExt as _;
 use serde_json::json;
 use trialnet_chain::Dialect;
-use trialnet_chain::rpc::{Client, Rpc};
+use trialnet_chain::rpc::{Client, ClientFactory, CometClient, EthClient, Rpc};
 use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, RpcRequest};
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
@@ -209,7 +209,6 @@ fn read_scenario(text: &[u8]) {
             seed: Some(7),
             backend,
             capabilities,
-            adapter: trialnet_chain::adapter,
         };
         match trialnet_scenario::load_all_text("broken.toml", text, &options) {
             // The runs of a matrix differ little, and there may be hundreds.
@@ -262,7 +261,7 @@ struct FakeNode {
 }
 
 impl FakeNode {
-    fn new(dialect: Dialect) -> Self {
+    fn new(factory: impl Into<ClientFactory>) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -273,7 +272,7 @@ impl FakeNode {
         let address = listener.local_addr().unwrap();
         let server = axum::Router::new().fallback(move || std::future::ready(response.lock().unwrap().clone()));
         runtime.spawn(async move { axum::serve(listener, server).await });
-        let rpc = Client::new().unwrap().node(address, dialect, Ms::secs(120));
+        let rpc = Client::new().unwrap().node(address, factory, Ms::secs(120));
         Self { runtime, body, rpc }
     }
 
@@ -281,6 +280,7 @@ impl FakeNode {
     fn request_all(&self, response: &[u8]) -> BTreeSet<&'static str> {
         response.clone_into(&mut self.body.lock().unwrap());
         let rpc = &self.rpc;
+        let (comet, eth) = (CometClient::new(rpc.connection()), EthClient::new(rpc.connection()));
         let account = "ab".repeat(20);
         let succeeded = self.runtime.block_on(async {
             [
@@ -290,20 +290,23 @@ impl FakeNode {
                     rpc.headers(1, 1).await.is_ok_and(|headers| !headers.is_empty()),
                 ),
                 ("app_state", rpc.app_state(1).await.is_ok_and(|state| state.is_some())),
-                ("abci_info", rpc.abci_info().await.is_ok()),
-                ("query", rpc.query("/store", b"key", Some(1)).await.is_ok()),
+                (
+                    "abci_info",
+                    rpc.latest_app_state().await.is_ok_and(|state| state.is_some()),
+                ),
+                ("query", comet.query("/store", b"key", Some(1)).await.is_ok()),
                 ("peers", rpc.peers().await.is_ok()),
                 ("validators", rpc.validators(None).await.is_ok()),
                 ("validators_at", rpc.validators(Some(1)).await.is_ok()),
                 ("leader", rpc.leader().await.is_ok()),
                 ("send_tx", rpc.send_tx(b"a=b").await.is_ok()),
                 ("tx", rpc.tx("AB").await.is_ok_and(|tx| tx.is_some())),
-                ("nonce", rpc.nonce(&account).await.is_ok()),
+                ("nonce", eth.nonce(&account).await.is_ok()),
                 (
                     "held",
-                    rpc.total_balance(std::slice::from_ref(&account), 1).await.is_ok(),
+                    eth.total_balance(std::slice::from_ref(&account), 1).await.is_ok(),
                 ),
-                ("burnt", rpc.burned_fees(1).await.is_ok()),
+                ("burnt", eth.burned_fees(1).await.is_ok()),
             ]
         });
         succeeded
@@ -340,7 +343,10 @@ fn comet_answers() {
     if run_in_subprocess("comet_answers") {
         return;
     }
-    let node = AssertUnwindSafe(FakeNode::new(Dialect::Cosmos));
+    let node = AssertUnwindSafe(FakeNode::new(ClientFactory::for_chain(
+        trialnet_chain::adapter("cosmos-sdk"),
+        None,
+    )));
     node.fuzz(
         "comet_answers",
         &[

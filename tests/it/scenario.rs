@@ -17,7 +17,6 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
         seed,
         backend: BackendKind::Local,
         capabilities: trialnet_local::capabilities(),
-        adapter: trialnet_chain::adapter,
     };
     // The file name marks scenarios for the Kubernetes backend.
     if Path::new(name)
@@ -34,7 +33,6 @@ fn load_for_kubernetes(name: &str, text: &str, seed: Option<u64>) -> Result<Plan
         seed,
         backend: BackendKind::Kubernetes,
         capabilities: trialnet_kubernetes::capabilities(),
-        adapter: trialnet_chain::adapter,
     };
     trialnet_scenario::load_text(name, text, &options)
 }
@@ -81,7 +79,6 @@ fn diagnose(path: &Path) -> Diagnostics {
             seed: None,
             backend: BackendKind::Local,
             capabilities: trialnet_local::capabilities(),
-            adapter: trialnet_chain::adapter,
         };
         return trialnet_scenario::load(path, &options).expect_err("invalid UTF-8");
     };
@@ -226,8 +223,12 @@ fn shipped_scenarios_and_templates_are_valid() {
         }
     }
     for chain in ["devnode", "cometbft", "ethereum", "cosmos-sdk", "custom"] {
-        load(chain, trialnet_scenario::template(chain), Some(seed()))
-            .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
+        load(
+            chain,
+            trialnet_chain::adapter(chain).info().template.unwrap(),
+            Some(seed()),
+        )
+        .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
     }
 }
 
@@ -277,7 +278,6 @@ fn matrix_plans(text: &str, seed: Option<u64>) -> Vec<Plan> {
         seed,
         backend: BackendKind::Local,
         capabilities: trialnet_local::capabilities(),
-        adapter: trialnet_chain::adapter,
     };
     let runs = trialnet_scenario::load_all_text("matrix.toml", text, &options)
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
@@ -382,7 +382,6 @@ fn a_missing_file_is_reported_as_unreadable() {
         seed: None,
         backend: BackendKind::Local,
         capabilities: trialnet_local::capabilities(),
-        adapter: trialnet_chain::adapter,
     };
     let diagnostics = trialnet_scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
     assert_eq!(diagnostics.problems()[0].code, "scenario/unreadable");
@@ -393,7 +392,7 @@ fn a_missing_file_is_reported_as_unreadable() {
 fn summary(plan: &Plan) -> String {
     let network = &plan.network;
     let mut text = format!(
-        "{} (seed {}): {:?} {}, a block every {}, {:?}, {} links\n",
+        "{} (seed {}): {} {}, a block every {}, {:?}, {} links\n",
         plan.scenario,
         plan.seed,
         network.chain,
@@ -585,7 +584,6 @@ fn load_steps(steps: &str) -> Result<LoadedScenario, Diagnostics> {
         seed: Some(1),
         backend: BackendKind::Local,
         capabilities: trialnet_local::capabilities(),
-        adapter: trialnet_chain::adapter,
     };
     let network = "network = { chain = \"devnode\", groups.validator = { role = \"validator\", count = 4 } }";
     let text = format!("format = 2\nname = \"risky\"\n{network}\nsteps = [{steps}]\n");

@@ -134,8 +134,14 @@ fn the_code_table_lists_exactly_the_codes_in_use() {
 
 #[test]
 fn only_the_chain_crate_distinguishes_real_chains() {
-    let is_allowed = |name: &str| name.starts_with("chain/") || name == "scenario/raw.rs";
-    let kinds = ["ChainKind::Cometbft", "ChainKind::Ethereum", "ChainKind::CosmosSdk"];
+    let is_allowed = |name: &str| name.starts_with("chain/");
+    let kinds = [
+        "chain == \"",
+        "chain != \"",
+        "name == \"cometbft\"",
+        "name == \"ethereum\"",
+        "\"cosmos-sdk\"",
+    ];
     let mut sources = product_sources();
     sources.retain(|(name, text)| !is_allowed(name) && kinds.iter().any(|kind| text.contains(kind)));
     let names: Vec<_> = sources.iter().map(|(name, _)| name).collect();

@@ -334,7 +334,7 @@ async fn run_trial(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Ti
         written.lock().unwrap().push(stamped);
     };
     let finished = trialnet_engine::run(Setup {
-        adapter: trialnet_chain::adapter(plan.network.chain),
+        adapter: trialnet_chain::adapter(&plan.network.chain),
         plan,
         run: "trial".to_owned(),
         deployer: Arc::new(memory.clone()),
@@ -370,7 +370,6 @@ fn options(seed: u64, pods: bool) -> trialnet_scenario::Options<'static> {
         seed: Some(seed),
         backend,
         capabilities,
-        adapter: trialnet_chain::adapter,
     }
 }
 

@@ -1,11 +1,10 @@
 //! The in-memory test double: a backend without processes, for testing the engine, the judge and teardown.
 //!
 //! It simulates nodes, links and one chain that grows while a quorum is connected. It serves each node's RPC in process
-//! ([`InProcessNode`]), so that the observer and the probes work as usual, in tokio's virtual time and without I/O.
+//! ([`NodeClient`]), so that the observer and the probes work as usual, in tokio's virtual time and without I/O.
 //! Tests can make it misapply faults ([`Tamper`]) or crash a node, to check that this is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +16,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_chain::rpc::{
-    Committed, InProcessNode, Leader, MAX_HEADERS, Peers, RpcError, Status, Validator, ValidatorSet,
+    ClientFactory, Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers, RpcError, Status,
+    Validator, ValidatorSet,
 };
 use trialnet_engine::backend::{Deployer, KubeNodeDisruption, NodeOps, Teardown};
 use trialnet_model::effects::net_of;
@@ -1260,10 +1260,14 @@ impl NodeOps for Memory {
         let world = self.lock();
         let index = (world.nodes.iter()).position(|known| known.name == node);
         let index = index.ok_or_else(|| unknown(node))?;
+        let memory = self.clone();
         Ok(Endpoint {
-            in_process: Some(Arc::new(Rpc {
-                memory: self.clone(),
-                index,
+            client: Some(ClientFactory::new(move |connection| {
+                Box::new(Rpc {
+                    memory: memory.clone(),
+                    index,
+                    connection,
+                })
             })),
             // A placeholder address.
             ..SocketAddr::from((Ipv4Addr::LOCALHOST, 1)).into()
@@ -1316,12 +1320,7 @@ fn unknown(node: &str) -> InfraError {
 struct Rpc {
     memory: Memory,
     index: usize,
-}
-
-impl fmt::Debug for Rpc {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} of the double", self.index)
-    }
+    connection: Connection,
 }
 
 /// Returns the result of a data change after its simulated duration.
@@ -1348,8 +1347,13 @@ fn refused(message: &str) -> RpcError {
 }
 
 impl Rpc {
-    /// Waits while the node is paused, then returns its height.
+    /// Returns the node's height, or an error after the request timeout. Every request starts with this.
     async fn height(&self) -> Result<u64, RpcError> {
+        self.connection.with_timeout(self.wait_for_height()).await
+    }
+
+    /// Waits while the node is paused, then returns its height.
+    async fn wait_for_height(&self) -> Result<u64, RpcError> {
         let (listens, mut run) = {
             let node = &self.memory.lock().nodes[self.index];
             (node.listens, node.run.subscribe())
@@ -1412,7 +1416,7 @@ fn hash(height: u64) -> String {
     }
 }
 
-impl InProcessNode for Rpc {
+impl NodeClient for Rpc {
     fn status(&self) -> BoxFuture<'_, Result<Status, RpcError>> {
         async {
             let height = self.height().await?;
@@ -1472,8 +1476,11 @@ impl InProcessNode for Rpc {
         .boxed()
     }
 
-    fn validators(&self) -> BoxFuture<'_, Result<ValidatorSet, RpcError>> {
-        async {
+    fn validators(&self, at: Option<u64>) -> BoxFuture<'_, Result<ValidatorSet, RpcError>> {
+        async move {
+            if at.is_some() {
+                return Err(refused("the double has only the latest validator set"));
+            }
             let height = self.height().await?;
             let world = self.memory.lock();
             if world.keys.is_empty() {
@@ -1497,7 +1504,7 @@ impl InProcessNode for Rpc {
     /// The validators take turns.
     fn leader(&self) -> BoxFuture<'_, Result<Leader, RpcError>> {
         async {
-            let ValidatorSet { height, validators } = self.validators().await?;
+            let ValidatorSet { height, validators } = self.validators(None).await?;
             let turn = validators.get(usize::try_from(height).unwrap_or(0) % validators.len().max(1));
             let address = turn.ok_or_else(|| refused("there are no validators"))?.address.clone();
             let round = 0;
@@ -1506,6 +1513,42 @@ impl InProcessNode for Rpc {
         .boxed()
     }
 
+    /// Accepts any transaction into the next block.
+    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>> {
+        async move {
+            self.height().await?;
+            let hash = hex::encode_upper(Sha256::digest(bytes));
+            let mut world = self.memory.lock();
+            let next = world.height + 1;
+            if world.txs.insert(hash.clone(), next).is_none() {
+                world.change_power(bytes);
+            }
+            Ok(hash)
+        }
+        .boxed()
+    }
+
+    fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>> {
+        async move {
+            let height = self.height().await?;
+            let world = self.memory.lock();
+            let forgotten = world.has(self.index, NodeDefect::LosesTxs);
+            let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
+            Ok(known.map(|at| Committed {
+                height: *at,
+                code: 0,
+                confirmations: 0,
+            }))
+        }
+        .boxed()
+    }
+
+    fn misbehavior(&self) -> Option<&dyn Misbehavior> {
+        Some(self)
+    }
+}
+
+impl Misbehavior for Rpc {
     /// Applies a misbehavior. Those that only consensus would notice have no effect.
     fn misbehave<'a>(&'a self, command: &'a str) -> BoxFuture<'a, Result<(), RpcError>> {
         async move {
@@ -1538,36 +1581,6 @@ impl InProcessNode for Rpc {
             self.height().await?;
             self.memory.lock().nodes[self.index].misbehaviors.clear();
             Ok(())
-        }
-        .boxed()
-    }
-
-    /// Accepts any transaction into the next block.
-    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>> {
-        async move {
-            self.height().await?;
-            let hash = hex::encode_upper(Sha256::digest(bytes));
-            let mut world = self.memory.lock();
-            let next = world.height + 1;
-            if world.txs.insert(hash.clone(), next).is_none() {
-                world.change_power(bytes);
-            }
-            Ok(hash)
-        }
-        .boxed()
-    }
-
-    fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>> {
-        async move {
-            let height = self.height().await?;
-            let world = self.memory.lock();
-            let forgotten = world.has(self.index, NodeDefect::LosesTxs);
-            let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
-            Ok(known.map(|at| Committed {
-                height: *at,
-                code: 0,
-                confirmations: 0,
-            }))
         }
         .boxed()
     }

@@ -1,5 +1,3 @@
-use trialnet_model::ChainKind;
-
 use super::*;
 use crate::sample::{addresses, plan};
 
@@ -36,7 +34,7 @@ fn recognizes_supported_versions() {
 
 #[test]
 fn renders_node_files() {
-    let plan = plan(ChainKind::Cometbft, 4, 1);
+    let plan = plan("cometbft", 4, 1);
     let rendered = Cometbft.render(&plan, &addresses(&plan), &BTreeMap::new()).unwrap();
     let spec = &rendered.nodes[1];
     assert_eq!(spec.name, "validator-1");
@@ -68,7 +66,7 @@ fn renders_node_files() {
 
 #[test]
 fn node_config_overrides_network_config_and_defaults() {
-    let mut plan = plan(ChainKind::Cometbft, 2, 0);
+    let mut plan = plan("cometbft", 2, 0);
     plan.network.block_time = Ms(500);
     plan.network.config = BTreeMap::from([
         ("consensus.timeout_propose".to_owned(), json!("700ms")),
@@ -88,7 +86,7 @@ fn node_config_overrides_network_config_and_defaults() {
 
 #[test]
 fn renders_keys_in_nested_sections() {
-    let mut plan = plan(ChainKind::Cometbft, 1, 0);
+    let mut plan = plan("cometbft", 1, 0);
     for version in ["1.0.1", "mine"] {
         plan.network.nodes[0].version = version.into();
         plan.network.version = version.into();
@@ -119,7 +117,7 @@ fn renders_keys_in_nested_sections() {
 
 #[test]
 fn pairs_dial_from_both_sides() {
-    let plan = plan(ChainKind::Cometbft, 4, 1);
+    let plan = plan("cometbft", 4, 1);
     assert_eq!(plan.network.links.len(), 20);
     for (from, to) in &plan.network.links {
         assert!(plan.network.links.contains(&(*to, *from)));
@@ -128,7 +126,7 @@ fn pairs_dial_from_both_sides() {
 
 #[test]
 fn default_invariants_depend_on_timeouts() {
-    let mut plan = plan(ChainKind::Cometbft, 4, 1);
+    let mut plan = plan("cometbft", 4, 1);
     assert_eq!(
         Cometbft.default_invariants(&plan.network),
         (Ms(2 * 4_000 + 3_000 + 5_000), 5)
@@ -149,7 +147,7 @@ fn default_invariants_depend_on_timeouts() {
 
 #[test]
 fn genesis_keys_go_into_the_genesis() {
-    let mut plan = plan(ChainKind::Cometbft, 1, 0);
+    let mut plan = plan("cometbft", 1, 0);
     plan.network.config = BTreeMap::from([
         ("genesis.initial_height".to_owned(), json!(1000)),
         (

@@ -5,7 +5,7 @@ use prost::Message as _;
 use super::proto;
 use super::tx::STAKE;
 use crate::balances::Balances;
-use crate::rpc::{Rpc, RpcError};
+use crate::rpc::{CometClient, Rpc, RpcError};
 
 /// The number of holders per page.
 const PAGE: u64 = 500;
@@ -15,7 +15,9 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
     let denom = || STAKE.to_owned();
     let request = proto::QuerySupplyOfRequest { denom: denom() };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
-    let response = rpc.query(path, &request.encode_to_vec(), Some(height)).await?;
+    let response = CometClient::new(rpc.connection())
+        .query(path, &request.encode_to_vec(), Some(height))
+        .await?;
     let supply = parse_supply(&response).ok_or_else(|| unreadable("the supply"))?;
     let mut sum: u128 = 0;
     let mut next = Vec::new();
@@ -25,7 +27,9 @@ pub(crate) async fn balances(rpc: &Rpc, height: u64) -> Result<Balances, RpcErro
             pagination: proto::PageRequest { key: next, limit: PAGE },
         };
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";
-        let response = rpc.query(path, &request.encode_to_vec(), Some(height)).await?;
+        let response = CometClient::new(rpc.connection())
+            .query(path, &request.encode_to_vec(), Some(height))
+            .await?;
         let (page_sum, after) = parse_holders_page(&response).ok_or_else(|| unreadable("a page of holders"))?;
         sum = sum
             .checked_add(page_sum)
@@ -65,7 +69,6 @@ mod tests {
     use trialnet_testutil::HANG_GUARD;
 
     use super::*;
-    use crate::Dialect;
     use crate::cosmos::tx::coins;
     use crate::rpc::Client;
 
@@ -99,7 +102,7 @@ mod tests {
             axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": { "response": response } }))
         };
         let address = crate::rpc::serve(handler).await;
-        Client::new().unwrap().node(address, Dialect::Cosmos, HANG_GUARD)
+        Client::new().unwrap().node(address, crate::Dialect::Comet, HANG_GUARD)
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use trialnet_model::{Ms, Network, Plan};
 use super::proto::{self, Any, any};
 use super::tx::{Account, coins};
 use super::{GENESIS, bech32_prefix, operator, send_with_sequence, sign};
-use crate::rpc::{Rpc, RpcError};
+use crate::rpc::{CometClient, Rpc, RpcError};
 use crate::{Governance, ProposalStatus, RpcFuture};
 
 /// The deposit for a proposal, equal to the SDK's default minimum.
@@ -105,7 +105,7 @@ async fn query_status(plan: &Plan, step: &str, rpc: &Rpc) -> Result<ProposalStat
     let proposal_id = proposal_id(plan, step);
     let request = proto::QueryProposalRequest { proposal_id }.encode_to_vec();
     let path = "/cosmos.gov.v1beta1.Query/Proposal";
-    let response = rpc.query(path, &request, None).await?;
+    let response = CometClient::new(rpc.connection()).query(path, &request, None).await?;
     Ok(parse_status(&response))
 }
 
@@ -130,7 +130,6 @@ fn parse_status(response: &[u8]) -> ProposalStatus {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::ChainKind;
 
     use super::*;
     use crate::cosmos::tx::tests::{account, hash_signed};
@@ -160,7 +159,7 @@ mod tests {
 
     #[test]
     fn voting_period_follows_the_genesis() {
-        let mut network = plan(ChainKind::CosmosSdk, 4, 0).network;
+        let mut network = plan("cosmos-sdk", 4, 0).network;
         assert_eq!(voting_period(&network), VOTING_PERIOD);
         let key = format!("{GENESIS}{}", VOTING_KEYS[0]);
         network.config.insert(key, "15s".into());

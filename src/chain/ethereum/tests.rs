@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use trialnet_model::spec::Component;
-use trialnet_model::{ChainKind, Step, Tx, TxBody};
+use trialnet_model::{Step, Tx, TxBody};
 
 use super::*;
 use crate::rpc::Client;
@@ -10,7 +10,7 @@ use crate::sample::{addresses, plan, set_tx_steps};
 use crate::{tx_bytes, validator_key};
 
 fn network() -> Plan {
-    let mut plan = plan(ChainKind::Ethereum, 3, 1);
+    let mut plan = plan("ethereum", 3, 1);
     for node in &mut plan.network.nodes {
         node.power = node.power.min(1);
     }

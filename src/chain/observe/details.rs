@@ -136,7 +136,7 @@ impl Details {
         if self.first.is_some() {
             self.poll_headers(view).await?;
         }
-        self.poll_abci_info(view).await?;
+        self.poll_latest_state(view).await?;
         if slow_due {
             self.poll_states(view).await?;
             self.poll_peers().await?;
@@ -286,7 +286,7 @@ impl Details {
 
     /// Records the current state from `/abci_info` if `/block_results` has none. Nodes are often at the same height, so
     /// these are comparable.
-    async fn poll_abci_info(&mut self, view: NodeView) -> Result<(), Closed> {
+    async fn poll_latest_state(&mut self, view: NodeView) -> Result<(), Closed> {
         let Some(last) = self.info else {
             return Ok(());
         };
@@ -295,7 +295,7 @@ impl Details {
         }
         self.info_due = Instant::now() + INFO_INTERVAL;
         let sent = self.output.now();
-        if let Ok(info) = self.rpc.abci_info().await {
+        if let Ok(Some(info)) = self.rpc.latest_app_state().await {
             self.info = Some(info.height);
             if info.height != last && info.height > 0 {
                 self.write_state(sent, info.height, info.app_hash).await?;

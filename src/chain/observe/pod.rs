@@ -27,11 +27,12 @@ use trialnet_model::{Ms, NodeName};
 
 use super::spool::{Reader, Spool};
 use super::{Config, Target, observe};
-use crate::Dialect;
 use crate::clock::Clock;
+use crate::rpc::ClientFactory;
+use crate::{Dialect, Registry};
 
 /// The version of the settings and the protocol.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
 /// The interval between watermarks when there are no new records.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of bytes of records per write.
@@ -60,8 +61,10 @@ pub struct ObservePodArgs {
 pub struct Settings {
     /// [`PROTOCOL`].
     pub protocol: u32,
-    /// The RPC dialect of all nodes.
-    pub dialect: Dialect,
+    /// The name of the chain, which creates the clients.
+    pub chain: String,
+    /// The RPC dialect that `[network.custom]` declares.
+    pub dialect: Option<Dialect>,
     /// [`Config::interval`].
     pub interval: Ms,
     /// [`Config::timeout`].
@@ -74,6 +77,18 @@ pub struct Settings {
     /// [`Config::initial_height`].
     #[serde(default)]
     pub initial_height: Option<u64>,
+}
+
+impl Settings {
+    /// Returns the factory for the nodes' clients.
+    ///
+    /// # Errors
+    /// If this binary does not have the chain.
+    pub fn client_factory(&self) -> io::Result<ClientFactory> {
+        let unknown = || io::Error::other(format!("this binary does not have the chain `{}`", self.chain));
+        let chain = Registry::current().get(&self.chain).ok_or_else(unknown)?;
+        Ok(ClientFactory::for_chain(chain, self.dialect.clone()))
+    }
 }
 
 /// A request to the in-cluster observer.
@@ -323,12 +338,13 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result
         settings: _,
     } = file;
     let listener = TcpListener::bind(("127.0.0.1", listen)).await?;
+    let client = settings.client_factory()?;
     let mut resolved = Vec::new();
     for (node, host_port) in targets {
         resolved.push(Target {
             endpoint: resolve(&node, &host_port).await?.into(),
             node,
-            dialect: settings.dialect.clone(),
+            client: client.clone(),
         });
     }
     let config = Config {

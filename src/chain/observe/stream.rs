@@ -389,7 +389,7 @@ mod tests {
                     node: "n-0".into(),
                     // This port is closed, so each poll is refused immediately.
                     endpoint: std::net::SocketAddr::from(([127, 0, 0, 1], 1)).into(),
-                    dialect: crate::Dialect::Comet,
+                    client: crate::Dialect::Comet.into(),
                 }],
                 interval: Ms(20),
                 timeout: HANG_GUARD,

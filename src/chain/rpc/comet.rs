@@ -9,16 +9,142 @@ use serde::{Deserialize, Deserializer};
 use trialnet_model::record::Header;
 
 use super::{
-    AbciInfo, Committed, Leader, MAX_NUMBER, MAX_STATUS, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
-    normalize_hex, parse, truncate,
+    AppState, Committed, Connection, Leader, MAX_NUMBER, MAX_STATUS, Misbehavior, NodeClient, Peers, RpcError, Status,
+    Validator, ValidatorSet, normalize_hex, parse, truncate,
 };
+use crate::RpcFuture;
 
 /// The page size for `/validators`, and the maximum number of pages to read.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
 
+/// A client for CometBFT's RPC.
+#[derive(Clone, Debug)]
+pub struct CometClient {
+    connection: Connection,
+    reports_app_version: bool,
+}
+
+impl CometClient {
+    /// Creates a client.
+    #[must_use]
+    pub fn new(connection: Connection) -> Self {
+        Self {
+            connection,
+            reports_app_version: false,
+        }
+    }
+
+    /// Makes the status report the application's version instead of CometBFT's, as Cosmos SDK chains need.
+    #[must_use]
+    pub fn with_app_version(self) -> Self {
+        Self {
+            reports_app_version: true,
+            ..self
+        }
+    }
+
+    /// Returns the application's height and hash.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn abci_info(&self) -> Result<AppState, RpcError> {
+        let InfoResult { response } = get(&self.connection, "abci_info", &[]).await?;
+        Ok(AppState {
+            height: response.last_block_height,
+            app_hash: bytes_as_hex(response.last_block_app_hash)?,
+        })
+    }
+
+    /// Sends an ABCI query against the state after the block at `height`, or the latest state for `None`.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn query(&self, path: &str, data: &[u8], height: Option<u64>) -> Result<Vec<u8>, RpcError> {
+        let mut params = vec![
+            ("path", format!("\"{path}\"")),
+            ("data", format!("0x{}", hex::encode(data))),
+        ];
+        params.extend(height.map(|height| ("height", height.to_string())));
+        let QueryResult { response } = get(&self.connection, "abci_query", &params).await?;
+        if response.code != 0 {
+            return Err(RpcError::Refused {
+                code: i64::try_from(response.code).unwrap_or(i64::MAX),
+                message: truncate(response.log),
+            });
+        }
+        if let Some(height) = height.filter(|height| *height != response.height) {
+            return Err(RpcError::invalid_response(format!(
+                "requested the state at height {height}, but received height {}",
+                response.height
+            )));
+        }
+        let value = BASE64.decode(&response.value);
+        value.map_err(|error| {
+            RpcError::invalid_response(format!("`{}` is not valid base64: {error}", truncate(response.value)))
+        })
+    }
+}
+
+impl NodeClient for CometClient {
+    fn status(&self) -> RpcFuture<'_, Status> {
+        if self.reports_app_version {
+            Box::pin(status_with_app_version(&self.connection))
+        } else {
+            Box::pin(status(&self.connection))
+        }
+    }
+
+    fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
+        Box::pin(headers(&self.connection, from, to))
+    }
+
+    fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
+        Box::pin(app_state(&self.connection, height))
+    }
+
+    fn peers(&self) -> RpcFuture<'_, Peers> {
+        Box::pin(peers(&self.connection))
+    }
+
+    fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
+        Box::pin(validators(&self.connection, height))
+    }
+
+    fn leader(&self) -> RpcFuture<'_, Leader> {
+        Box::pin(leader(&self.connection))
+    }
+
+    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
+        Box::pin(send_tx(&self.connection, bytes))
+    }
+
+    fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
+        Box::pin(tx(&self.connection, hash))
+    }
+
+    fn latest_app_state(&self) -> RpcFuture<'_, Option<AppState>> {
+        Box::pin(async { self.abci_info().await.map(Some) })
+    }
+
+    fn misbehavior(&self) -> Option<&dyn Misbehavior> {
+        Some(self)
+    }
+}
+
+/// Only devnodes have these endpoints.
+impl Misbehavior for CometClient {
+    fn misbehave<'a>(&'a self, spec: &'a str) -> RpcFuture<'a, ()> {
+        Box::pin(misbehave(&self.connection, spec))
+    }
+
+    fn behave(&self) -> RpcFuture<'_, ()> {
+        Box::pin(behave(&self.connection))
+    }
+}
+
 /// Returns the node's status.
-pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
+async fn status(rpc: &Connection) -> Result<Status, RpcError> {
     let StatusResult {
         node_info,
         sync_info: sync,
@@ -37,7 +163,7 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
 }
 
 /// Returns the node's status with the application's version, for Cosmos SDK chains.
-pub(super) async fn status_with_app_version(rpc: &Rpc) -> Result<Status, RpcError> {
+async fn status_with_app_version(rpc: &Connection) -> Result<Status, RpcError> {
     let info = get(rpc, "abci_info", &[]);
     let (status, InfoResult { response }) = tokio::try_join!(status(rpc), info)?;
     Ok(Status {
@@ -48,7 +174,7 @@ pub(super) async fn status_with_app_version(rpc: &Rpc) -> Result<Status, RpcErro
 
 /// Returns the headers from `from` to `to` that the node has, in ascending order. Only the highest [`MAX_HEADERS`] are
 /// returned.
-pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
+async fn headers(rpc: &Connection, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
     let heights = [("minHeight", from.to_string()), ("maxHeight", to.to_string())];
     let result: BlockchainResult = get(rpc, "blockchain", &heights).await?;
     let mut headers = Vec::with_capacity(result.block_metas.len());
@@ -71,8 +197,8 @@ pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>
 }
 
 /// Returns the application hash after the block at `height`, in upper-case hex. Returns `None` for versions whose
-/// `/block_results` lacks it (before CometBFT 0.38), where only [`abci_info`] is available.
-pub(super) async fn app_state(rpc: &Rpc, height: u64) -> Result<Option<String>, RpcError> {
+/// `/block_results` lacks it (before CometBFT 0.38), where only [`CometClient::abci_info`] is available.
+async fn app_state(rpc: &Connection, height: u64) -> Result<Option<String>, RpcError> {
     let result: BlockResults = get(rpc, "block_results", &[("height", height.to_string())]).await?;
     if result.height != height {
         return Err(RpcError::invalid_response(format!(
@@ -83,43 +209,8 @@ pub(super) async fn app_state(rpc: &Rpc, height: u64) -> Result<Option<String>, 
     result.app_hash.map(bytes_as_hex).transpose()
 }
 
-/// Returns the application's height and hash.
-pub(super) async fn abci_info(rpc: &Rpc) -> Result<AbciInfo, RpcError> {
-    let InfoResult { response } = get(rpc, "abci_info", &[]).await?;
-    Ok(AbciInfo {
-        height: response.last_block_height,
-        app_hash: bytes_as_hex(response.last_block_app_hash)?,
-    })
-}
-
-/// Sends an ABCI query against the state after the block at `height`, or the latest state for `None`.
-pub(super) async fn query(rpc: &Rpc, path: &str, data: &[u8], height: Option<u64>) -> Result<Vec<u8>, RpcError> {
-    let mut params = vec![
-        ("path", format!("\"{path}\"")),
-        ("data", format!("0x{}", hex::encode(data))),
-    ];
-    params.extend(height.map(|height| ("height", height.to_string())));
-    let QueryResult { response } = get(rpc, "abci_query", &params).await?;
-    if response.code != 0 {
-        return Err(RpcError::Refused {
-            code: i64::try_from(response.code).unwrap_or(i64::MAX),
-            message: truncate(response.log),
-        });
-    }
-    if let Some(height) = height.filter(|height| *height != response.height) {
-        return Err(RpcError::invalid_response(format!(
-            "requested the state at height {height}, but received height {}",
-            response.height
-        )));
-    }
-    let value = BASE64.decode(&response.value);
-    value.map_err(|error| {
-        RpcError::invalid_response(format!("`{}` is not valid base64: {error}", truncate(response.value)))
-    })
-}
-
 /// Returns the node's peers.
-pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
+async fn peers(rpc: &Connection) -> Result<Peers, RpcError> {
     let result: NetInfo = get(rpc, "net_info", &[]).await?;
     let mut names: Vec<String> = result
         .peers
@@ -134,7 +225,7 @@ pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
 }
 
 /// Returns the validator set at a height, or the latest one for `None`.
-pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
+async fn validators(rpc: &Connection, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
     let mut set = ValidatorSet {
         height: height.unwrap_or(0),
         validators: Vec::new(),
@@ -163,7 +254,7 @@ pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<Validat
 }
 
 /// Returns the proposer of the node's current round.
-pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
+async fn leader(rpc: &Connection) -> Result<Leader, RpcError> {
     let ConsensusState { round_state } = get(rpc, "consensus_state", &[]).await?;
     let mut numbers = round_state.at.splitn(3, '/').map(str::parse);
     let (Some(Ok(height)), Some(Ok(round))) = (numbers.next(), numbers.next()) else {
@@ -183,7 +274,7 @@ pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
 ///
 /// # Errors
 /// [`RpcError::Refused`] if `CheckTx` rejects it.
-pub(super) async fn send_tx(rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError> {
+async fn send_tx(rpc: &Connection, bytes: &[u8]) -> Result<String, RpcError> {
     let body = serde_json::json!({
         "jsonrpc": "2.0",
         "id": 1,
@@ -206,7 +297,7 @@ pub(super) async fn send_tx(rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError>
 }
 
 /// Looks up a committed transaction by its hash. Returns `None` if the node does not know it.
-pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcError> {
+async fn tx(rpc: &Connection, hash: &str) -> Result<Option<Committed>, RpcError> {
     match get(rpc, "tx", &[("hash", format!("0x{hash}"))]).await {
         Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
             height,
@@ -219,18 +310,18 @@ pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcEr
 }
 
 /// Enables a misbehavior on a devnode.
-pub(super) async fn misbehave(rpc: &Rpc, spec: &str) -> Result<(), RpcError> {
+async fn misbehave(rpc: &Connection, spec: &str) -> Result<(), RpcError> {
     get(rpc, "misbehave", &[("spec", format!("\"{spec}\""))])
         .await
         .map(|_: serde::de::IgnoredAny| ())
 }
 
 /// Clears all misbehaviors on a devnode.
-pub(super) async fn behave(rpc: &Rpc) -> Result<(), RpcError> {
+async fn behave(rpc: &Connection) -> Result<(), RpcError> {
     get(rpc, "behave", &[]).await.map(|_: serde::de::IgnoredAny| ())
 }
 
-async fn get<T: DeserializeOwned>(rpc: &Rpc, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
+async fn get<T: DeserializeOwned>(rpc: &Connection, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
     let mut url = rpc.base.clone();
     url.set_path(path);
     if !query.is_empty() {

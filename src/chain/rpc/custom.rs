@@ -7,14 +7,61 @@ use trialnet_model::custom::{BlockQuery, HeightFormat, RpcQueries, RpcQuery, Rpc
 use trialnet_model::record::Header;
 
 use super::{
-    MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, from_json, normalize_hex, truncate,
-    unsupported,
+    Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeClient, NodeError, Peers, RpcError, Status,
+    ValidatorSet, from_json, normalize_hex, truncate,
 };
+use crate::RpcFuture;
 
 /// The number of blocks requested concurrently.
 const CONCURRENT_REQUESTS: usize = 4;
 
-pub(super) async fn status(rpc: &Rpc, queries: &RpcQueries) -> Result<Status, RpcError> {
+/// A client that sends the queries of `[network.custom.rpc]`.
+pub(crate) struct QueryClient {
+    connection: Connection,
+    queries: RpcQueries,
+}
+
+impl QueryClient {
+    pub(crate) fn new(connection: Connection, queries: RpcQueries) -> Self {
+        Self { connection, queries }
+    }
+}
+
+impl NodeClient for QueryClient {
+    fn status(&self) -> RpcFuture<'_, Status> {
+        Box::pin(status(&self.connection, &self.queries))
+    }
+
+    fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
+        Box::pin(headers(&self.connection, &self.queries, from, to))
+    }
+
+    fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
+        Box::pin(app_state(&self.connection, &self.queries, height))
+    }
+
+    fn peers(&self) -> RpcFuture<'_, Peers> {
+        Box::pin(peers(&self.connection, &self.queries))
+    }
+
+    fn validators(&self, _height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
+        Box::pin(async { Err(RpcError::unsupported("validators")) })
+    }
+
+    fn leader(&self) -> RpcFuture<'_, Leader> {
+        Box::pin(async { Err(RpcError::unsupported("leader")) })
+    }
+
+    fn send_tx<'a>(&'a self, _bytes: &'a [u8]) -> RpcFuture<'a, String> {
+        Box::pin(async { Err(RpcError::unsupported("send_tx")) })
+    }
+
+    fn tx<'a>(&'a self, _hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
+        Box::pin(async { Err(RpcError::unsupported("tx")) })
+    }
+}
+
+async fn status(rpc: &Connection, queries: &RpcQueries) -> Result<Status, RpcError> {
     let height = run_query(rpc, queries, &queries.height, number);
     let version = async {
         match &queries.version {
@@ -42,7 +89,7 @@ pub(super) async fn status(rpc: &Rpc, queries: &RpcQueries) -> Result<Status, Rp
     })
 }
 
-pub(super) async fn headers(rpc: &Rpc, queries: &RpcQueries, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
+async fn headers(rpc: &Connection, queries: &RpcQueries, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
     let Some(block) = &queries.block else {
         return Ok(Vec::new());
     };
@@ -80,7 +127,7 @@ fn header(block: &BlockQuery, height: u64, response: &Value) -> Result<Header, R
 }
 
 /// Returns the state hash after a block, or `None` if the scenario defines no query for it.
-pub(super) async fn app_state(rpc: &Rpc, queries: &RpcQueries, height: u64) -> Result<Option<String>, RpcError> {
+async fn app_state(rpc: &Connection, queries: &RpcQueries, height: u64) -> Result<Option<String>, RpcError> {
     let Some(BlockQuery {
         request: template,
         state: Some(at),
@@ -99,8 +146,8 @@ pub(super) async fn app_state(rpc: &Rpc, queries: &RpcQueries, height: u64) -> R
     request(rpc, queries, template, Some(height), state).await
 }
 
-pub(super) async fn peers(rpc: &Rpc, queries: &RpcQueries) -> Result<Peers, RpcError> {
-    let peers = queries.peers.as_ref().ok_or_else(|| unsupported("peers"))?;
+async fn peers(rpc: &Connection, queries: &RpcQueries) -> Result<Peers, RpcError> {
+    let peers = queries.peers.as_ref().ok_or_else(|| RpcError::unsupported("peers"))?;
     let count = |value: &Value| match value {
         Value::Array(list) => Ok(list.len() as u64),
         Value::Object(table) => Ok(table.len() as u64),
@@ -115,7 +162,7 @@ pub(super) async fn peers(rpc: &Rpc, queries: &RpcQueries) -> Result<Peers, RpcE
 
 /// Sends a query and decodes the value at its JSON pointer.
 async fn run_query<T>(
-    rpc: &Rpc,
+    rpc: &Connection,
     queries: &RpcQueries,
     query: &RpcQuery,
     decode: impl FnOnce(&Value) -> Result<T, RpcError>,
@@ -128,7 +175,7 @@ async fn run_query<T>(
 
 /// Sends a request and decodes the result of a method, or the whole body for a path.
 async fn request<T>(
-    rpc: &Rpc,
+    rpc: &Connection,
     queries: &RpcQueries,
     template: &RpcRequest,
     height: Option<u64>,
@@ -239,7 +286,7 @@ mod tests {
 
     use super::*;
     use crate::Dialect;
-    use crate::rpc::Client;
+    use crate::rpc::{Client, Rpc};
 
     /// Serves a mock node at height 3 with a nonstandard RPC.
     async fn node() -> SocketAddr {

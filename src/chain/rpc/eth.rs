@@ -11,11 +11,149 @@ use serde_json::{Value, json};
 use trialnet_model::record::Header;
 
 use super::{
-    Committed, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeError, Peers, Rpc, RpcError, Status, Validator,
-    ValidatorSet, from_json, normalize_hex, quote, truncate,
+    Committed, Connection, Leader, MAX_BODY, MAX_HEADERS, MAX_NUMBER, NodeClient, NodeError, Peers, RpcError, Status,
+    Validator, ValidatorSet, from_json, normalize_hex, quote, truncate,
 };
+use crate::RpcFuture;
 
-pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
+/// A client for Ethereum's JSON-RPC with geth's `admin` and `clique` namespaces.
+#[derive(Clone, Debug)]
+pub struct EthClient {
+    connection: Connection,
+}
+
+impl EthClient {
+    /// Creates a client.
+    #[must_use]
+    pub fn new(connection: Connection) -> Self {
+        Self { connection }
+    }
+
+    /// Returns the next nonce of an account (40 hex digits), counting pending transactions.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn nonce(&self, account: &str) -> Result<u64, RpcError> {
+        let account = format!("0x{account}");
+        let count: String = call(&self.connection, "eth_getTransactionCount", json!([account, "pending"])).await?;
+        quantity(&count)
+    }
+
+    /// Returns the node's chain configuration, in the format of an Ethereum genesis `config`.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn chain_config(&self) -> Result<Value, RpcError> {
+        let mut info: Value = call(&self.connection, "admin_nodeInfo", json!([])).await?;
+        let config = info.pointer_mut("/protocols/eth/config").map(Value::take);
+        config
+            .filter(Value::is_object)
+            .ok_or_else(|| RpcError::invalid_response("`admin_nodeInfo` has no chain configuration"))
+    }
+
+    /// Returns the total balance of these accounts (40 hex digits each) after the block at `height`.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn total_balance(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
+        let mut sum = 0;
+        for chunk in accounts.chunks(BATCH) {
+            let call = |account: &String| ("eth_getBalance", json!([format!("0x{account}"), hex(height)]));
+            for response in send_batch(&self.connection, chunk.iter().map(call).collect()).await? {
+                sum = add(sum, amount(&decode_result::<String>(response?)?)?)?;
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Returns the fees burned up to `height`. Each unit of gas burns its block's base fee (EIP-1559), which does not
+    /// exist before London.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn burned_fees(&self, height: u64) -> Result<u128, RpcError> {
+        let mut sum = 0;
+        // Use small batches, because each block lists all of its transactions.
+        for first in (1..=height).step_by(MAX_HEADERS as usize) {
+            let chunk: Vec<u64> = (first..=height).take(MAX_HEADERS as usize).collect();
+            let call = |height: &u64| ("eth_getBlockByNumber", json!([hex(*height), false]));
+            let responses = send_batch(&self.connection, chunk.iter().map(call).collect()).await?;
+            for (height, response) in chunk.iter().zip(responses) {
+                let block: Option<Fees> = decode_result(response?)?;
+                let Fees {
+                    number,
+                    gas_used,
+                    base_fee_per_gas,
+                } = block.ok_or_else(|| no_block(*height))?;
+                check_height(&number, *height)?;
+                let fee = base_fee_per_gas.map_or(Ok(0), |fee| amount(&fee))?;
+                let burnt = amount(&gas_used)?.checked_mul(fee);
+                sum = add(sum, burnt.ok_or_else(overflow_error)?)?;
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Adds a standing Clique proposal. Each block that the sealer seals carries one of its proposals, as long as the
+    /// vote would change something.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn propose(&self, account: &str, authorize: bool) -> Result<(), RpcError> {
+        let _null: Value = call(
+            &self.connection,
+            "clique_propose",
+            json!([format!("0x{account}"), authorize]),
+        )
+        .await?;
+        Ok(())
+    }
+
+    /// Withdraws a Clique proposal. Does nothing if there is none for the account.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn discard(&self, account: &str) -> Result<(), RpcError> {
+        let _null: Value = call(&self.connection, "clique_discard", json!([format!("0x{account}")])).await?;
+        Ok(())
+    }
+}
+
+impl NodeClient for EthClient {
+    fn status(&self) -> RpcFuture<'_, Status> {
+        Box::pin(status(&self.connection))
+    }
+
+    fn headers(&self, from: u64, to: u64) -> RpcFuture<'_, Vec<Header>> {
+        Box::pin(headers(&self.connection, from, to))
+    }
+
+    fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
+        Box::pin(async move { app_state(&self.connection, height).await.map(Some) })
+    }
+
+    fn peers(&self) -> RpcFuture<'_, Peers> {
+        Box::pin(peers(&self.connection))
+    }
+
+    fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
+        Box::pin(validators(&self.connection, height))
+    }
+
+    fn leader(&self) -> RpcFuture<'_, Leader> {
+        Box::pin(leader(&self.connection))
+    }
+
+    fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
+        Box::pin(send_tx(&self.connection, bytes))
+    }
+
+    fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
+        Box::pin(tx(&self.connection, hash))
+    }
+}
+
+async fn status(rpc: &Connection) -> Result<Status, RpcError> {
     let calls = [
         ("eth_getBlockByNumber", json!(["latest", false])),
         ("eth_getBlockByNumber", json!(["0x0", false])),
@@ -42,7 +180,7 @@ pub(super) async fn status(rpc: &Rpc) -> Result<Status, RpcError> {
     })
 }
 
-pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
+async fn headers(rpc: &Connection, from: u64, to: u64) -> Result<Vec<Header>, RpcError> {
     let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
     let call = |height| ("eth_getBlockByNumber", json!([hex(height), false]));
     let responses = send_batch(rpc, (from..=to).map(call).collect()).await?;
@@ -57,7 +195,7 @@ pub(super) async fn headers(rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Header>
 }
 
 /// Returns the state root after the block at `height`.
-pub(super) async fn app_state(rpc: &Rpc, height: u64) -> Result<String, RpcError> {
+async fn app_state(rpc: &Connection, height: u64) -> Result<String, RpcError> {
     let block: Option<Block> = call(rpc, "eth_getBlockByNumber", json!([hex(height), false])).await?;
     let block = block.ok_or_else(|| no_block(height))?;
     check_height(&block.number, height)?;
@@ -71,7 +209,7 @@ fn no_block(height: u64) -> RpcError {
     }
 }
 
-pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
+async fn peers(rpc: &Connection) -> Result<Peers, RpcError> {
     let peers: Vec<PeerInfo> = match call(rpc, "admin_peers", json!([])).await {
         // Many clients do not expose `admin_peers`.
         Err(RpcError::Refused { .. }) => {
@@ -92,7 +230,7 @@ pub(super) async fn peers(rpc: &Rpc) -> Result<Peers, RpcError> {
 }
 
 /// Returns the sealers, each with power 1.
-pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
+async fn validators(rpc: &Connection, height: Option<u64>) -> Result<ValidatorSet, RpcError> {
     let (height, signers) = match height {
         Some(height) => (height, call(rpc, "clique_getSigners", json!([hex(height)])).await?),
         None => latest_signers(rpc).await?,
@@ -113,7 +251,7 @@ pub(super) async fn validators(rpc: &Rpc, height: Option<u64>) -> Result<Validat
 
 /// Returns the in-turn sealer of the next block. Sealers take turns in address order, but another may seal the block
 /// out of turn.
-pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
+async fn leader(rpc: &Connection) -> Result<Leader, RpcError> {
     let (height, signers) = latest_signers(rpc).await?;
     let mut signers = signers.into_iter().map(parse_hash).collect::<Result<Vec<_>, _>>()?;
     signers.sort();
@@ -127,12 +265,12 @@ pub(super) async fn leader(rpc: &Rpc) -> Result<Leader, RpcError> {
     })
 }
 
-pub(super) async fn send_tx(rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError> {
+async fn send_tx(rpc: &Connection, bytes: &[u8]) -> Result<String, RpcError> {
     let raw = format!("0x{}", ::hex::encode(bytes));
     parse_hash(call(rpc, "eth_sendRawTransaction", json!([raw])).await?)
 }
 
-pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcError> {
+async fn tx(rpc: &Connection, hash: &str) -> Result<Option<Committed>, RpcError> {
     let calls = [
         ("eth_getTransactionReceipt", json!([format!("0x{hash}")])),
         ("eth_blockNumber", json!([])),
@@ -155,58 +293,8 @@ pub(super) async fn tx(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcEr
     }))
 }
 
-pub(super) async fn nonce(rpc: &Rpc, account: &str) -> Result<u64, RpcError> {
-    let account = format!("0x{account}");
-    let count: String = call(rpc, "eth_getTransactionCount", json!([account, "pending"])).await?;
-    quantity(&count)
-}
-
-pub(super) async fn chain_config(rpc: &Rpc) -> Result<Value, RpcError> {
-    let mut info: Value = call(rpc, "admin_nodeInfo", json!([])).await?;
-    let config = info.pointer_mut("/protocols/eth/config").map(Value::take);
-    config
-        .filter(Value::is_object)
-        .ok_or_else(|| RpcError::invalid_response("`admin_nodeInfo` has no chain configuration"))
-}
-
 /// The maximum number of calls per batch, which keeps responses small.
 const BATCH: usize = 100;
-
-pub(super) async fn total_balance(rpc: &Rpc, accounts: &[String], height: u64) -> Result<u128, RpcError> {
-    let mut sum = 0;
-    for chunk in accounts.chunks(BATCH) {
-        let call = |account: &String| ("eth_getBalance", json!([format!("0x{account}"), hex(height)]));
-        for response in send_batch(rpc, chunk.iter().map(call).collect()).await? {
-            sum = add(sum, amount(&decode_result::<String>(response?)?)?)?;
-        }
-    }
-    Ok(sum)
-}
-
-/// Returns the fees burned up to `height`. Each unit of gas burns its block's base fee (EIP-1559), which does not exist
-/// before London.
-pub(super) async fn burned_fees(rpc: &Rpc, height: u64) -> Result<u128, RpcError> {
-    let mut sum = 0;
-    // Use small batches, because each block lists all of its transactions.
-    for first in (1..=height).step_by(MAX_HEADERS as usize) {
-        let chunk: Vec<u64> = (first..=height).take(MAX_HEADERS as usize).collect();
-        let call = |height: &u64| ("eth_getBlockByNumber", json!([hex(*height), false]));
-        let responses = send_batch(rpc, chunk.iter().map(call).collect()).await?;
-        for (height, response) in chunk.iter().zip(responses) {
-            let block: Option<Fees> = decode_result(response?)?;
-            let Fees {
-                number,
-                gas_used,
-                base_fee_per_gas,
-            } = block.ok_or_else(|| no_block(*height))?;
-            check_height(&number, *height)?;
-            let fee = base_fee_per_gas.map_or(Ok(0), |fee| amount(&fee))?;
-            let burnt = amount(&gas_used)?.checked_mul(fee);
-            sum = add(sum, burnt.ok_or_else(overflow_error)?)?;
-        }
-    }
-    Ok(sum)
-}
 
 fn add(one: u128, other: u128) -> Result<u128, RpcError> {
     one.checked_add(other).ok_or_else(overflow_error)
@@ -216,25 +304,13 @@ fn overflow_error() -> RpcError {
     RpcError::invalid_response("amounts whose total overflows 128 bits")
 }
 
-/// Adds a standing Clique proposal. Each block that the sealer seals carries one of its proposals, as long as the vote
-/// would change something.
-pub(super) async fn propose(rpc: &Rpc, account: &str, authorize: bool) -> Result<(), RpcError> {
-    let _null: Value = call(rpc, "clique_propose", json!([format!("0x{account}"), authorize])).await?;
-    Ok(())
-}
-
-pub(super) async fn discard(rpc: &Rpc, account: &str) -> Result<(), RpcError> {
-    let _null: Value = call(rpc, "clique_discard", json!([format!("0x{account}")])).await?;
-    Ok(())
-}
-
-async fn latest_signers(rpc: &Rpc) -> Result<(u64, Vec<String>), RpcError> {
+async fn latest_signers(rpc: &Connection) -> Result<(u64, Vec<String>), RpcError> {
     let calls = [("eth_blockNumber", json!([])), ("clique_getSigners", json!(["latest"]))];
     let [height, signers] = batch(rpc, calls).await?;
     Ok((quantity(&decode_result::<String>(height?)?)?, decode_result(signers?)?))
 }
 
-async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str, params: Value) -> Result<T, RpcError> {
+async fn call<T: DeserializeOwned>(rpc: &Connection, method: &str, params: Value) -> Result<T, RpcError> {
     let decode = |body: &[u8]| from_json::<JsonRpcResponse>(body)?.into_result();
     decode_result(
         rpc.exchange(post(rpc, &request(0, method, params)), MAX_BODY, decode)
@@ -245,14 +321,14 @@ async fn call<T: DeserializeOwned>(rpc: &Rpc, method: &str, params: Value) -> Re
 /// The results of a batch, in call order.
 type BatchResults<const N: usize> = [Result<Value, RpcError>; N];
 
-async fn batch<const N: usize>(rpc: &Rpc, calls: [(&str, Value); N]) -> Result<BatchResults<N>, RpcError> {
+async fn batch<const N: usize>(rpc: &Connection, calls: [(&str, Value); N]) -> Result<BatchResults<N>, RpcError> {
     let responses = send_batch(rpc, calls.into()).await?;
     responses
         .try_into()
         .map_err(|_| RpcError::invalid_response("a batch response of the wrong length"))
 }
 
-async fn send_batch(rpc: &Rpc, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
+async fn send_batch(rpc: &Connection, calls: Vec<(&str, Value)>) -> Result<Vec<Result<Value, RpcError>>, RpcError> {
     let count = calls.len();
     let numbered = calls.into_iter().enumerate();
     let requests: Vec<Value> = numbered
@@ -285,7 +361,7 @@ fn request(id: usize, method: &str, params: Value) -> Value {
     json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params })
 }
 
-fn post(rpc: &Rpc, body: &Value) -> reqwest::RequestBuilder {
+fn post(rpc: &Connection, body: &Value) -> reqwest::RequestBuilder {
     rpc.client.post(rpc.base.clone()).json(body)
 }
 

@@ -11,7 +11,7 @@ use super::doctor::Check;
 pub(super) fn checks(plans: &[Plan], host_binaries: bool) -> Vec<Check> {
     let mut checks = Vec::new();
     for plan in plans.iter().filter(|plan| plan.network.attach.is_none()) {
-        let adapter = trialnet_chain::adapter(plan.network.chain);
+        let adapter = trialnet_chain::adapter(&plan.network.chain);
         let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
             Some(Node {
                 version: upgrade.to.clone(),

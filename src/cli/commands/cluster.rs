@@ -274,8 +274,9 @@ fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
     if plan.network.attach.is_some() {
         return Vec::new();
     }
-    let components = trialnet_chain::adapter(plan.network.chain)
-        .components(&plan.network)
+    let components = trialnet_chain::adapter(&plan.network.chain)
+        .layout(&plan.network)
+        .components
         .len() as u128;
     let nodes = plan.network.nodes.iter().map(|node| (&node.resources, components));
     nodes

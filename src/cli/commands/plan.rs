@@ -56,9 +56,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
             "chain",
             format!(
                 "{} {}, block time {}",
-                keyword(network.chain),
-                network.version,
-                network.block_time
+                network.chain, network.version, network.block_time
             ),
         ),
         overview_row("backend", format!("{}; {persistence}", keyword(plan.backend))),

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use trialnet_model::codes;
 use trialnet_report::ui::{Ui, paint};
 
-use super::{Chain, ExplainArgs, InitArgs};
+use super::{ExplainArgs, InitArgs};
 use crate::exit;
 
 /// Prints the JSON schema of scenario files.
@@ -40,18 +40,11 @@ pub fn explain(args: &ExplainArgs, ui: &Ui) -> u8 {
 /// Writes a starter scenario.
 #[must_use]
 pub fn init(args: &InitArgs, ui: &Ui) -> u8 {
-    let text = trialnet_scenario::template(match args.chain {
-        Chain::Devnode => "devnode",
-        Chain::Cometbft => "cometbft",
-        Chain::Ethereum => "ethereum",
-        Chain::CosmosSdk => "cosmos-sdk",
-        Chain::Custom => "custom",
-    });
     let written = fs_err::OpenOptions::new()
         .write(true)
         .create_new(true)
         .open(&args.file)
-        .and_then(|mut file| file.write_all(text.as_bytes()));
+        .and_then(|mut file| file.write_all(args.template.as_bytes()));
     match written {
         Ok(()) => {
             ui.out(&format!(

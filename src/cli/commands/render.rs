@@ -89,15 +89,19 @@ pub fn objects_with_images(
     namespace: Option<&str>,
     images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, InfraError>,
 ) -> Result<(Vec<Object>, Options), InfraError> {
-    let adapter = adapter(plan.network.chain);
+    let adapter = adapter(&plan.network.chain);
     let links = trialnet_engine::all_links(plan);
     let addresses = objects::addresses(&trialnet_engine::node_requests(plan, adapter), &links)?;
     // Job outputs exist only in a real run, so use placeholders.
-    let render = |plan: &Plan| adapter.render(plan, &addresses, &adapter.placeholder_outputs(plan));
+    let setup = adapter.capabilities().setup;
+    let render = |plan: &Plan| {
+        let outputs = setup.map(|setup| setup.placeholder_outputs(plan));
+        adapter.render(plan, &addresses, &outputs.unwrap_or_default())
+    };
     let failed = |error: ChainError| infra_error("infra/render", "cannot render the network", error.to_string());
     let rendered = render(plan).map_err(failed)?;
     // Like a run, fail if an upgrade cannot be rendered.
-    trialnet_engine::render_upgrades(plan, &rendered, adapter.halt_key(), render).map_err(failed)?;
+    trialnet_engine::render_upgrades(plan, &rendered, adapter.info().halt_key, render).map_err(failed)?;
     // A real run has a random ID; derive it from the seed to make the output reproducible.
     let run = format!("{:08x}", plan.seed & 0xffff_ffff);
     let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.scenario, &run), str::to_owned);

@@ -118,7 +118,7 @@ pub async fn up(
         deployer: backend.deployer(),
         records,
         events,
-        adapter: adapter(plan.network.chain),
+        adapter: adapter(&plan.network.chain),
         cancel: options.cancel.clone(),
         // There are no faults to heal until a later command injects one.
         heal_requests: trialnet_engine::heal_channel().1,

@@ -220,7 +220,7 @@ fn without_target(plan: &Plan, timed: &ScheduledFault, node: usize) -> Option<Sc
 #[cfg(test)]
 mod tests {
     use trialnet_chain::sample::plan;
-    use trialnet_model::{ChainKind, Fault};
+    use trialnet_model::Fault;
 
     use super::*;
 
@@ -240,7 +240,7 @@ mod tests {
     }
 
     fn seven_node_plan() -> Plan {
-        plan(ChainKind::Devnode, 7, 2)
+        plan("devnode", 7, 2)
     }
 
     async fn shrunk(schedule: Vec<ScheduledFault>, fails: impl Fn(&Case) -> bool) -> (Case, usize) {

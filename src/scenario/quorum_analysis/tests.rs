@@ -3,8 +3,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::effects::net_of;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::{
-    BackendKind, Bounds, ChainKind, FORMAT, FaultKind, Invariants, Load, Network, Node, Persistence, Repeat, Role,
-    Start, StartCondition, Timeouts, Tx, TxBody,
+    BackendKind, Bounds, FORMAT, FaultKind, Invariants, Load, Network, Node, Persistence, Repeat, Role, Start,
+    StartCondition, Timeouts, Tx, TxBody,
 };
 
 use super::*;
@@ -29,7 +29,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain: ChainKind::Devnode,
+            chain: "devnode".to_owned(),
             consensus: ConsensusModel::Bft,
             jails: false,
             custom: None,

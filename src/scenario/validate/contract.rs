@@ -67,7 +67,7 @@ impl Checker<'_> {
     }
 
     fn require_contracts(&mut self, at: &At<String>) -> Option<()> {
-        if self.adapter?.contract_tx(&self.plan, "", None, "").is_some() {
+        if self.adapter?.capabilities().contracts.is_some() {
             return Some(());
         }
         let message = "contracts are only supported on Ethereum";

@@ -9,7 +9,7 @@ use trialnet_model::custom::{
     BlockQuery, Custom, Dialect, PEER_PLACEHOLDERS, PLACEHOLDERS, RpcQueries, RpcQuery, RpcRequest, placeholders,
 };
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{BackendKind, ChainKind, Corrupt, RpcData, Version};
+use trialnet_model::{BackendKind, Corrupt, RpcData, Version};
 
 use super::Checker;
 use crate::diag::{Problem, did_you_mean};
@@ -28,7 +28,7 @@ impl Checker<'_> {
         custom: Option<&At<raw::Custom>>,
         version: Option<&At<String>>,
     ) {
-        let _: Option<()> = match (chain.0 == ChainKind::Custom, custom) {
+        let _: Option<()> = match (chain.0.info().name == trialnet_chain::CUSTOM, custom) {
             (true, Some(custom)) => self.custom_definition(custom, version),
             (true, None) => self.reject(
                 code::CUSTOM,
@@ -511,10 +511,16 @@ impl Checker<'_> {
     /// Reports a problem and returns `None` if trialnet cannot build transactions for this chain.
     pub(super) fn require_transactions(&mut self, at: &Range<usize>) -> Option<()> {
         let custom = self.plan.network.custom.as_ref();
-        if custom.is_none_or(|custom| custom.dialect == Dialect::Comet) {
+        let message = if custom.is_some_and(|custom| custom.dialect != Dialect::Comet) {
+            "trialnet cannot build transactions for this custom chain"
+        } else if self
+            .adapter
+            .is_some_and(|adapter| adapter.capabilities().transactions.is_none())
+        {
+            "trialnet cannot build transactions for this chain"
+        } else {
             return Some(());
-        }
-        let message = "trialnet cannot build transactions for this custom chain";
+        };
         let help = "remove this, or send transactions with an external tool during the run";
         self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
     }

@@ -430,7 +430,7 @@ impl Checker<'_> {
         ) {
             return None;
         }
-        let adapter = self.adapter?;
+        let queries = self.adapter?.capabilities().balances;
         // A version without `reported_version` is assumed to be recent enough.
         let reported_version = |version: &String| {
             self.plan
@@ -442,7 +442,7 @@ impl Checker<'_> {
             .node_versions
             .iter()
             .map(|version| reported_version(version).unwrap_or_default());
-        let support = reported.map(|version| (adapter.reports_balances(&version), version));
+        let support = reported.map(|version| (queries.map(|queries| queries.reports_balances(&version)), version));
         match support.into_iter().find(|(supported, _)| *supported != Some(true)) {
             None => {}
             Some((None, _)) => {

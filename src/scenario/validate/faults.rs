@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, ChainKind, Fault, FaultDuration, FaultKind, Keys, Ms, NodeName, OnRestart, Outage, Persistence, Removal,
-    Targets,
+    Action, Fault, FaultDuration, FaultKind, Keys, Ms, NodeName, OnRestart, Outage, Persistence, Removal, Targets,
 };
 
 use super::{Checker, StepContext};
@@ -276,7 +275,7 @@ impl Checker<'_> {
             self.check_object_name(name, 63);
             return Some(Some(name.value.clone()));
         }
-        let known = self.adapter?.components(&self.plan.network);
+        let known = self.adapter?.layout(&self.plan.network).components;
         if known.contains(&name.value.as_str()) {
             return Some((known.len() > 1).then(|| name.value.clone()));
         }
@@ -623,7 +622,7 @@ impl Checker<'_> {
             table: _,
         } = &misbehave.value;
         let duration = self.fault_duration(duration.as_ref());
-        if self.adapter.is_some() && self.plan.network.chain != ChainKind::Devnode {
+        if self.adapter.is_some_and(|adapter| !adapter.info().can_misbehave) {
             let problem = Problem::new(
                 code::UNSUPPORTED,
                 &here.key,

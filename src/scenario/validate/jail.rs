@@ -26,7 +26,8 @@ impl Checker<'_> {
             let help = "use a separate step for each change";
             return self.reject(code::VALIDATORS, at, message, "conflicting key", help);
         }
-        if !self.adapter?.has_fast_jailing(&self.plan.network) {
+        let jailing = self.adapter?.capabilities().jailing;
+        if !jailing.is_some_and(|jailing| jailing.has_fast_jailing(&self.plan.network)) {
             let message = "this chain does not jail validators soon enough to wait for it";
             let help = "on a Cosmos SDK chain, shorten the signing window: set \
                  `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";

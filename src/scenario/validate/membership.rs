@@ -46,8 +46,8 @@ impl Checker<'_> {
             return self.jail(here, &membership.value, nodes, unjail.is_some());
         }
         let adapter = self.adapter?;
-        if adapter.membership_method().is_none() {
-            let message = format!("validator set changes are not supported on {}", adapter.name());
+        if adapter.capabilities().membership.is_none() {
+            let message = format!("validator set changes are not supported on {}", adapter.info().name);
             return self.reject(
                 code::UNSUPPORTED,
                 &here.key,
@@ -76,7 +76,7 @@ impl Checker<'_> {
             Some(_) => self.check_timeout(within.as_ref()),
             None => Some(self.plan.timeouts.start),
         };
-        let equal_weights = adapter.engine().has_equal_votes();
+        let equal_weights = adapter.info().consensus.has_equal_votes();
         let added_power = match power {
             Some(at) if add.is_none() => {
                 let message = "`power` requires `add`";
@@ -172,7 +172,7 @@ impl Checker<'_> {
         if !equal_weights || power == 1 {
             return Some(());
         }
-        let name = self.adapter.map_or("", |adapter| adapter.name());
+        let name = self.adapter.map_or("", |adapter| adapter.info().name);
         let message = format!("every validator has voting power 1 on {name}");
         let help = "use `add` and `remove` without a power";
         self.reject(code::POWER, at, message, "weighted voting is not supported", help)

@@ -108,11 +108,11 @@ impl Checker<'_> {
     fn require_movable_key(&mut self, at: &std::ops::Range<usize>) -> Option<()> {
         let adapter = self.adapter?;
         let help = "replace the validator instead: `validators = { add = [\"full-0\"], remove = [\"validator-0\"] }`";
-        if adapter.files_moved_with_key().is_none() {
+        if adapter.info().files_moved_with_key.is_none() {
             let message = format!(
                 "cannot move a key on {}: its signing state cannot be separated from the node's other data, so it \
                  could double-sign",
-                adapter.name()
+                adapter.info().name
             );
             return self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_chain::PathError;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{App, BackendKind, ChainKind, Keys, Ms, Node, Persistence, Role, Start, SyncMode, Version};
+use trialnet_model::{App, BackendKind, Keys, Ms, Node, Persistence, Role, Start, SyncMode, Version};
 
 use super::Checker;
 use crate::diag::{Problem, list, nearest};
@@ -23,6 +23,19 @@ pub(super) const DEFAULT_POWER: u64 = 10;
 type Settings = BTreeMap<String, serde_json::Value>;
 
 impl Checker<'_> {
+    /// Selects the chain and applies its defaults.
+    fn set_chain(&mut self, adapter: &'static dyn trialnet_chain::Chain) {
+        self.adapter = Some(adapter);
+        adapter.info().name.clone_into(&mut self.plan.network.chain);
+        self.plan.network.consensus = adapter.info().consensus;
+        self.plan.network.jails = adapter.capabilities().jailing.is_some();
+        self.plan.network.block_time = adapter.info().default_block_time;
+        adapter
+            .info()
+            .default_version
+            .clone_into(&mut self.plan.network.version);
+    }
+
     pub(super) fn network(&mut self, network: &At<raw::Network>, versions: Option<&At<Named<raw::Version>>>) {
         let raw::Network {
             chain,
@@ -39,13 +52,7 @@ impl Checker<'_> {
         } = &network.value;
         self.plan.network.attach = attach.as_ref().and_then(|attach| self.attach(attach));
         if let Some(chain) = chain {
-            let adapter = (self.options.adapter)(chain.0);
-            self.adapter = Some(adapter);
-            self.plan.network.chain = chain.0;
-            self.plan.network.consensus = adapter.engine();
-            self.plan.network.jails = adapter.has_jailing();
-            self.plan.network.block_time = adapter.default_block_time();
-            adapter.default_version().clone_into(&mut self.plan.network.version);
+            self.set_chain(chain.0);
         }
         if let Some(time) = self.duration_in_range(block_time.as_ref(), Ms(50), Ms::secs(60)) {
             self.plan.network.block_time = time;
@@ -69,7 +76,8 @@ impl Checker<'_> {
         let version = self.plan.network.version.clone();
         self.plan.network.config = self.check_config(config, &version);
         let created = self.adapter.filter(|_| attach.is_none());
-        self.plan.network.initial_height = created.and_then(|adapter| adapter.initial_height(&self.plan.network));
+        self.plan.network.initial_height =
+            created.and_then(|adapter| adapter.configuration().initial_height(&self.plan.network));
         self.configs.extend(config.map(|config| (None, config.clone())));
         self.check_combined_config(config, &[Settings::new()]);
         if let Some(custom) = custom {
@@ -131,13 +139,13 @@ impl Checker<'_> {
         let (Some(adapter), Some(time)) = (self.adapter, block_time) else {
             return;
         };
-        let step = adapter.block_time_step();
+        let step = adapter.info().block_time_step;
         if self.plan.network.block_time.0.is_multiple_of(step.0) {
             return;
         }
         let message = format!(
             "{} requires a block time that is a multiple of {step}, found {}",
-            adapter.name(),
+            adapter.info().name,
             time.value.0
         );
         let problem = Problem::new(code::OUT_OF_RANGE, &time.at, message)
@@ -182,7 +190,10 @@ impl Checker<'_> {
             .any(|text| text.trim().is_empty());
         let missing_image = self.options.backend == BackendKind::Kubernetes && binary.is_none() && image.is_none();
         let missing_binary = self.options.backend == BackendKind::Local && binary.is_none();
-        let (message, help) = if self.adapter.is_some_and(|adapter| !adapter.supports_external_app()) {
+        let (message, help) = if self
+            .adapter
+            .is_some_and(|adapter| !adapter.info().supports_external_app)
+        {
             (
                 "`app` is only supported on CometBFT",
                 "use `chain = \"cometbft\"`, or remove `app`",
@@ -239,7 +250,7 @@ impl Checker<'_> {
         if self.reject_if_attached(&key_source.key, "trialnet cannot generate keys for attached pods", help) {
             return;
         }
-        if key_source.0 == Keys::InPlace && self.adapter.is_some_and(|adapter| !adapter.can_generate_keys()) {
+        if key_source.0 == Keys::InPlace && self.adapter.is_some_and(|adapter| !adapter.info().can_generate_keys) {
             let problem = Problem::new(
                 code::UNSUPPORTED,
                 &key_source.at,
@@ -388,7 +399,9 @@ impl Checker<'_> {
         if sync.0 != SyncMode::State {
             return;
         }
-        let supported = self.adapter.is_none_or(|adapter| adapter.state_sync().is_some());
+        let supported = self
+            .adapter
+            .is_none_or(|adapter| adapter.capabilities().state_sync.is_some());
         let problem = if !supported {
             Problem::new(code::UNSUPPORTED, &sync.at, "this chain does not support state sync")
                 .label("not supported on this chain")
@@ -429,7 +442,7 @@ impl Checker<'_> {
                 Power::PerNode(list) => list.iter().all(|value| value.value == 1),
             };
             if !one {
-                let name = self.adapter.map_or("", |adapter| adapter.name());
+                let name = self.adapter.map_or("", |adapter| adapter.info().name);
                 let problem = Problem::new(
                     code::POWER,
                     &power.at,
@@ -558,7 +571,7 @@ impl Checker<'_> {
             let Some(version) = adapter.version(name) else {
                 let mut known: Vec<&str> = self.plan.versions.keys().map(String::as_str).collect();
                 let near = nearest(name, &known).map(|near| format!("did you mean `{near}`? "));
-                known.extend(adapter.versions());
+                known.extend(adapter.info().versions);
                 let help = format!(
                     "{}known versions: {}; or define it in [versions.\"{}\"] with `binary = \"…\"`",
                     near.unwrap_or_default(),
@@ -568,7 +581,7 @@ impl Checker<'_> {
                 let problem = Problem::new(
                     code::UNKNOWN_VERSION,
                     &name.at,
-                    format!("unknown {} version \"{}\"", adapter.name(), name.value),
+                    format!("unknown {} version \"{}\"", adapter.info().name, name.value),
                 )
                 .label("unknown version")
                 .help(help);
@@ -577,7 +590,7 @@ impl Checker<'_> {
             };
             self.plan.versions.insert(name.value.clone(), version);
         }
-        if self.options.backend == BackendKind::Kubernetes && self.plan.network.chain != ChainKind::Devnode {
+        if self.options.backend == BackendKind::Kubernetes && adapter.info().needs_binary {
             let Version { binary, image, .. } = &self.plan.versions[&name.value];
             if binary.is_none() && image.is_none() && self.plan.network.attach.is_none() {
                 let problem = Problem::new(
@@ -593,7 +606,7 @@ impl Checker<'_> {
                 self.problems.push(problem);
             }
         }
-        let needs_binary = self.plan.network.chain != ChainKind::Devnode && self.options.backend == BackendKind::Local;
+        let needs_binary = adapter.info().needs_binary && self.options.backend == BackendKind::Local;
         if needs_binary && self.plan.versions[&name.value].binary.is_none() {
             let problem = Problem::new(
                 code::UNKNOWN_VERSION,
@@ -612,7 +625,10 @@ impl Checker<'_> {
     /// Validates configuration for a subset of the nodes, which cannot include network-wide keys.
     pub(super) fn config_overrides(&mut self, config: Option<&At<Config>>, version: &str) -> Settings {
         let keys = config.into_iter().flat_map(|config| &config.value.0);
-        let shared = |key: &&At<String>| self.adapter.is_some_and(|adapter| adapter.is_shared(&key.value));
+        let shared = |key: &&At<String>| {
+            self.adapter
+                .is_some_and(|adapter| adapter.configuration().is_shared(&key.value))
+        };
         let problems: Vec<Problem> = (keys.map(|(key, _)| key).filter(shared))
             .map(|key| {
                 let message = format!("`{}` is part of the genesis, so it cannot be set per node", key.value);
@@ -634,14 +650,21 @@ impl Checker<'_> {
         let (Some(adapter), Some(config)) = (self.adapter, config) else {
             return;
         };
-        let wrong = |own| adapter.check_combined_config(&self.plan.network, own).err();
+        let wrong = |own| {
+            adapter
+                .configuration()
+                .check_combined_config(&self.plan.network, own)
+                .err()
+        };
         if let Some(wrong) = nodes.iter().find_map(wrong) {
             let mut problem = Problem::new(code::CONFIG, &config.key, wrong.message).label("conflicting settings");
             problem.help = wrong.help;
             self.problems.push(problem);
         }
         let distinct = nodes.chunk_by(PartialEq::eq).map(|equal| &equal[0]);
-        let errors: Vec<PathError> = distinct.flat_map(|own| adapter.check_paths(&self.plan, own)).collect();
+        let errors: Vec<PathError> = distinct
+            .flat_map(|own| adapter.configuration().check_paths(&self.plan, own))
+            .collect();
         for (key, _) in &config.value.0 {
             if let Some(error) = errors.iter().find(|error| error.key == key.value) {
                 let problem = Problem::new(code::CONFIG, &key.at, format!("`{}` cannot be set", error.key));
@@ -661,7 +684,7 @@ impl Checker<'_> {
                 self.problems.push(problem);
             }
             let Some(adapter) = self.adapter else { continue };
-            if let Err(wrong) = adapter.check_config(version, key, value) {
+            if let Err(wrong) = adapter.configuration().check_config(version, key, value) {
                 let at = if wrong.key { &key.at } else { &value.at };
                 let mut problem = Problem::new(code::CONFIG, at, wrong.message).label(if wrong.key {
                     "this key"

@@ -185,7 +185,6 @@ mod tests {
                 backend: "local",
                 unsupported: [].into(),
             },
-            adapter: trialnet_chain::adapter,
         };
         load_text("regions.toml", text, &options).map_err(|wrong| wrong.to_string())
     }

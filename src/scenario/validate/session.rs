@@ -38,7 +38,7 @@ pub(crate) fn step(
     options: &Options<'_>,
 ) -> Result<trialnet_model::Step, Vec<Problem>> {
     let mut check = Checker::new(source, problems, options);
-    check.adapter = Some((options.adapter)(given.plan.network.chain));
+    check.adapter = Some(trialnet_chain::adapter(&given.plan.network.chain));
     check.load_session(given);
     check.session_step(raw, id);
     match check.plan.steps.pop() {

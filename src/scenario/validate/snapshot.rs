@@ -38,7 +38,7 @@ impl Checker<'_> {
 
     /// Rejects nodes with several components, because one snapshot cannot cover their data.
     pub(super) fn require_single_component(&mut self, at: &Range<usize>) -> Option<()> {
-        if self.adapter?.components(&self.plan.network).len() > 1 {
+        if self.adapter?.layout(&self.plan.network).components.len() > 1 {
             let message = "cannot snapshot nodes whose data is spread over several components";
             let help = "use an application that runs inside the node's process";
             return self.reject(code::SNAPSHOT, at, message, "more than one component", help);
@@ -66,7 +66,7 @@ impl Checker<'_> {
         }
         let voting: Nodes = nodes.into_iter().filter(|node| self.powers[*node] > 0).collect();
         let allowed = restore.unsafe_double_sign.as_ref().is_some_and(|allowed| allowed.value);
-        if self.adapter?.signing_state_files().is_none() && !voting.is_empty() && !allowed {
+        if self.adapter?.info().signing_state_files.is_none() && !voting.is_empty() && !allowed {
             let names = list(&self.names(&voting), 6);
             let message = format!("restoring a validator resets its signing state, so it may double-sign: {names}");
             let help = "snapshot only non-validators, or add `unsafe_double_sign = true` to test this deliberately";

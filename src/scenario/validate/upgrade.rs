@@ -355,7 +355,8 @@ impl Checker<'_> {
             }
             Some(what) if what.0 == OnFailure::Restore => {
                 self.require_single_component(&what.at)?;
-                if self.adapter?.signing_state_files().is_none() && moved.iter().any(|node| self.powers[*node] > 0) {
+                if self.adapter?.info().signing_state_files.is_none() && moved.iter().any(|node| self.powers[*node] > 0)
+                {
                     let message = "restoring a validator on this chain resets its signing state, so it may double-sign";
                     let help = "use `on_failure = \"rollback\"`, which keeps the current data";
                     return self.reject(code::UPGRADE, &what.at, message, "risks double-signing", help);
@@ -376,10 +377,11 @@ impl Checker<'_> {
     ) -> Option<Proposal> {
         let adapter = self.adapter?;
         let Some(voting) = adapter
-            .governance()
+            .capabilities()
+            .governance
             .map(|governance| governance.voting_period(&self.plan.network))
         else {
-            let message = format!("{} does not support upgrades through governance", adapter.name());
+            let message = format!("{} does not support upgrades through governance", adapter.info().name);
             let help = "remove `plan`; it only applies to Cosmos SDK chains";
             return self.reject(
                 code::UNSUPPORTED,
@@ -448,8 +450,8 @@ impl Checker<'_> {
     /// upgrade.
     fn halt_height(&mut self, here: &StepContext, height: Option<&At<u64>>, moved: &Nodes) -> Option<u64> {
         let adapter = self.adapter?;
-        let Some(key) = adapter.halt_key() else {
-            let message = format!("{} does not support halting at a height", adapter.name());
+        let Some(key) = adapter.info().halt_key else {
+            let message = format!("{} does not support halting at a height", adapter.info().name);
             let help =
                 "use another strategy, for example \"all-at-once\" with `when = { height = 40, within = \"1m\" }`";
             return self.reject(

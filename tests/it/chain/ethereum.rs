@@ -39,7 +39,7 @@ fn tx() -> Tx {
 }
 
 fn sealers(version: &str, slot: u8) -> Net {
-    let mut plan = plan(ChainKind::Ethereum, version, 3, 0, Ms::secs(1));
+    let mut plan = plan("ethereum", version, 3, 0, Ms::secs(1));
     plan.steps = vec![step(0, Action::Tx(tx())), step(1, Action::Load(load()))];
     Net::new(plan, slot)
 }
@@ -106,7 +106,7 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         wait_for_peers(&rpc, &["validator-1", "validator-2"]).await;
 
         let bytes = trialnet_chain::tx_bytes(
-            trialnet_chain::adapter(net.plan.network.chain),
+            trialnet_chain::adapter(&net.plan.network.chain),
             &net.plan,
             &trialnet_chain::ExternalKeys::new(),
             &tx(),
@@ -122,7 +122,10 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         let mut hashes = vec![hash];
         for n in 0..70 {
             hashes.push(
-                trialnet_chain::adapter(ChainKind::Ethereum)
+                trialnet_chain::adapter("ethereum")
+                    .capabilities()
+                    .transactions
+                    .unwrap()
                     .send_load(&net.plan, &load(), &rpc, n)
                     .await
                     .unwrap(),

@@ -38,7 +38,7 @@ async fn run_with_manual_heal(plan: Plan) -> (EndedRun, Vec<Result<(), String>>)
         deployer: Arc::new(memory.clone()),
         records: reports,
         events,
-        adapter: trialnet_chain::adapter(ChainKind::Devnode),
+        adapter: trialnet_chain::adapter("devnode"),
         cancel: Cancel::default(),
         heal_requests: requests,
         sink: &mut sink,

@@ -52,7 +52,7 @@ impl ObserverBackend {
             let target = |(node, port): &(String, String)| Target {
                 node: node.clone(),
                 endpoint: ops.endpoint(node, "devnode", port).unwrap(),
-                dialect: settings.dialect.clone(),
+                client: settings.client_factory().unwrap(),
             };
             let config = Config {
                 targets: observer.targets.iter().map(target).collect(),
@@ -154,7 +154,7 @@ where
         deployer: Arc::new(backend),
         records: reports,
         events,
-        adapter: trialnet_chain::adapter(ChainKind::Devnode),
+        adapter: trialnet_chain::adapter("devnode"),
         cancel,
         heal_requests: trialnet_engine::heal_channel().1,
         sink: &mut sink,

@@ -1,97 +1,45 @@
-//! A toy chain in a single file, which shows that a new chain needs only a `ChainAdapter`.
+//! A toy chain in a single file, which shows that a new chain needs only a `Chain`.
 
-use serde_json::Value;
-use trialnet_chain::{ChainAdapter, ChainError, ConfigProblem, Dialect, RPC, Rendered};
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::{
-    Addresses, Component, File, Job, JobOutput, NodeSpec, Placement, Port, Program, WritePolicy,
+use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
+use trialnet_chain::{
+    Chain, ChainCapabilities, ChainError, ChainInfo, Dialect, GenesisReports, NodeLayout, RPC, Rendered, RpcFuture,
+    Transactions,
 };
+use trialnet_model::link::LinkId;
+use trialnet_model::spec::{Addresses, Component, File, JobOutput, NodeSpec, Placement, Port, Program, WritePolicy};
 
 use super::*;
 
 /// A chain whose nodes form a ring; each node dials the next.
 struct Toy;
 
-impl ChainAdapter for Toy {
-    fn name(&self) -> &'static str {
-        "toy"
-    }
+static INFO: ChainInfo = ChainInfo {
+    consensus: ConsensusModel::Bft,
+    default_block_time: Ms(100),
+    ..ChainInfo::new("toy", "A ring of nodes.", "wooden")
+};
 
-    fn engine(&self) -> ConsensusModel {
-        ConsensusModel::Bft
-    }
-
-    fn dialect(&self, _network: &Network) -> Dialect {
-        Dialect::Comet
-    }
-
-    fn default_version(&self) -> &'static str {
-        "wooden"
+impl Chain for Toy {
+    fn info(&self) -> &ChainInfo {
+        &INFO
     }
 
     fn version(&self, name: &str) -> Option<Version> {
         (name == "wooden").then(Version::default)
     }
 
-    fn default_block_time(&self) -> Ms {
-        Ms(100)
-    }
-
-    fn check_config(&self, _version: &str, key: &str, _value: &Value) -> Result<(), ConfigProblem> {
-        Err(ConfigProblem {
-            message: format!("there is nothing to configure, and no `{key}`"),
-            help: None,
-            key: true,
-        })
+    fn layout(&self, _network: &Network) -> NodeLayout {
+        NodeLayout {
+            ports: vec![Port::new("p2p", 7001), Port::new(RPC, 7002)],
+            volumes: vec!["box".to_owned()],
+            components: vec!["toy"],
+        }
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
         (0..nodes.len())
             .map(|index| (index, (index + 1) % nodes.len()))
             .collect()
-    }
-
-    fn ports(&self, _network: &Network) -> Vec<Port> {
-        [("p2p", 7001), (RPC, 7002)]
-            .map(|(name, number)| Port::new(name, number))
-            .into()
-    }
-
-    /// Accepts every transaction and never commits it.
-    fn send_load<'a>(
-        &'a self,
-        _plan: &'a Plan,
-        _load: &'a Load,
-        _rpc: &'a trialnet_chain::rpc::Rpc,
-        n: u64,
-    ) -> futures::future::BoxFuture<'a, Result<String, trialnet_chain::rpc::RpcError>> {
-        Box::pin(async move { Ok(n.to_string()) })
-    }
-
-    /// Returns a different genesis for each version.
-    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String> {
-        Some(format!("rules of {}", spec.components[0].version))
-    }
-
-    /// Always reports the initial genesis, even after an upgrade.
-    fn reported_genesis<'a>(&'a self, _rpc: &'a trialnet_chain::rpc::Rpc) -> trialnet_chain::RpcFuture<'a, String> {
-        Box::pin(async { Ok("rules of 0.1.0".to_owned()) })
-    }
-
-    fn volumes(&self, _network: &Network) -> Vec<String> {
-        vec!["box".to_owned()]
-    }
-
-    fn components(&self, _network: &Network) -> Vec<&'static str> {
-        vec!["toy"]
-    }
-
-    fn default_invariants(&self, _network: &Network) -> (Ms, u64) {
-        (Ms::secs(5), 5)
-    }
-
-    fn prepare(&self, _plan: &Plan, _addresses: &Addresses) -> Result<Vec<Job>, ChainError> {
-        Ok(Vec::new())
     }
 
     fn render(
@@ -127,7 +75,7 @@ impl ChainAdapter for Toy {
                     user: None,
                     resources: Resources::default(),
                 }],
-                volumes: self.volumes(&plan.network),
+                volumes: self.layout(&plan.network).volumes,
                 started: true,
             }
         };
@@ -135,6 +83,41 @@ impl ChainAdapter for Toy {
             nodes: plan.network.links.iter().map(spec).collect(),
             ..Rendered::default()
         })
+    }
+
+    fn client(&self, connection: Connection, _dialect: Option<&Dialect>) -> Box<dyn NodeClient> {
+        Box::new(CometClient::new(connection))
+    }
+
+    fn capabilities(&self) -> ChainCapabilities {
+        ChainCapabilities {
+            transactions: Some(&Self),
+            genesis_reports: Some(&Self),
+            ..ChainCapabilities::default()
+        }
+    }
+}
+
+impl Transactions for Toy {
+    fn text_tx(&self, _plan: &Plan, _id: &str, text: &str) -> Vec<u8> {
+        text.into()
+    }
+
+    /// Accepts every transaction and never commits it.
+    fn send_load<'a>(&'a self, _plan: &'a Plan, _load: &'a Load, _rpc: &'a Rpc, n: u64) -> RpcFuture<'a, String> {
+        Box::pin(async move { Ok(n.to_string()) })
+    }
+}
+
+impl GenesisReports for Toy {
+    /// Returns a different genesis for each version.
+    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String> {
+        Some(format!("rules of {}", spec.components[0].version))
+    }
+
+    /// Always reports the initial genesis, even after an upgrade.
+    fn reported_genesis<'a>(&'a self, _rpc: &'a Rpc) -> RpcFuture<'a, String> {
+        Box::pin(async { Ok("rules of 0.1.0".to_owned()) })
     }
 }
 
@@ -151,7 +134,7 @@ async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
         ),
     ]);
     plan.network.links = Toy.topology(&plan.network.nodes);
-    plan.network.block_time = Toy.default_block_time();
+    plan.network.block_time = INFO.default_block_time;
     run_with_adapter(&Toy, plan, Tamper::None, |_, _, _| {}).await
 }
 

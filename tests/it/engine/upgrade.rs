@@ -353,9 +353,9 @@ async fn nodes_may_exit_at_the_halt_height_before_the_step_starts() {
 
 /// Builds a plan in which a full node takes over a validator's key. The old holder restarts first, then the new holder
 /// with the key's signing state.
-fn key_move_plan(chain: ChainKind) -> Plan {
+fn key_move_plan(chain: &str) -> Plan {
     let mut plan = upgrade_plan(&[&[0, 3]], OnFailure::Stop);
-    plan.network.chain = chain;
+    plan.network.chain = chain.to_owned();
     plan.network.nodes[3].power = 0;
     for version in plan.versions.values_mut() {
         version.binary = Some("cometbft".to_owned());
@@ -373,7 +373,7 @@ fn key_move_plan(chain: ChainKind) -> Plan {
 }
 
 /// The chains that keep a key's signing state in a separate file.
-const KEY_MOVE_CHAINS: [ChainKind; 2] = [ChainKind::Cometbft, ChainKind::CosmosSdk];
+const KEY_MOVE_CHAINS: [&str; 2] = ["cometbft", "cosmos-sdk"];
 
 /// Returns the restarted nodes in order of restart.
 fn restarted(ended: &EndedRun) -> Vec<&str> {
@@ -413,7 +413,7 @@ async fn a_key_moves_with_its_signing_state() {
 /// The observer names a key after its original holder, both before and after the move.
 #[tokio::test(start_paused = true)]
 async fn a_moved_key_counts_for_its_new_holder() {
-    let ended = run_with_ready_hook(key_move_plan(ChainKind::Cometbft), |_| {}).await;
+    let ended = run_with_ready_hook(key_move_plan("cometbft"), |_| {}).await;
     let set = |nodes: [&str; 3]| BTreeMap::from(nodes.map(|node| (node.to_owned(), 10)));
     let validators_record = |after: &TimedRecord, height| TimedRecord {
         record: Record::Validators {

@@ -38,7 +38,7 @@ pub(super) fn render(LoadedScenario { plan, .. }: &LoadedScenario) {
     for object in objects.into_iter().flat_map(|(objects, _)| objects) {
         drop(object.yaml());
     }
-    let adapter = trialnet_chain::adapter(plan.network.chain);
+    let adapter = trialnet_chain::adapter(&plan.network.chain);
     for step in &plan.steps {
         if let Action::Tx(tx) = &step.action {
             drop(trialnet_chain::tx_bytes(

@@ -10,6 +10,7 @@ use trialnet_testutil::{HANG_GUARD, reserve_port};
 
 use super::super::*;
 use super::*;
+use crate::rpc::Rpc;
 
 /// The versions with recorded responses (one validator, one transaction `a=b`).
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
@@ -108,7 +109,7 @@ async fn parses_recorded_cometbft_responses() {
         let state = rpc.app_state(3).await.unwrap();
         assert_eq!(state.as_deref(), (version != "0.37.18").then_some("0000000000000000"));
         assert!(matches!(rpc.app_state(99_999).await, Err(RpcError::Refused { .. })));
-        let info = rpc.abci_info().await.unwrap();
+        let info = CometClient::new(rpc.connection()).abci_info().await.unwrap();
         assert!(info.height > 50);
         assert_eq!(info.app_hash, "0200000000000000");
 
@@ -280,7 +281,7 @@ async fn port_forward_failure_overrides_connection_error() {
         let endpoint = Endpoint {
             address,
             tunnel: Some(tunnel.clone()),
-            in_process: None,
+            client: None,
         };
         let rpc = Client::new().unwrap().node(endpoint, Dialect::Comet, limit);
         assert_eq!(cause(rpc.status().await), own);

@@ -6,7 +6,7 @@ use trialnet_testutil::HANG_GUARD;
 
 use super::*;
 use crate::Dialect;
-use crate::rpc::Client;
+use crate::rpc::{Client, Rpc};
 
 /// Starts a server that responds to each request, single or batched, by its method and parameters. `None` omits the
 /// response.
@@ -119,7 +119,7 @@ async fn parses_geth_responses() {
         (leader.height, &*leader.address),
         (7, "883D01EAE6EAAC077E126DDB32CD53550966ED76")
     );
-    assert_eq!(rpc.nonce("ab").await.unwrap(), 42);
+    assert_eq!(EthClient::new(rpc.connection()).nonce("ab").await.unwrap(), 42);
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn malformed_responses_are_errors() {
             rpc.status().await.unwrap_err(),
             rpc.headers(1, 2).await.unwrap_err(),
             rpc.leader().await.unwrap_err(),
-            rpc.nonce("ab").await.unwrap_err(),
+            EthClient::new(rpc.connection()).nonce("ab").await.unwrap_err(),
             rpc.tx("AA").await.unwrap_err(),
         ];
         for error in errors {
@@ -211,18 +211,6 @@ async fn malformed_responses_are_errors() {
 
 async fn rpc_of(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> Rpc {
     rpc(serve(respond).await)
-}
-
-#[tokio::test]
-async fn unsupported_requests_are_refused() {
-    let rpc = always("{}").await;
-    for error in [
-        rpc.abci_info().await.unwrap_err(),
-        rpc.misbehave("hang").await.unwrap_err(),
-        rpc.behave().await.unwrap_err(),
-    ] {
-        assert!(matches!(error, RpcError::Refused { .. }), "{error}");
-    }
 }
 
 proptest! {

@@ -1,0 +1,103 @@
+//! The chains that scenarios can name.
+
+use std::sync::OnceLock;
+
+use crate::Chain;
+
+/// The built-in chains, in the order in which help texts list them.
+const BUILTIN: &[&dyn Chain] = &[
+    &crate::devnode::Devnode,
+    &crate::cometbft::Cometbft,
+    &crate::ethereum::Ethereum,
+    &crate::cosmos::CosmosSdk,
+    &crate::custom::Custom,
+];
+
+static INSTALLED: OnceLock<Registry> = OnceLock::new();
+
+/// A set of chains with distinct names.
+///
+/// A process has one registry, because the helper processes of a run, such as the in-cluster observer, start from the
+/// same binary and find the chain by its name.
+#[derive(Clone, Debug)]
+pub struct Registry {
+    chains: Vec<&'static dyn Chain>,
+}
+
+impl Registry {
+    /// Returns a registry of the built-in chains.
+    #[must_use]
+    pub fn builtin() -> Self {
+        Self {
+            chains: BUILTIN.to_vec(),
+        }
+    }
+
+    /// Adds a chain.
+    ///
+    /// # Panics
+    /// If the registry already has a chain of that name.
+    #[must_use]
+    pub fn register(mut self, chain: &'static dyn Chain) -> Self {
+        let name = chain.info().name;
+        assert!(self.get(name).is_none(), "the chain `{name}` is already registered");
+        self.chains.push(chain);
+        self
+    }
+
+    /// Makes this the registry of the process. Call it first in `main`.
+    ///
+    /// # Panics
+    /// If the process has already installed or used a registry.
+    pub fn install(self) {
+        assert!(
+            INSTALLED.set(self).is_ok(),
+            "install the registry once, before any other call to trialnet"
+        );
+    }
+
+    /// Returns the registry of the process: the installed one, or else the built-in chains.
+    #[must_use]
+    pub fn current() -> &'static Self {
+        INSTALLED.get_or_init(Self::builtin)
+    }
+
+    /// Looks up a chain by name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&'static dyn Chain> {
+        self.chains().find(|chain| chain.info().name == name)
+    }
+
+    /// Returns the chains in the order of registration.
+    pub fn chains(&self) -> impl Iterator<Item = &'static dyn Chain> {
+        self.chains.iter().copied()
+    }
+}
+
+/// Returns the chain that a validated plan names.
+///
+/// # Panics
+/// If the chain is not in [`Registry::current`]. Validation rejects such a name.
+#[must_use]
+pub fn adapter(name: &str) -> &'static dyn Chain {
+    let chain = Registry::current().get(name);
+    chain.unwrap_or_else(|| panic!("the chain `{name}` is not registered"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn builtin_chains_have_distinct_names() {
+        let empty = Registry { chains: Vec::new() };
+        let registry = Registry::builtin().chains().fold(empty, Registry::register);
+        assert!(registry.get("devnode").is_some() && registry.get("Devnode").is_none());
+    }
+
+    #[test]
+    #[should_panic(expected = "the chain `devnode` is already registered")]
+    fn a_name_cannot_be_registered_twice() {
+        drop(Registry::builtin().register(&crate::devnode::Devnode));
+    }
+}
