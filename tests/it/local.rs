@@ -660,7 +660,10 @@ async fn jobs_run_to_completion_or_time_out() {
         .await
         .unwrap_err();
     assert_eq!(failed.code, "infra/job-failed");
-    assert!(failed.observed.contains("exit code 3: reason"), "{failed}");
+    assert!(
+        failed.observed.contains("exit code 3; its last lines: reason"),
+        "{failed}"
+    );
     let late = net.local.run_job(&job("sleep 600", Ms(50))).await.unwrap_err();
     assert_eq!(late.code, "infra/job-timeout");
     net.down().await;

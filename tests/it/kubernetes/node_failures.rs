@@ -20,7 +20,7 @@ async fn an_unexpected_node_exit_is_a_liveness_failure() {
     // Startup time differs between clusters, so kill the node once the network is ready instead of at a fixed height.
     let scenario = std::fs::read_to_string(path)
         .unwrap()
-        .replace("name = \"dies-by-itself\"", "name = \"NAME\"")
+        .replace("name = \"unexpected-exit\"", "name = \"NAME\"")
         .replace("misbehave = \"crash@40\"", "")
         .replace("at_least = 50", "at_least = 100");
     let mut run = Run::start(&api, &scenario);
