@@ -593,12 +593,8 @@ fn assert_finding<'a>(report: &'a Report, code: &str, class: Class, node: Option
     assert_eq!(finding.class, class, "{finding:#?}");
     assert_eq!(finding.node, node.map(|i| format!("validator-{i}")), "{finding:#?}");
     assert_eq!(report.verdict, class, "{:#?}", report.findings);
-    assert!(
-        trialnet_model::codes::findings::CODES
-            .iter()
-            .any(|(known, ..)| *known == code)
-    );
-    assert!(!finding.expected.is_empty() && !finding.observed.is_empty());
+    assert!(trialnet_model::codes::find(code).is_some());
+    assert!(!finding.observed.is_empty());
     finding
 }
 

@@ -3,10 +3,11 @@
 //! Each module defines its own codes; this module collects them.
 
 pub mod findings;
-mod kubernetes;
+mod infra;
 mod run_directory;
 pub mod scenario;
-mod session;
+
+pub use infra::InfraCode;
 
 /// A code, its one-line title, and an explanation with the remedy.
 pub type Code = (&'static str, &'static str, &'static str);
@@ -16,10 +17,9 @@ const LISTS: &[&[Code]] = &[
     scenario::CODES,
     scenario::QUORUM_CODES,
     findings::CODES,
+    infra::CODES,
     crate::misbehave::CODES,
     run_directory::CODES,
-    kubernetes::CODES,
-    session::CODES,
 ];
 
 /// Returns all codes, grouped by module.

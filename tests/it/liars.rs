@@ -732,7 +732,7 @@ fn the_table_covers_every_misbehavior_and_code() {
     };
     let codes = trialnet_model::codes::findings::CODES.iter().map(|(code, ..)| *code);
     let missing: Vec<&str> = codes
-        .filter(|code| !code.starts_with("infra/") && !code.starts_with("evidence/") && !is_covered(code))
+        .filter(|code| !code.starts_with("evidence/") && !is_covered(code))
         .collect();
     assert_eq!(
         missing, [""; 0],

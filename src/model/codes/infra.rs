@@ -1,0 +1,306 @@
+//! The codes of infrastructure errors.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Code;
+
+/// Defines [`InfraCode`] and its table from entries of the form `Variant = "code", "title", "explanation";`.
+macro_rules! infra_codes {
+    ($($name:ident = $code:literal, $title:literal, $explanation:literal;)*) => {
+        /// The kind of an [`InfraError`](crate::error::InfraError). Serialized as its code, such as `infra/io`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        pub enum InfraCode {
+            $(#[doc = $title] #[serde(rename = $code)] $name,)*
+        }
+
+        /// The code, title and explanation of each [`InfraCode`], in the order of its variants.
+        pub(super) const CODES: &[Code] = &[$(($code, $title, $explanation),)*];
+    };
+}
+
+impl InfraCode {
+    /// Returns the code that users see, such as `infra/io`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        CODES[self as usize].0
+    }
+}
+
+impl fmt::Display for InfraCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+infra_codes! {
+    BinaryNotFound = "infra/binary-not-found", "a binary was not found",
+        "The chain's binary was not found on PATH, at the given path, or in the version's image. The finding explains \
+         how to install it.";
+    SupervisorExited = "infra/supervisor-exited", "the local supervisor died",
+        "The local supervisor owns the node processes, so they all terminate when it dies. Look for an OOM kill or a \
+         stray signal.";
+    StartTimeout = "infra/start-timeout", "the network was not ready in time",
+        "Within `timeouts.start`, the quorum did not commit a first block, or a node returned no valid response. The \
+         finding states which, and quotes any invalid response. Check the node's log.";
+    ExitAtStart = "infra/exit-at-start", "a process exited during startup",
+        "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
+         binary rejects its configuration, or an address is already in use.";
+    FaultNoEffect = "infra/fault-no-effect", "a fault did not have the requested effect",
+        "No independent probe confirmed the effect in time, or the effect vanished before the revert. An active fault \
+         is probed every ten seconds, shortly before its revert, and after a finding. A link fault also has no effect \
+         if the nodes bypass the link proxies by peer discovery, UDP or QUIC: turn those off, or set `link_faults = \
+         \"packets\"` under [backend.kubernetes]. Results from the fault's window prove nothing.";
+    RevertFailed = "infra/revert-failed", "a fault could not be reverted",
+        "The injector reported the revert, but a probe still observed the effect. Later results prove nothing. The \
+         teardown removes the nodes regardless.";
+    FaultExceededScope = "infra/fault-exceeded-scope", "a fault exceeded its scope",
+        "A process was terminated although no step targets it, or a probe found links that were cut or slowed outside \
+         the fault's scope, or slowed more than requested. Results from the fault's window prove nothing. The finding \
+         names the node with the most affected links.";
+    LeaseLost = "infra/lease-lost", "the fault lease expired",
+        "Trialnet did not renew the lease in time, so the component that applies the faults reverted them \
+         automatically, as designed.";
+    StressEnded = "infra/stress-ended", "a stressor exited early",
+        "The process that consumed CPU or memory for a `stress` fault exited before the revert. The container may \
+         have too little memory for both the stressor and the node (`memory_limit`), or the stressor was killed \
+         externally. Results from the fault's window prove nothing.";
+    Address = "infra/address", "no free addresses",
+        "The addresses or ports that the nodes need are in use. `trialnet ps` lists active runs, and `trialnet gc` \
+         removes leftover ones.";
+    Io = "infra/io", "a file or directory could not be read or written",
+        "The finding has the path and the operating system's error.";
+    JobFailed = "infra/job-failed", "a setup job failed",
+        "A chain command that runs before the nodes start failed or timed out.";
+    AttachPods = "infra/attach-pods", "the attached pods do not match the scenario",
+        "With `attach`, each pod that the selector matches becomes one node of the scenario, in the natural order of \
+         the pod names. The finding lists the matching pods; terminating and terminated pods do not count. Trialnet \
+         also refuses to remove a pod that no controller would recreate, or whose data would be lost without the \
+         scenario declaring it.";
+    AttachPowers = "infra/attach-powers", "the voting powers of the attached nodes differ from the scenario",
+        "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
+         group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
+         validator in the scenario.";
+    Jailed = "infra/jailed", "the chain jailed a validator unexpectedly",
+        "A Cosmos SDK chain removes the voting power of a validator that signs too few blocks. The quorum analysis \
+         assumed that power, so it no longer shows whether the chain had to make progress. Declare the jailing with \
+         `validators = { jailed = [\"…\"] }` after the fault, or make `signed_blocks_window` longer than the fault.";
+    Rpc = "infra/rpc", "a request to a node failed",
+        "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
+         step does not respond at all and no fault explains it, that is reported instead.";
+    FaultFailed = "infra/fault-failed", "a fault could not be injected or verified",
+        "The step fails at that point. The finding has the last result of the injector or the probe.";
+    KeyNotMoved = "infra/key-not-moved", "a validator's key could not be moved to another node",
+        "The key's signing state must move to the new node with it, and no node may sign with the key in the \
+         meantime. If trialnet cannot ensure that, it does not start the new node.";
+    RepeatLate = "infra/repeat-late", "a fault's next repetition was due before the previous one ended",
+        "With `every` and `times`, a fault is injected at fixed times and may be at most five seconds late \
+         (`timeouts.start` if Kubernetes restarts the target). If a node takes longer to recover, increase `every`.";
+    StartFailed = "infra/start-failed", "a node that a step started does not respond",
+        "Check the node's log in the run directory.";
+    SupervisorSetup = "infra/supervisor-setup", "the local supervisor could not be started",
+        "The finding has the operating system's error. `trialnet doctor` checks the local supervisor's requirements.";
+    Home = "infra/home", "a node's home directory could not be written or removed",
+        "The finding has the operating system's error, usually missing permissions or a full disk.";
+    JobTimeout = "infra/job-timeout", "a setup job timed out",
+        "The finding has the job's output.";
+    NoAddresses = "infra/no-addresses", "all loopback address ranges are in use",
+        "Too many runs are active on this host, or dead runs were left behind. `trialnet ps` lists them, and \
+         `trialnet gc` removes the leftovers.";
+    NodeDown = "infra/node-down", "a node that an action needs is not running",
+        "The node exited earlier, either unexpectedly or because of another fault.";
+    NodeRunning = "infra/node-running", "a node that was to be started is already running",
+        "Only a node that is down can be started.";
+    Unsupported = "infra/unsupported", "the backend does not support a step",
+        "Such plans are normally rejected before the run starts. Check which operation the finding names.";
+    RunDirectory = "infra/run-directory", "the run directory is unusable or could not be fully written",
+        "The finding has the operating system's error, usually missing permissions or a full disk. A run without \
+         complete records cannot be verified, so it does not pass; findings about the chain remain valid. If \
+         necessary, choose another --run-dir.";
+    TooManyNodes = "infra/too-many-nodes", "the network has more nodes than one loopback address range holds",
+        "The local backend runs up to 254 nodes.";
+    TornDown = "infra/torn-down", "a request was made during the teardown",
+        "This is a consequence of the run ending early. Check the first finding.";
+    Internal = "infra/internal", "a bug in trialnet",
+        "A trialnet component failed; the network was still removed. Please report the bug and include the run \
+         directory.";
+    PortForward = "infra/port-forward", "trialnet lost its connection to a node",
+        "The port-forward to the node is down; the node itself may be healthy. The API server or the pod's cluster \
+         node did not respond for 15 seconds, or a busy cluster did not open the port-forward within 30 seconds. The \
+         finding has the port-forward's last error.";
+    ObserverLost = "infra/observer-lost", "the in-cluster observer's records are unavailable",
+        "With `observe.from = \"cluster\"`, a pod observes the nodes and trialnet fetches its records. That pod was \
+         unreachable for a minute, or it was replaced and its records were lost. Findings up to that point remain \
+         valid.";
+    Image = "infra/image", "a component's image is not available in the cluster",
+        "The image could not be pulled, or it is missing on the cluster node and pulling is disabled. The finding has \
+         the image and the kubelet's message. Check the name in `[versions]`, the pull secrets, and whether the image \
+         was loaded.";
+    CrashLoop = "infra/crash-loop", "a container is in a crash loop",
+        "No step caused the exits. The finding has the exit code and the last log lines; the full log is in the run \
+         directory.";
+    Container = "infra/container", "a container cannot be created",
+        "The finding has the kubelet's message. Typical causes are a missing Secret or ConfigMap, a binary that is \
+         not in the image, or a user that is not permitted.";
+    Unschedulable = "infra/unschedulable", "a pod cannot be scheduled",
+        "The finding has the scheduler's message. Request fewer nodes or resources, or use a larger cluster. \
+         `trialnet doctor` shows the available capacity.";
+    DiskFull = "infra/disk-full", "a file system ran out of space or inodes",
+        "The file system of the run directory or of a node's data is full, and no `disk_fill` step filled it. \
+         Liveness and expectation failures from then on are not attributed to the chain. Free some space, or choose \
+         another --run-dir; on Kubernetes, raise `storage`.";
+    OutOfFileDescriptors = "infra/out-of-file-descriptors", "trialnet or a node reached its limit of open files",
+        "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit \
+         -n`. If a node reaches any limit, it leaks descriptors.";
+    OutOfMemory = "infra/out-of-memory", "a node ran out of memory",
+        "The OOM killer killed a process, or an allocation failed: the container reached its limit, or the host has \
+         no more memory. Liveness and expectation failures from then on are not attributed to the chain, unless a \
+         `stress` step used the memory. Raise `memory_limit` in the group's `resources`, or run fewer nodes.";
+    Evicted = "infra/evicted", "the kubelet evicted a pod",
+        "A cluster node ran out of disk space or memory, or rejected the pod. The finding has the kubelet's message.";
+    PodEvicted = "infra/pod-evicted", "a pod was evicted externally",
+        "A drain, an autoscaler or a preemption removed a pod of the run, and no step requested it. The finding has \
+         the cluster's reason. Run again on cluster nodes that are not being drained.";
+    PodDeleted = "infra/pod-deleted", "a pod was deleted externally",
+        "A person or a controller deleted a pod of the run, and no step requested it. Later failures are not \
+         attributed to the chain. The API server's audit log shows who deleted it. If an operator may replace attached \
+         pods, disable the `restarts` invariant.";
+    Volume = "infra/volume", "a pod's volume cannot be provisioned or mounted",
+        "The finding has the cluster's message. Typical causes are a missing storage class, insufficient space, or a \
+         disk that is attached to another cluster node.";
+    PodRefused = "infra/pod-refused", "the cluster rejected a pod",
+        "Pod Security or another admission controller does not allow the pod. The finding has its message.";
+    OtherChain = "infra/other-chain", "a node belongs to another chain",
+        "The node reports a different chain ID from the first observed node. Its genesis differs, or an unrelated \
+         node is listening on its address.";
+    NodeState = "infra/node-state", "a node was not in the state that an action needs",
+        "For example, a step tried to start a node that is already running.";
+    SupervisorProtocol = "infra/supervisor-protocol",
+        "trialnet and a supervisor do not understand each other's messages",
+        "The supervisor was started from another version of trialnet: the binary was replaced during the run, or the \
+         pods run another version. Run the scenario again; for a session, use the version that created it.";
+    SupervisorTimeout = "infra/supervisor-timeout", "a supervisor does not respond",
+        "On Kubernetes, the connection to the supervisor's pod is broken, the pod is gone, or its cluster node is \
+         overloaded; the finding has the failed operation and the pod's status. On the local backend, the host may be \
+         overloaded, or a signal paused the local supervisor.";
+    SupervisorRefused = "infra/supervisor-refused", "a supervisor rejected the token",
+        "The control port of a pod accepts only the run that created the pod. For a running network the token is in \
+         the Secret trialnet-session; if that was changed, remove the network with `trialnet down`.";
+    AgentRefused = "infra/agent-refused", "a node agent rejected the run's token",
+        "Node agents serve only runs that present a valid token through a port-forward, and act only on the pods that \
+         the token names. A different version of trialnet started the agents, or their Secret in trialnet-system was \
+         changed. Wait for the runs that share them to finish, or run `trialnet gc`.";
+    AgentFailed = "infra/agent-failed", "a node agent could not apply a fault",
+        "The cluster node's kernel rejected the rules, or the agent could not enter the pod's network namespace. The \
+         finding has the kernel's error, and the agent's log is in the trialnet-system namespace.";
+    AgentUnsupported = "infra/agent-unsupported", "a cluster node does not support a fault",
+        "The node agent checks for support when it starts. Dropping packets requires nf_tables with set timeouts and \
+         random numbers, and pausing processes in attached pods requires ptrace. In networks that trialnet creates, \
+         `delay`, `partition`, `isolate` and `pause` need no support from the cluster node.";
+    AgentTimeout = "infra/agent-timeout", "a node agent is not running or does not respond",
+        "Faults that drop packets, and all faults on attached pods except removal, need a privileged trialnet pod in \
+         the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that pod's \
+         status. Rules that are not renewed expire in the kernel.";
+    Prober = "infra/prober", "the probe process failed",
+        "A supervisor starts a second trialnet process in its container to verify faults. That process could not be \
+         started or exited early. Look for an OOM kill or a process limit.";
+    ObjectTooLarge = "infra/object-too-large", "a node's files do not fit into one Kubernetes object",
+        "A node's files are delivered in a ConfigMap and its keys in a Secret, and Kubernetes limits each to 1 MiB. \
+         Make the files smaller, or put large files in the image.";
+    Render = "infra/render", "the nodes' files could not be generated",
+        "The finding has the chain adapter's error.";
+    ClusterForbidden = "infra/cluster-forbidden", "the cluster denied a request",
+        "An RBAC permission is missing (the finding names the verb and resource), or the credentials were rejected. \
+         `trialnet rbac` prints the permissions that a run needs.";
+    Quota = "infra/quota", "a cluster quota is too small",
+        "A ResourceQuota rejected an object or has no capacity for a pod. Lower the group's `resources`, or raise the \
+         quota that the finding names.";
+    ObjectRefused = "infra/object-refused", "an admission rule rejected an object",
+        "An admission rule (a policy, a LimitRange, Pod Security) rejected the object. The finding includes its \
+         message.";
+    NamespaceGone = "infra/namespace-gone", "the run's namespace was deleted externally",
+        "No more objects can be created in it. It was deleted manually, or by `trialnet gc` on a host with a \
+         different clock.";
+    ObjectInvalid = "infra/object-invalid", "the cluster rejected an object as invalid",
+        "The API server rejects a field's value, or its version does not support the field. `trialnet render` shows \
+         the objects.";
+    ObjectMissing = "infra/object-missing", "an object no longer exists, or the cluster does not support its kind",
+        "The object was deleted externally, or the API server is too old.";
+    ObjectConflict = "infra/object-conflict", "an object was modified concurrently",
+        "Every retry conflicted with another update. A controller is probably modifying the same object.";
+    EvictionRefused = "infra/eviction-refused", "a disruption budget blocked a pod eviction",
+        "So many nodes are already down that the chain would lose its quorum, so the API server returned 429. Take \
+         fewer nodes down at a time, or set `expect_blocked = true` if the scenario is meant to test this.";
+    ClusterBusy = "infra/cluster-busy", "the API server is reachable but cannot serve requests",
+        "Several attempts failed over several seconds; the finding includes the server's message. Typical causes are \
+         overload, an unavailable etcd or a failing webhook.";
+    ClusterUnreachable = "infra/cluster-unreachable", "the API server does not respond",
+        "The cluster is down, the kubeconfig has an outdated address, or there is no network connection. The finding \
+         includes the connection error.";
+    ClusterConfig = "infra/cluster-config", "the cluster for the run cannot be determined",
+        "There is no kubeconfig, the context does not exist, or the settings conflict. Select a context with \
+         --context, or let trialnet create a kind cluster with --create.";
+    ClusterRemote = "infra/cluster-remote", "the cluster is not verified to be local",
+        "Trialnet creates and deletes namespaces and kills pods. It does so without confirmation only in a running \
+         kind cluster or minikube profile on this host, as reported by the container engine or by minikube. A context \
+         name or a loopback address is no proof: it may be a tunnel. Start the cluster if it is stopped, or name it \
+         with --context and --allow-remote on the command line.";
+    ClusterCreate = "infra/cluster-create", "a kind cluster could not be created or deleted",
+        "The finding includes kind's output. `trialnet gc` removes any leftovers.";
+    ImageBinary = "infra/image-binary", "an image cannot be built from a binary",
+        "The file is a script, is built for another platform, or needs a missing library. Link it statically, or set \
+         an `image` that the cluster can pull.";
+    ImageName = "infra/image-name", "an image has no name that the cluster could pull",
+        "Images can be loaded only into kind and minikube clusters; any other cluster has to pull them. `trialnet \
+         image` writes the image of trialnet, or of a version's binary, to a file. Push it to a registry that the \
+         cluster can reach, and set `agent_image` in [backend.kubernetes] or `image` in the version.";
+    ImageLoad = "infra/image-load", "an image could not be loaded into the cluster",
+        "The finding includes the output of docker or minikube. Clusters other than kind and minikube have to pull \
+         their images: set an `image`.";
+    PullSecret = "infra/pull-secret", "a Secret with registry credentials cannot be copied",
+        "`pull_secrets` in [backend.kubernetes] names Secrets as \"namespace/name\", or as \"name\" in the namespace \
+         `default`. They must have the type kubernetes.io/dockerconfigjson, as created by `kubectl create secret \
+         docker-registry`, and are copied into each run's namespace.";
+    KubeNodesInsufficient = "infra/kube-nodes-insufficient", "the cluster has too few schedulable nodes",
+        "Each target of a `drain`, `cordon` or `node_failure` fault needs a dedicated cluster node, and the remaining \
+         nodes need one more. Target fewer nodes, or use a larger cluster (`kind create cluster` with workers).";
+    KubeNodeMissing = "infra/kube-node-missing", "a node's pod is not scheduled on a cluster node",
+        "Another fault deleted the pod, and its replacement is pending or being created. Wait for the node to recover \
+         before targeting its cluster node.";
+    KubeNodeShared = "infra/kube-node-shared",
+        "the target cluster node also hosts a chain node that the fault does not target",
+        "The fault would affect that node too, which the quorum analysis does not account for. Trialnet schedules the \
+         nodes apart, so a pod has been moved since.";
+    KubeNodeDocker = "infra/kube-node-docker", "a cluster node cannot be stopped, paused or restarted",
+        "This works only on kind, whose cluster nodes are containers on this host that docker can kill, pause and \
+         restart. The finding includes docker's output. Control-plane nodes are never targeted.";
+    KubeNodeState = "infra/kube-node-state",
+        "a cluster node is already unschedulable, or is not in the state that a fault requires",
+        "It was cordoned outside trialnet or targeted by another run before the fault, or the fault was reverted \
+         externally while active. `kubectl get nodes --show-labels` shows which run has labelled it.";
+    ApiOutageNoEffect = "infra/api-outage-no-effect", "the API server responds during an injected outage",
+        "`api_outage` pauses the API server processes in the control-plane containers of a kind cluster. Either they \
+         were resumed externally, or the address in the kubeconfig leads to a different server.";
+    NotReplaced = "infra/not-replaced", "a node's pod was not replaced by one of the new version",
+        "An upgrade updates the node's StatefulSet and waits for a running pod whose `controller-revision-hash` label \
+         equals the StatefulSet's `updateRevision`. `kubectl -n NAMESPACE describe statefulset NODE` shows why there \
+         is none.";
+    SessionNotFound = "infra/session-not-found", "no matching network is running",
+        "`trialnet up FILE` starts a network, and `trialnet ps` lists the running ones. Select a network by its \
+         scenario name or run ID.";
+    SessionAmbiguous = "infra/session-ambiguous", "several networks match",
+        "More than one running network matches. Pass the run ID, which is shown in the message and by `trialnet ps`.";
+    SessionState = "infra/session-state", "the session state cannot be read or written",
+        "A session's state is stored in session.json in its run directory, or in the Secret trialnet-session in its \
+         namespace. Without it, trialnet cannot tell which faults are active; `trialnet down` still removes the \
+         network.";
+    SessionBusy = "infra/session-busy", "another command is modifying the network",
+        "Commands that modify a network take a lock, because concurrent commands would miss each other's faults. Look \
+         for a `trialnet inject` or `heal` running in another terminal.";
+    SessionLog = "infra/session-log", "the log of a pod cannot be read",
+        "The message includes the API server's response. A container that has not started has no log; `kubectl \
+         describe pod` shows why.";
+    SessionFault = "infra/session-fault", "no active fault has this ID",
+        "`trialnet status` lists the active faults and their IDs.";
+}
