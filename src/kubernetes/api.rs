@@ -4,6 +4,14 @@
 //! permanent failure for minutes. This module retries only transient failures, with exponential backoff and an overall
 //! timeout.
 
+pub mod access;
+pub(crate) mod deletions;
+pub mod inspect;
+pub mod logs;
+pub mod port_forward;
+pub mod storage;
+pub mod watch;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -21,8 +29,8 @@ use tokio::time::Instant;
 use trialnet_model::error::InfraError;
 use trialnet_model::{Ms, NodeName, Removal};
 
-use super::objects::{self, MANAGER, Object};
-use super::provider::error_chain;
+use crate::objects::{self, MANAGER, Object};
+use crate::provider::error_chain;
 
 /// How many objects are applied concurrently; each uses one connection (HTTP/1.1).
 const CONCURRENCY: usize = 20;
@@ -752,7 +760,7 @@ fn retry_after(headers: &http::HeaderMap) -> Option<Duration> {
 }
 
 /// Returns a kubectl command line, for use in messages.
-pub(super) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str) -> String {
+pub(crate) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str) -> String {
     let context = context.iter().map(|context| format!(" --context {context}"));
     let namespace = namespace.iter().map(|namespace| format!(" -n {namespace}"));
     let flags: String = context.chain(namespace).collect();
@@ -763,8 +771,8 @@ pub(super) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str
 mod tests {
     use k8s_openapi::api::core::v1::Pod;
 
-    use super::super::mock::{MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockResponse, server, status};
 
     fn manifest(kind: &str, name: &str) -> Manifest {
         let (group, version, plural) = match kind {
@@ -981,7 +989,7 @@ mod tests {
             .lock()
             .unwrap()
             .iter()
-            .map(super::super::mock::MockRequest::route)
+            .map(crate::mock::MockRequest::route)
             .collect();
         assert_eq!(
             lines,

@@ -3,8 +3,10 @@
 //!
 //! Nothing is created, labeled or annotated, so nothing has to be restored. When a fault deletes a pod, its controller
 //! recreates it under the same name (a StatefulSet) or a new one (a Deployment); [`PodBindings`] tracks each node from
-//! pod to pod. The pods have no supervisor. Instead, the node agents ([`super::node_agents`]) cut links and pause or
+//! pod to pod. The pods have no supervisor. Instead, the node agents ([`crate::lifecycle::node_agents`]) cut links and pause or
 //! kill processes, under leases that the kernel enforces, and run probes from inside the pods.
+
+pub mod claim;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,18 +33,19 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::{Attach, AttachGroup, Ms, NodeName, Persistence, Removal, Stress, labels};
 
-use super::api::{Api, Cause, Failure};
-use super::claim::Claim;
-use super::deletions::Deletions;
-use super::logs::{self, Logs};
-use super::node_agents::{NodeAgents, unexpected_reply};
-use super::packet_links::{AgentProbe, PacketRules};
-use super::port_forward::{self, PortForward};
-use super::udp_probe::{self, UdpProber};
-use super::watch::{self, Container, CrashedContainer, NamespaceView, PodWatcher, State, Terminated};
-use super::{
-    API_LOST_AFTER, FINAL_LOGS_TIMEOUT, Kubernetes, KubernetesOptions, RENEW_TIMEOUT, REQUEST_TIMEOUT, access,
-    capabilities, lock, provider,
+use crate::api::access;
+use crate::api::deletions::Deletions;
+use crate::api::logs::{self, Logs};
+use crate::api::port_forward::{self, PortForward};
+use crate::api::watch::{self, Container, CrashedContainer, NamespaceView, PodWatcher, State, Terminated};
+use crate::api::{Api, Cause, Failure};
+use crate::attach::claim::Claim;
+use crate::faults::agents::{NodeAgents, unexpected_reply};
+use crate::faults::packet_links::{AgentProbe, PacketRules};
+use crate::faults::udp_probe::{self, UdpProber};
+use crate::{
+    API_LOST_AFTER, FINAL_LOGS_TIMEOUT, Kubernetes, KubernetesOptions, RENEW_TIMEOUT, REQUEST_TIMEOUT, capabilities,
+    lock, provider,
 };
 
 /// Timeout for the initial pod listing.
@@ -557,7 +560,7 @@ impl Attached {
             let now = pods.with_view(|view| incarnations(view, node));
             let mut both = before.iter().zip(&now);
             if let Some(observed) =
-                both.find_map(|(before, now)| super::describe_replacement(before.as_ref(), now.as_ref()))
+                both.find_map(|(before, now)| crate::describe_replacement(before.as_ref(), now.as_ref()))
             {
                 return Ok(format!("{node}: {observed}"));
             }
@@ -1404,7 +1407,7 @@ mod tests {
             rpc_port: None,
             parts,
         };
-        let (client, _) = super::super::mock::server(|request| panic!("unexpected request for {}", request.path));
+        let (client, _) = crate::mock::server(|request| panic!("unexpected request for {}", request.path));
         let api = Api::new(client);
         let pods = [labelled("a", "full"), labelled("b", "validator"), labelled("c", "none")];
         let bind = |parts| bind_pods(&api, &attach(parts), &[], &pods);

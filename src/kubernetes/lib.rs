@@ -5,36 +5,18 @@
 //! startup failures come from the API server ([`watch`]), not from the fault injector. A reaper process ([`reaper`])
 //! deletes the namespace on request, or when trialnet dies.
 
-pub mod access;
 pub mod api;
-pub mod api_outage;
 pub mod attach;
-pub mod capabilities;
-pub mod claim;
 mod command;
-pub mod control;
 pub mod credentials;
-mod deletions;
-pub mod gc;
+mod faults;
 pub mod image;
-pub mod inspect;
-mod job;
-pub mod kube_nodes;
 mod kubeconfig;
+mod lifecycle;
 mod local_cluster;
-pub mod logs;
-pub mod node_agents;
+mod managed;
 pub mod objects;
-mod packet_links;
-pub mod port_forward;
 pub mod provider;
-pub mod reaper;
-pub mod replace;
-pub mod session;
-pub mod storage;
-pub mod teardown;
-mod udp_probe;
-pub mod watch;
 
 #[cfg(test)]
 mod mock;
@@ -75,22 +57,29 @@ use trialnet_model::{
     env,
 };
 
+use self::api::deletions::Deletions;
+use self::api::logs::Logs;
+use self::api::port_forward::PortForward;
+use self::api::watch::{PodWatcher, State};
 use self::api::{Api, Cause};
-use self::claim::Claim;
-use self::control::{BeforeExit, Connect, Control, Peer};
+pub use self::api::{access, inspect, logs, port_forward, storage, watch};
+use self::attach::claim;
+use self::attach::claim::Claim;
 use self::credentials::Credentials;
-use self::deletions::Deletions;
-use self::kube_nodes::lease::LeaseHolder;
-use self::logs::Logs;
-use self::node_agents::NodeAgents;
+use self::faults::agents::NodeAgents;
+use self::faults::control::{BeforeExit, Connect, Control, Peer};
+use self::faults::packet_links::{AgentProbe, PacketRules};
+use self::faults::udp_probe::UdpProber;
+use self::faults::{api_outage, udp_probe};
+pub use self::faults::{capabilities, control};
+use self::lifecycle::kube_nodes::lease::LeaseHolder;
+use self::lifecycle::reaper::Reaper;
+pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
+use self::managed::job;
+use self::managed::replace::Replacements;
+pub use self::managed::session;
 use self::objects::{Image, images};
-use self::packet_links::{AgentProbe, PacketRules};
-use self::port_forward::PortForward;
 use self::provider::{Cluster, Flags};
-use self::reaper::Reaper;
-use self::replace::Replacements;
-use self::udp_probe::UdpProber;
-use self::watch::{PodWatcher, State};
 
 /// The file in the log directory that receives the reaper's stderr.
 const REAPER_LOG: &str = "trialnet.guard.log";

@@ -10,7 +10,7 @@ pub mod observer;
 pub mod quantity;
 
 mod files;
-pub(super) mod pod;
+pub(crate) mod pod;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -32,7 +32,7 @@ use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Program};
 use trialnet_model::{Kubernetes, Ms, NodeName, Persistence, PullPolicy, PullSecret};
 
-use super::credentials::{self, Credentials};
+use crate::credentials::{self, Credentials};
 
 /// The field manager for server-side apply.
 pub const MANAGER: &str = "trialnet";
@@ -96,7 +96,7 @@ pub struct Options {
     pub dedicated: BTreeSet<NodeName>,
     /// The `kubernetes.io/hostname` labels of the cluster nodes reserved for dedicated use; empty if not chosen yet.
     pub reserved_kube_nodes: Vec<String>,
-    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`super::storage`].
+    /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`crate::api::storage`].
     pub pinned_to: Option<String>,
     /// The link faults that apply in new pods until their supervisors receive an update.
     pub shapes: Vec<LinkShape>,
@@ -225,7 +225,7 @@ impl Object {
 }
 
 /// Serializes an object as a YAML document that starts with `---`.
-pub(super) fn yaml(object: &serde_json::Value) -> Result<String, InfraError> {
+pub(crate) fn yaml(object: &serde_json::Value) -> Result<String, InfraError> {
     let options = serde_saphyr::ser_options! {
         // Never fold lines: line breaks may be significant in embedded files.
         folded_wrap_chars: 1 << 24,

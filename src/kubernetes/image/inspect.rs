@@ -5,8 +5,8 @@ use trialnet_model::error::InfraError;
 use trialnet_model::{Provider, env};
 
 use super::load::{ctr, minikube_crictl};
+use crate::api::watch::Pod;
 use crate::provider::Cluster;
-use crate::watch::Pod;
 
 /// Adds the image's entry point to the error if a container of `pod` found no binary to run. Returns the error
 /// unchanged if the runtime is unreachable, as on any cluster other than kind and minikube.

@@ -22,7 +22,7 @@ use super::{
     DEFAULT_REQUESTS, DEFAULT_STORAGE, Image, NODE, Options, VOTING, container_path, image_of, labels, node_label,
     node_meta, port_name, ports, pull_secret_name, quantities, quantity, requests,
 };
-use crate::kube_nodes::HOSTNAME;
+use crate::lifecycle::kube_nodes::HOSTNAME;
 
 /// The init container that copies trialnet into pods that use other images.
 pub(super) const INSTALL: &str = "install";

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraError, infra_error};
 
-use super::api::{Api, Failure};
-use super::kube_nodes::{self, CONTROL_PLANE};
-use super::objects::{MANAGED_BY, MANAGER, RUN};
-use super::provider;
+use crate::api::{Api, Failure};
+use crate::lifecycle::kube_nodes::{self, CONTROL_PLANE};
+use crate::objects::{MANAGED_BY, MANAGER, RUN};
+use crate::provider;
 
 /// Timeout for one probe of the paused API server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ kill -STOP $servers
 /// # Errors
 /// `infra/kube-node-shared` if other runs use the cluster; `infra/kube-node-docker`; `infra/api-outage-no-effect` if it
 /// responds during the outage; `infra/cluster-unreachable` if it does not recover.
-pub(super) async fn pause_api_server(
+pub(crate) async fn pause_api_server(
     api: &Api,
     client: &Client,
     (namespace, cluster): (&str, &str),

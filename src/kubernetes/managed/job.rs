@@ -16,13 +16,13 @@ use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::spec::{Job, JobOutput, Program};
 
-use super::api::Manifest;
-use super::image::add_entry_point;
-use super::objects::job::{self as object, CONTAINER, JOB};
-use super::objects::{self, Image};
-use super::provider::with_retries;
-use super::watch::{Container, PodWatcher, State, Terminated};
-use super::{ClusterHandle, Kubernetes, Shared};
+use crate::api::Manifest;
+use crate::api::watch::{Container, PodWatcher, State, Terminated};
+use crate::image::add_entry_point;
+use crate::objects::job::{self as object, CONTAINER, JOB};
+use crate::objects::{self, Image};
+use crate::provider::with_retries;
+use crate::{ClusterHandle, Kubernetes, Shared};
 
 /// How long a new namespace may take to get its service account.
 const SERVICE_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,13 +33,13 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State that the jobs of a run share.
 #[derive(Default)]
-pub(super) struct Jobs {
+pub(crate) struct Jobs {
     /// Object options by binary, so that each image is built and loaded once.
     prepared: tokio::sync::Mutex<BTreeMap<String, Arc<objects::Options>>>,
 }
 
 impl Kubernetes {
-    pub(super) async fn do_run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
+    pub(crate) async fn do_run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
         let handle = self.cluster_handle().await?;
         if self.shared.options.persistence.is_lost(true) && !job.volumes.is_empty() {
             return Err(infra_error(

@@ -19,9 +19,9 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-use super::api::{Api, Cause, Failure, Kind};
-use super::node_agents::AGENTS;
-use super::objects::{MANAGED_BY, MANAGER, RUN};
+use crate::api::{Api, Cause, Failure, Kind};
+use crate::lifecycle::node_agents::AGENTS;
+use crate::objects::{MANAGED_BY, MANAGER, RUN};
 
 /// The default timeout for deleting a namespace.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -409,8 +409,8 @@ mod tests {
 
     use serde_json::Value;
 
-    use super::super::mock::{MockRequest, MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockRequest, MockResponse, server, status};
 
     /// A mock namespace whose contents disappear when they are deleted.
     #[derive(Default)]

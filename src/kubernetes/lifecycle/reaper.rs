@@ -31,9 +31,12 @@ use trialnet_model::Ms;
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::record::{Record, json_line};
 
-use super::api::{Api, Failure};
-use super::objects::{EXPIRES, RUN};
-use super::{kube_nodes, node_agents, provider, teardown};
+use crate::api::{Api, Failure};
+use crate::lifecycle::kube_nodes;
+use crate::lifecycle::node_agents;
+use crate::lifecycle::teardown;
+use crate::objects::{EXPIRES, RUN};
+use crate::provider;
 
 /// The protocol version.
 pub const PROTOCOL: u32 = 2;
@@ -266,7 +269,7 @@ async fn renew(setup: Setup, sender: mpsc::UnboundedSender<String>) {
         match Box::pin(renewed).await {
             Ok(true) => existed = true,
             Ok(false) if existed => {
-                let gone = super::deletions::namespace_deleted(&cluster.namespace);
+                let gone = crate::api::deletions::namespace_deleted(&cluster.namespace);
                 send_message(&sender, &Message::InfraError(gone));
                 return;
             }

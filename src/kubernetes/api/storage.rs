@@ -10,9 +10,9 @@ use kube::ResourceExt;
 use trialnet_model::Persistence;
 use trialnet_model::error::{InfraError, infra_error};
 
-use super::api::{Api, Cause, Failure};
-use super::inspect::is_default_class;
-use super::kube_nodes::{CONTROL_PLANE, HOSTNAME};
+use crate::api::inspect::is_default_class;
+use crate::api::{Api, Cause, Failure};
+use crate::lifecycle::kube_nodes::{CONTROL_PLANE, HOSTNAME};
 
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the node where minikube runs its provisioner.
@@ -94,8 +94,8 @@ impl std::fmt::Display for Pin {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::mock::{MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockResponse, server, status};
 
     /// A cluster with minikube's default class, a class `local-path`, and this many nodes.
     fn minikube(nodes: usize) -> Api {

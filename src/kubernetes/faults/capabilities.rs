@@ -8,11 +8,12 @@ use kube::ResourceExt;
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Kubernetes, Persistence, Provider, env};
 
-use super::api::{Api, Failure};
-use super::kube_nodes::{self, CONTROL_PLANE};
-use super::provider::{self, Cluster, Flags};
-use super::storage::Pin;
-use super::{access, gc};
+use crate::api::access;
+use crate::api::storage::Pin;
+use crate::api::{Api, Failure};
+use crate::lifecycle::gc;
+use crate::lifecycle::kube_nodes::{self, CONTROL_PLANE};
+use crate::provider::{self, Cluster, Flags};
 
 /// The optional fault capabilities of a cluster. Each is `Ok` with details, or `Err` with the reason why it is
 /// unavailable.
@@ -108,8 +109,8 @@ async fn check_outage_targets(cluster: &Cluster, names: Result<Vec<String>, Infr
 mod tests {
     use serde_json::json;
 
-    use super::super::mock::{MockResponse, server};
     use super::*;
+    use crate::mock::{MockResponse, server};
 
     /// Returns the capabilities of a cluster with these (name, is control plane) nodes, for credentials that may access
     /// every resource except `denied`.

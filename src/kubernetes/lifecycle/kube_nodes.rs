@@ -18,18 +18,18 @@ use trialnet_agent::registry::GcReport;
 use trialnet_model::error::{InfraError, infra_error, node_infra_error};
 use trialnet_model::{NodeName, Outage, Provider, env};
 
-use super::api::{Api, Cause, Failure};
-use super::command::Invocation;
-use super::objects::{MANAGED_BY, MANAGER, RUN};
-use super::provider::Cluster;
-use super::watch::NamespaceView;
+use crate::api::watch::NamespaceView;
+use crate::api::{Api, Cause, Failure};
+use crate::command::Invocation;
+use crate::objects::{MANAGED_BY, MANAGER, RUN};
+use crate::provider::Cluster;
 
 /// The label on a cluster node that a run has cordoned. Its value is the run's namespace.
 pub const CORDONED: &str = "trialnet.dev/cordoned-by";
 /// The label on a cluster node that a run has stopped or paused. Its value is the run's namespace.
 pub const STOPPED_BY: &str = "trialnet.dev/stopped-by";
 /// The label on control-plane nodes.
-pub(super) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The label by which the scheduler identifies a cluster node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -55,7 +55,7 @@ const RESTORE_ATTEMPTS: u32 = 50;
 /// # Errors
 /// If a target is not scheduled, or shares its cluster node with another of the network's `nodes`, which the fault
 /// would also affect.
-pub(super) fn target_kube_nodes(
+pub(crate) fn target_kube_nodes(
     view: &NamespaceView,
     targets: &[NodeName],
     nodes: &BTreeSet<&NodeName>,
@@ -85,12 +85,12 @@ pub(super) fn target_kube_nodes(
 }
 
 /// Returns the network's nodes on a cluster node.
-pub(super) fn nodes_on<'a>(
+pub(crate) fn nodes_on<'a>(
     view: &'a NamespaceView,
     host: &str,
     nodes: &BTreeSet<&NodeName>,
 ) -> impl Iterator<Item = &'a NodeName> {
-    let there = move |pod: &&super::watch::Pod| pod.host.as_deref() == Some(host);
+    let there = move |pod: &&crate::api::watch::Pod| pod.host.as_deref() == Some(host);
     let known = move |node: &&NodeName| nodes.contains(node);
     (view.pods.values())
         .filter(there)
@@ -139,7 +139,7 @@ fn fault_label(node: &Node) -> Option<(&'static str, &String)> {
         .find_map(|key| Some((key, node.labels().get(key)?)))
 }
 
-pub(super) fn is_schedulable(node: &Node) -> bool {
+pub(crate) fn is_schedulable(node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
     let tainted = spec
         .taints
@@ -193,7 +193,7 @@ async fn pause(kube_node: &str, cluster: &str) -> Result<(), InfraError> {
 }
 
 /// Checks that a cluster node is a running container of this kind cluster.
-pub(super) async fn check_running(kube_node: &str, cluster: &str) -> Result<(), InfraError> {
+pub(crate) async fn check_running(kube_node: &str, cluster: &str) -> Result<(), InfraError> {
     let expected = format!("{kube_node} is a running node of the kind cluster {cluster}");
     match inspect_container(kube_node).await? {
         Some(observed) if observed == (RUNNING.to_owned(), cluster.to_owned()) => Ok(()),
@@ -273,7 +273,7 @@ async fn inspect_container(kube_node: &str) -> Result<Option<(String, String)>, 
 }
 
 /// Runs docker, or the container engine that kind is configured to use.
-pub(super) async fn docker(args: &[&str]) -> Result<String, InfraError> {
+pub(crate) async fn docker(args: &[&str]) -> Result<String, InfraError> {
     let binary = env::kind_provider();
     Invocation::new(DOCKER, &binary, args, DOCKER_TIMEOUT).output().await
 }
@@ -523,8 +523,8 @@ mod tests {
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use trialnet_model::Ms;
 
-    use super::super::mock::{MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockResponse, server, status};
 
     /// Mocks a cluster with one node that can be read and patched.
     fn mock_cluster(labels: Value, unschedulable: bool) -> (Api, Arc<Mutex<Value>>) {

@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Attach, labels};
 
-use super::api::{Api, Failure};
-use super::gc::{self, has_expired};
-use super::node_agents;
-use super::watch::Pod;
+use crate::api::watch::Pod;
+use crate::api::{Api, Failure};
+use crate::lifecycle::gc::{self, has_expired};
+use crate::lifecycle::node_agents;
 
 /// The namespace annotation that holds a run's [`Claim`] as JSON.
 pub const CLAIM_ANNOTATION: &str = "trialnet.dev/targets";
@@ -111,8 +111,8 @@ mod tests {
     use serde_json::{Value, json};
     use trialnet_model::AttachGroup;
 
-    use super::super::mock::{MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockResponse, server, status};
 
     fn attach(namespace: &str, selector: &str, parts: &[&str]) -> Attach {
         let part = |selector: &&str| AttachGroup {

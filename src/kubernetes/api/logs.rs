@@ -32,7 +32,7 @@ use trialnet_model::crash::ExitLog;
 use trialnet_model::sync::lock;
 
 use self::sync::{Followers, Progress};
-use super::watch::{Container, CrashedContainer, Event, PodWatcher, State};
+use crate::api::watch::{Container, CrashedContainer, Event, PodWatcher, State};
 
 /// The subdirectory of the run directory for object dumps.
 const OBJECTS: &str = "objects";

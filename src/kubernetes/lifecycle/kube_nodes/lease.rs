@@ -21,9 +21,9 @@ use trialnet_model::Ms;
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::record::Record;
 
-use super::super::api::Api;
-use super::super::provider::{self, Cluster};
-use super::super::teardown;
+use crate::api::Api;
+use crate::lifecycle::teardown;
+use crate::provider::{self, Cluster};
 
 /// Timeout for the lease holder to start, allowing for a busy host.
 const START_TIMEOUT: Duration = Duration::from_secs(15);

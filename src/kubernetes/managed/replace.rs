@@ -14,9 +14,9 @@ use trialnet_model::spec::{Addresses, NodeSpec, Program};
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Removal};
 
-use super::objects::{self, NODE, Object};
-use super::watch::{Pod, State};
-use super::{ClusterHandle, Images, Kubernetes, Network, api};
+use crate::api::watch::{Pod, State};
+use crate::objects::{self, NODE, Object};
+use crate::{ClusterHandle, Images, Kubernetes, Network, api};
 
 /// How long to wait for the controller to start deleting the old pod before deleting it directly.
 const ROLLOUT_GRACE: Duration = Duration::from_secs(5);
@@ -28,16 +28,16 @@ const REPLACED: &str = "trialnet.dev/replaced";
 const CODE: &str = "infra/not-replaced";
 
 /// The specs that may replace nodes during the run, and the options for building their objects.
-pub(super) struct Replacements {
-    pub(super) options: objects::Options,
+pub(crate) struct Replacements {
+    pub(crate) options: objects::Options,
     /// Each replacement spec, with the images of its components.
-    pub(super) nodes: Vec<(NodeSpec, Images)>,
+    pub(crate) nodes: Vec<(NodeSpec, Images)>,
 }
 
 impl Kubernetes {
     /// Replaces a node with `spec`, and waits up to the start timeout until its pod has the new revision and its
     /// processes have started. Fails early if the pod cannot run.
-    pub(super) async fn do_replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+    pub(crate) async fn do_replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
         let cluster = self.cluster_handle().await?;
         let shared = &self.shared;
         let (network, node) = (shared.network()?, shared.node(&spec.name)?);
@@ -213,7 +213,7 @@ fn has_same_binaries(one: &NodeSpec, other: &NodeSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watch::Container;
+    use crate::api::watch::Container;
 
     #[test]
     fn each_replacement_changes_only_the_pod_annotation() {
@@ -252,7 +252,7 @@ mod tests {
             initial_restarts: 0,
         };
         let up = || State::Running { since: None };
-        let ended = || State::Terminated(crate::watch::Terminated::default());
+        let ended = || State::Terminated(crate::api::watch::Terminated::default());
         let pod = |containers: Vec<Container>| Pod {
             containers,
             ..Pod::default()

@@ -14,27 +14,28 @@ use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, Pa
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
-use super::node_agents::{NodeAgents, unexpected_reply};
-use super::watch::PodWatcher;
-use super::{REQUEST_TIMEOUT, udp_probe};
+use crate::REQUEST_TIMEOUT;
+use crate::api::watch::PodWatcher;
+use crate::faults::agents::{NodeAgents, unexpected_reply};
+use crate::faults::udp_probe;
 
 /// The active link shapes and packet filters. The engine sets them separately, but the agents take them together.
 #[derive(Default)]
-pub(super) struct PacketRules(Mutex<(Vec<LinkShape>, Vec<PacketShape>)>);
+pub(crate) struct PacketRules(Mutex<(Vec<LinkShape>, Vec<PacketShape>)>);
 
 impl PacketRules {
     /// Replaces the cuts and delays.
-    pub(super) fn set_shapes(&self, shapes: &[LinkShape]) {
+    pub(crate) fn set_shapes(&self, shapes: &[LinkShape]) {
         lock(&self.0).0 = shapes.to_vec();
     }
 
     /// Replaces the packet losses and rate limits.
-    pub(super) fn set_filters(&self, filters: &[PacketShape]) {
+    pub(crate) fn set_filters(&self, filters: &[PacketShape]) {
         lock(&self.0).1 = filters.to_vec();
     }
 
     /// Returns the arguments of [`NodeAgents::set_packet_rules`]: the filters, cuts included, and the delayed links.
-    pub(super) fn merged(&self) -> (Vec<PacketShape>, Vec<LinkShape>) {
+    pub(crate) fn merged(&self) -> (Vec<PacketShape>, Vec<LinkShape>) {
         let (mut shapes, filters) = lock(&self.0).clone();
         let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
             from: from.clone(),
@@ -51,14 +52,14 @@ impl PacketRules {
 }
 
 /// Probes links from inside the network namespaces of pods, through the node agents.
-pub(super) struct AgentProbe<'a> {
-    pub(super) agents: &'a NodeAgents,
-    pub(super) pods: &'a PodWatcher,
+pub(crate) struct AgentProbe<'a> {
+    pub(crate) agents: &'a NodeAgents,
+    pub(crate) pods: &'a PodWatcher,
 }
 
 impl AgentProbe<'_> {
     /// Sends a request about a node's pod, given by its UID, to the agent of that pod's cluster node.
-    pub(super) async fn request(
+    pub(crate) async fn request(
         &self,
         node: &str,
         request: impl FnOnce(String) -> AgentRequest,
@@ -73,7 +74,7 @@ impl AgentProbe<'_> {
     }
 
     /// Listens in a node's pod. Returns the addresses at which datagrams are counted and connections are accepted.
-    pub(super) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), InfraError> {
+    pub(crate) async fn listen(&self, node: &str) -> Result<(SocketAddr, SocketAddr), InfraError> {
         let (datagrams, connections) = match self.request(node, |pod| AgentRequest::Listen { pod }).await? {
             Reply::Listening { datagrams, connections } => (datagrams, connections),
             other => return Err(unexpected_reply(node, &other)),
@@ -84,7 +85,7 @@ impl AgentProbe<'_> {
     }
 
     /// Probes links. All connections between two pods count for their link, whichever side dialled.
-    pub(super) async fn links(
+    pub(crate) async fn links(
         &self,
         links: &[LinkId],
         options: &LinkProbeOptions,

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use trialnet_model::NodeName;
 use trialnet_model::sync::lock;
 
-use super::super::api::{Api, Cause, Failure};
-use super::super::watch::{NamespaceView, PodWatcher};
 use super::{NAME, SYSTEM};
+use crate::api::watch::{NamespaceView, PodWatcher};
+use crate::api::{Api, Cause, Failure};
 
 /// The prefix of a run's annotation. The run ID follows; the value is a comma-separated list of cluster nodes.
 const HOSTS: &str = "hosts.trialnet.dev/";
@@ -34,7 +34,7 @@ pub(super) fn affinity(hosts: &BTreeSet<&str>) -> Value {
 }
 
 /// Keeps the list of `run` equal to the cluster nodes of `pods`. Never returns; `error` holds the last failure.
-pub(super) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &Mutex<Option<String>>) {
+pub(crate) async fn follow(api: &Api, run: &str, mut pods: PodWatcher, error: &Mutex<Option<String>>) {
     let mut last_hosts = BTreeMap::new();
     let mut placed = BTreeSet::new();
     loop {
@@ -104,8 +104,8 @@ fn patch(set: &DaemonSet, change: Option<(&str, &BTreeSet<String>)>, registered:
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::watch::Pod;
     use super::*;
+    use crate::api::watch::Pod;
 
     #[test]
     fn the_agents_run_on_the_cluster_nodes_of_all_registered_runs() {

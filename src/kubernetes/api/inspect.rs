@@ -11,8 +11,8 @@ use kube::{Client, Error, ResourceExt};
 use serde_json::json;
 use trialnet_model::error::{InfraError, infra_error};
 
-use super::objects::{EXPIRES, MANAGED_BY, RUN, quantity};
-use super::provider::error_chain;
+use crate::objects::{EXPIRES, MANAGED_BY, RUN, quantity};
+use crate::provider::error_chain;
 
 /// Timeout for one request to the API server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -180,7 +180,7 @@ pub async fn storage_classes(client: &Client) -> Result<Vec<(String, bool)>, Inf
 }
 
 /// Returns whether `class` is marked as a default storage class.
-pub(super) fn is_default_class(class: &StorageClass) -> bool {
+pub(crate) fn is_default_class(class: &StorageClass) -> bool {
     class
         .annotations()
         .get(DEFAULT_CLASS)

@@ -16,10 +16,13 @@ use trialnet_agent::registry::{ClusterLocation, GcReport, RunEntry, RunLiveness}
 use trialnet_model::error::InfraError;
 use trialnet_model::{Kubernetes, Ms};
 
-use super::api::{Api, Failure};
-use super::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO};
-use super::provider::{self, Flags};
-use super::{kube_nodes, node_agents, reaper, teardown};
+use crate::api::{Api, Failure};
+use crate::lifecycle::kube_nodes;
+use crate::lifecycle::node_agents;
+use crate::lifecycle::reaper;
+use crate::lifecycle::teardown;
+use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO};
+use crate::provider::{self, Flags};
 
 /// How many namespaces are deleted concurrently.
 const CONCURRENCY: usize = 8;
@@ -72,11 +75,11 @@ impl ClusterRun {
 }
 
 /// Returns when a namespace expires.
-pub(super) fn expiry(namespace: &Namespace) -> Option<SystemTime> {
+pub(crate) fn expiry(namespace: &Namespace) -> Option<SystemTime> {
     humantime::parse_rfc3339(namespace.annotations().get(EXPIRES)?).ok()
 }
 
-pub(super) fn has_expired(expires: SystemTime, now: SystemTime, older_than: Duration) -> bool {
+pub(crate) fn has_expired(expires: SystemTime, now: SystemTime, older_than: Duration) -> bool {
     now.duration_since(expires).is_ok_and(|since| since >= older_than)
 }
 
@@ -355,8 +358,8 @@ pub fn time_until(moment: SystemTime, now: SystemTime) -> (Ms, bool) {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::mock::{MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockResponse, server, status};
 
     fn namespace(name: &str, expires: Option<SystemTime>) -> Value {
         let annotations = match expires {
@@ -376,10 +379,7 @@ mod tests {
     }
 
     /// Returns a cluster with a live run, one that expired a minute ago, and one without an expiry.
-    fn cluster() -> (
-        Api,
-        std::sync::Arc<std::sync::Mutex<Vec<super::super::mock::MockRequest>>>,
-    ) {
+    fn cluster() -> (Api, std::sync::Arc<std::sync::Mutex<Vec<crate::mock::MockRequest>>>) {
         let all = vec![
             namespace("alive", moment(86_400)),
             namespace("over", moment(-60)),

@@ -23,9 +23,10 @@ use trialnet_model::error::{InfraError, infra_error, node_infra_error};
 use trialnet_model::exhaustion::EVICTED;
 use trialnet_model::{Ms, NodeName};
 
-use super::attach::PodBindings;
-use super::objects::NODE;
-use super::{api, logs};
+use crate::api;
+use crate::api::logs;
+use crate::attach::PodBindings;
+use crate::objects::NODE;
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
 pub const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,7 +159,7 @@ impl Container {
 }
 
 /// Strips the runtime prefix from a container ID.
-pub(super) fn strip_runtime_prefix(id: &str) -> &str {
+pub(crate) fn strip_runtime_prefix(id: &str) -> &str {
     id.rsplit('/').next().unwrap_or(id)
 }
 
@@ -743,7 +744,7 @@ impl Pod {
 
 impl Terminated {
     /// Describes the termination for a message.
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let Self {
             code,
             signal,
@@ -765,7 +766,7 @@ impl Terminated {
 }
 
 /// Converts an API pod. `before` is the previous state of the pod with that name.
-pub(super) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
+pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     let v1::Pod { metadata, spec, status } = pod;
     let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
     let labels = metadata.labels.unwrap_or_default();
@@ -1015,8 +1016,8 @@ fn pod_changed(view: &mut NamespaceView, change: watcher::Event<v1::Pod>, listed
 mod tests {
     use serde_json::json;
 
-    use super::super::mock::{MockResponse, server};
     use super::*;
+    use crate::mock::{MockResponse, server};
 
     /// Returns a pod with one container in this state and with this many restarts.
     fn pod(state: serde_json::Value, last: serde_json::Value, restarts: u32) -> Pod {

@@ -21,12 +21,15 @@ use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeSpec};
 
-use super::api::{Api, Cause, Failure, Manifest};
-use super::credentials::Credentials;
-use super::objects::{self, EXPIRES, MANAGED_BY, MANAGER, RUN, SCENARIO};
-use super::provider::{self, Flags};
-use super::watch::PodWatcher;
-use super::{ClusterHandle, Kubernetes, KubernetesOptions, Network, Node, Shared, gc, reaper, teardown};
+use crate::api::watch::PodWatcher;
+use crate::api::{Api, Cause, Failure, Manifest};
+use crate::credentials::Credentials;
+use crate::lifecycle::gc;
+use crate::lifecycle::reaper;
+use crate::lifecycle::teardown;
+use crate::objects::{self, EXPIRES, MANAGED_BY, MANAGER, RUN, SCENARIO};
+use crate::provider::{self, Flags};
+use crate::{ClusterHandle, Kubernetes, KubernetesOptions, Network, Node, Shared};
 
 /// The label on session namespaces and on their state Secret.
 pub const SESSION_LABEL: &str = "trialnet.dev/session";
@@ -167,7 +170,7 @@ impl SessionNamespace {
         {
             return Err(format!("locked by {holder}"));
         }
-        let annotation = format!("{} {}", super::owner(), reaper::expires_in(LOCK_TTL));
+        let annotation = format!("{} {}", crate::owner(), reaper::expires_in(LOCK_TTL));
         let version = secret.resource_version();
         let patch =
             json!({ "metadata": { "resourceVersion": version, "annotations": { LOCK_ANNOTATION: annotation } } });
@@ -272,7 +275,7 @@ impl Kubernetes {
         } });
         let marked = Box::pin(handle.api.merge::<Namespace>(None, namespace, &patch)).await;
         if !marked.map_err(Failure::into_infra_error)? {
-            return Err(super::deletions::namespace_deleted(namespace));
+            return Err(crate::api::deletions::namespace_deleted(namespace));
         }
         Ok(SessionNamespace {
             api: handle.api.clone(),

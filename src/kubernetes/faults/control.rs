@@ -35,7 +35,7 @@ const NO_REPLY_ID: u64 = 1;
 const SIGKILL: i32 = 9;
 
 /// Connects to the supervisor in the current pod. Returns the pod's UID and the connection, or the same errors as
-/// [`super::port_forward::connect`].
+/// [`crate::api::port_forward::connect`].
 pub type Connect =
     Arc<dyn Fn() -> BoxFuture<'static, Result<(String, Box<dyn ByteStream>), (RpcFailure, String)>> + Send + Sync>;
 

@@ -12,7 +12,7 @@ use trialnet_model::link::{PROBER, PacketEvidence, ProbeBurst};
 use trialnet_model::{Ms, NodeName};
 
 /// Sends and counts datagrams in pods.
-pub(super) trait UdpProber: Sync {
+pub(crate) trait UdpProber: Sync {
     /// Starts counting datagrams in a node's pod and returns the listening address.
     fn listen(&self, node: &str) -> impl Future<Output = Result<SocketAddr, InfraError>> + Send;
 
@@ -34,7 +34,7 @@ pub(super) trait UdpProber: Sync {
 }
 
 /// Sends a probe burst for each pair of nodes and returns the packet counts.
-pub(super) async fn probe(
+pub(crate) async fn probe(
     pods: &impl UdpProber,
     pairs: &[(NodeName, NodeName)],
     burst: ProbeBurst,
@@ -73,7 +73,7 @@ pub(super) async fn probe(
 ///
 /// # Errors
 /// If the pod has no IP address.
-pub(super) fn pod_address(node: &str, ip: Option<&str>, port: u16) -> Result<SocketAddr, InfraError> {
+pub(crate) fn pod_address(node: &str, ip: Option<&str>, port: u16) -> Result<SocketAddr, InfraError> {
     match ip.map(str::parse::<IpAddr>) {
         Some(Ok(ip)) => Ok(SocketAddr::new(ip, port)),
         _ => Err(node_infra_error(

@@ -14,9 +14,9 @@ use kube::{Client, Error};
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::{Plan, PullSecret};
 
-use super::node_agents::{self, SYSTEM};
-use super::provider::{RequestError, error_chain, with_retries};
-use super::session;
+use crate::lifecycle::node_agents::{self, SYSTEM};
+use crate::managed::session;
+use crate::provider::{RequestError, error_chain, with_retries};
 
 /// RBAC permissions on one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -491,7 +491,7 @@ pub fn role(name: &str, subject: &RoleSubject, options: RoleOptions<'_>) -> Vec<
         name: Some(name.to_owned()),
         namespace: namespace.map(str::to_owned),
         labels: Some(BTreeMap::from([(
-            super::objects::MANAGED_BY.to_owned(),
+            crate::objects::MANAGED_BY.to_owned(),
             "trialnet".to_owned(),
         )])),
         ..ObjectMeta::default()

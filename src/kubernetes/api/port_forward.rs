@@ -548,8 +548,8 @@ impl AsyncWrite for Connection {
 mod tests {
     use serde_json::json;
 
-    use super::super::mock::{MockResponse, server, status};
     use super::*;
+    use crate::mock::{MockResponse, server, status};
 
     fn running_pod() -> MockResponse {
         let container = json!({ "name": "core", "image": "", "imageID": "", "ready": true, "restartCount": 0,

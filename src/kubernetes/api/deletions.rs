@@ -16,9 +16,9 @@ use trialnet_model::exhaustion::EVICTED;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
-use super::api::Api;
-use super::objects::{observer, pod_name};
-use super::watch::{self, NamespaceView, Pod, PodWatcher};
+use crate::api::Api;
+use crate::api::watch::{self, NamespaceView, Pod, PodWatcher};
+use crate::objects::{observer, pod_name};
 
 /// Timeout for the request that checks whether the whole namespace is being deleted.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Watches the pods of one run for external deletions and records each as an infrastructure error.
-pub(super) struct Deletions {
+pub(crate) struct Deletions {
     api: Api,
     pods: PodWatcher,
     records: mpsc::UnboundedSender<Record>,
@@ -50,7 +50,7 @@ struct Tracker {
 }
 
 impl Deletions {
-    pub(super) fn new(api: Api, pods: PodWatcher, records: mpsc::UnboundedSender<Record>) -> Self {
+    pub(crate) fn new(api: Api, pods: PodWatcher, records: mpsc::UnboundedSender<Record>) -> Self {
         let mut tracker = Tracker::default();
         pods.with_view(|view| tracker.update(view));
         Self {
@@ -63,7 +63,7 @@ impl Deletions {
     }
 
     /// Runs `delete`, which deletes the pod `uid` for a step. Unless it fails, that deletion is not reported.
-    pub(super) async fn expect_while<E>(
+    pub(crate) async fn expect_while<E>(
         &self,
         uid: &str,
         delete: impl Future<Output = Result<(), E>>,
@@ -77,13 +77,13 @@ impl Deletions {
     }
 
     /// Declares that a step may make the cluster delete the current pod of `node`.
-    pub(super) fn expect_current(&self, node: &str) {
+    pub(crate) fn expect_current(&self, node: &str) {
         let uid = self.pods.with_view(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
         lock(&self.tracker).expected.extend(uid);
     }
 
     /// Declares that a rollout of `node` begins or has succeeded. During it, the cluster may delete any of its pods.
-    pub(super) fn set_replacing(&self, node: &str, is_replacing: bool) {
+    pub(crate) fn set_replacing(&self, node: &str, is_replacing: bool) {
         if is_replacing {
             self.expect_current(node);
             lock(&self.tracker).replacing.insert(node.to_owned());
@@ -93,12 +93,12 @@ impl Deletions {
     }
 
     /// Stops reporting, at the start of teardown.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         lock(&self.tracker).stopped = true;
     }
 
     /// Calls [`Self::check`] after every change of a pod. Never returns.
-    pub(super) async fn watch(&self) {
+    pub(crate) async fn watch(&self) {
         let mut pods = self.pods.clone();
         loop {
             self.check().await;
@@ -107,7 +107,7 @@ impl Deletions {
     }
 
     /// Returns once every external deletion that the pod watch has seen is recorded.
-    pub(super) async fn check(&self) {
+    pub(crate) async fn check(&self) {
         let _reporting = self.reporting.lock().await;
         let deleted = self.pods.with_view(|view| lock(&self.tracker).update(view));
         let Some(first) = deleted.first() else { return };
@@ -127,7 +127,7 @@ impl Deletions {
 
     /// Like [`Self::check`], for a container of `node` that was terminated without a request of trialnet. The signal
     /// can arrive before the pod watch shows its cause, so this waits for that, up to [`REPORT_TIMEOUT`].
-    pub(super) async fn await_cause(&self, node: &str, uid: &str) {
+    pub(crate) async fn await_cause(&self, node: &str, uid: &str) {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut pods = self.pods.clone();
         loop {
@@ -184,7 +184,7 @@ fn is_removed(pod: &Pod) -> bool {
 }
 
 /// Returns the error for a run's namespace that was deleted externally.
-pub(super) fn namespace_deleted(namespace: &str) -> InfraError {
+pub(crate) fn namespace_deleted(namespace: &str) -> InfraError {
     infra_error(
         "infra/namespace-gone",
         format!("the namespace {namespace} exists until the run ends"),

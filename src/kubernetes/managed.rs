@@ -1,0 +1,5 @@
+//! The backend for networks that trialnet deploys.
+
+pub(crate) mod job;
+pub(crate) mod replace;
+pub mod session;
