@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+/// The path of the agent in its image and in every container. It is the same for all builds of the agent.
+pub const AGENT_PATH: &str = "/trialnet/bin/trialnet-agent";
+
 /// Resolves a binary as a path if it contains a slash, otherwise on PATH. Returns `None` if no executable is found.
 #[must_use]
 pub fn find_binary(binary: &str) -> Option<PathBuf> {

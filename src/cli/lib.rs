@@ -13,5 +13,5 @@ pub use libtest::{check_outcome, libtest_main};
 /// Parses the arguments of this process, runs the command and returns the exit code.
 #[must_use]
 pub fn main() -> std::process::ExitCode {
-    process::run_subcommand().unwrap_or_else(|| process::run_cli(clap::Parser::parse()))
+    process::run_subcommand().unwrap_or_else(|| process::run_cli(clap::Parser::parse_from(trialnet_pod::args())))
 }

@@ -1,4 +1,4 @@
-//! Process setup: the hidden subcommands with which trialnet re-executes itself, signal handling and the runtime.
+//! Process setup: the internal subcommands with which trialnet re-executes itself, signal handling and the runtime.
 //!
 //! The supervisors, reaper, shim and devnode all run from the trialnet binary. A binary that embeds trialnet takes over
 //! that role, so it must call [`run_subcommand`] before anything else, as [`crate::libtest_main`] does.
@@ -6,16 +6,13 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use trialnet_agent::registry::RunEntry;
-use trialnet_agent::{AgentArgs, GuardArgs, InstallArgs, ShimArgs, StressArgs, SuperviseArgs, TestnodeArgs};
-use trialnet_chain::observe;
-use trialnet_chain::observe::pod::ObservePodArgs;
-use trialnet_devnode::DevnodeArgs;
+use trialnet_agent::{GuardArgs, TestnodeArgs};
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::kube_nodes::lease::HoldKubeNodesArgs;
 use trialnet_kubernetes::reaper::GuardKubernetesArgs;
@@ -29,70 +26,46 @@ use crate::exit;
 const DEFAULT_LOG: &str = "warn,kube_client=off";
 
 /// The subcommands with which trialnet re-executes itself.
+///
+/// A test binary also accepts test filters, so each subcommand needs a required argument or a name with a hyphen.
 #[derive(Debug, Parser)]
 #[command(name = "trialnet", disable_help_subcommand = true)]
-struct Hidden {
-    #[command(subcommand)]
-    command: HiddenCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum HiddenCommand {
+enum Internal {
     Guard(GuardArgs),
     GuardKubernetes(GuardKubernetesArgs),
     HoldKubeNodes(HoldKubeNodesArgs),
-    LaunchJob(trialnet_agent::launch::LaunchJobArgs),
-    Shim(ShimArgs),
-    Devnode(DevnodeArgs),
     Testnode(TestnodeArgs),
-    Supervise(SuperviseArgs),
-    SuperviseInstall(InstallArgs),
-    SuperviseProbe,
-    Stress(StressArgs),
-    ObservePod(ObservePodArgs),
-    Agent(AgentArgs),
+    #[command(flatten)]
+    Pod(trialnet_pod::Command),
 }
 
-/// Runs a hidden subcommand if this process was started as one, and returns the code to exit with.
+/// Runs an internal subcommand if this process was started as one, and returns the code to exit with.
 #[must_use]
 pub fn run_subcommand() -> Option<ExitCode> {
-    let args: Vec<OsString> = std::env::args_os().collect();
-    let texts: Vec<&str> = args
-        .iter()
-        .skip(1)
-        .map(|arg| arg.to_str().unwrap_or_default())
-        .collect();
-    let hidden = trialnet_agent::is_hidden_call(&texts)
-        || matches!(texts.as_slice(), ["devnode", "--home", ..] | ["testnode", ..]);
-    if !hidden {
-        return None;
-    }
-    let Hidden { command } = match Hidden::try_parse_from(args) {
-        Ok(hidden) => hidden,
+    Some(match parse_internal(&trialnet_pod::args())? {
+        Ok(Internal::Guard(args)) => trialnet_agent::local_supervisor::run(args),
+        Ok(Internal::GuardKubernetes(args)) => trialnet_kubernetes::reaper::run(args),
+        Ok(Internal::HoldKubeNodes(args)) => trialnet_kubernetes::kube_nodes::lease::run(&args),
+        Ok(Internal::Testnode(args)) => trialnet_agent::testnode::run(args),
+        Ok(Internal::Pod(command)) => command.run(),
         Err(error) => {
             Ui::new(trialnet_report::ui::Color::Never).err(&error.to_string());
-            return Some(exit::USAGE.into());
+            exit::USAGE.into()
         }
-    };
-    Some(match command {
-        HiddenCommand::Guard(args) => trialnet_agent::local_supervisor::run(args),
-        HiddenCommand::GuardKubernetes(args) => trialnet_kubernetes::reaper::run(args),
-        HiddenCommand::HoldKubeNodes(args) => trialnet_kubernetes::kube_nodes::lease::run(&args),
-        HiddenCommand::LaunchJob(args) => trialnet_agent::launch::run_job(&args),
-        HiddenCommand::Shim(args) => trialnet_agent::shim::run(args),
-        HiddenCommand::Devnode(args) => match trialnet_devnode::main(args) {
-            Ok(()) => ExitCode::SUCCESS,
-            // The devnode has already logged the error.
-            Err(error) => error.exit_code().into(),
-        },
-        HiddenCommand::Testnode(args) => trialnet_agent::testnode::run(args),
-        HiddenCommand::Supervise(args) => trialnet_agent::supervise::run(&args),
-        HiddenCommand::SuperviseInstall(args) => trialnet_agent::supervise::install(&args),
-        HiddenCommand::SuperviseProbe => trialnet_agent::supervise::probe::run(),
-        HiddenCommand::Stress(args) => trialnet_agent::stress::run(&args),
-        HiddenCommand::ObservePod(args) => observe::pod::run(&args),
-        HiddenCommand::Agent(args) => trialnet_agent::node_agent::run(&args),
     })
+}
+
+/// Parses a command line as an internal subcommand. Returns `None` if it is meant for the CLI or a test harness: it
+/// does not parse, and does not start with a subcommand and one of that subcommand's flags.
+fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
+    let parsed = Internal::try_parse_from(args);
+    if parsed.is_ok() {
+        return Some(parsed);
+    }
+    let flag = args.get(2)?.to_str()?.strip_prefix("--")?;
+    let command = Internal::command();
+    let mut own_arguments = command.find_subcommand(&args[1])?.get_arguments();
+    own_arguments.any(|own| own.get_long() == Some(flag)).then_some(parsed)
 }
 
 /// Runs a CLI command with signal handling.
@@ -229,4 +202,41 @@ fn forced_exit_message() -> String {
         "exiting immediately; `trialnet ps` shows any leftovers, and `trialnet gc` removes them{}",
         runs.concat()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether the line parses; `None` if it is not an internal subcommand.
+    fn parse(line: &str) -> Option<bool> {
+        let args: Vec<OsString> = ["trialnet"]
+            .into_iter()
+            .chain(line.split_whitespace())
+            .map(Into::into)
+            .collect();
+        parse_internal(&args).map(|parsed| parsed.is_ok())
+    }
+
+    #[test]
+    fn test_filters_and_commands_are_not_internal_subcommands() {
+        for line in [
+            "",
+            "--help",
+            "run a.toml",
+            "stress",
+            "devnode --nocapture",
+            "shim agent",
+            "supervise --help",
+        ] {
+            assert_eq!(parse(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn internal_subcommands_report_their_own_usage_errors() {
+        assert_eq!(parse("devnode --home a"), Some(true));
+        assert_eq!(parse("devnode --home a --misbehave unknown"), Some(false));
+        assert_eq!(parse("stress --cpu 1"), Some(false));
+    }
 }

@@ -605,6 +605,6 @@ mod tests {
         let container = &spec.containers[0];
         assert_eq!(container.image.as_deref(), Some("trialnet:1"));
         let command: Vec<&str> = container.command.iter().flatten().map(String::as_str).collect();
-        assert!(trialnet_agent::is_hidden_call(&command[1..]), "{command:?}");
+        assert_eq!(command[1..3], ["agent", "--key"]);
     }
 }

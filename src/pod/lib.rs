@@ -1,0 +1,67 @@
+//! The subcommands that run in pods. The small `trialnet-agent` binary has only these. The `trialnet` binary includes
+//! them, so that it can run local nodes and can replace the agent in a cluster of its own architecture.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use trialnet_agent::binary::AGENT_PATH;
+use trialnet_agent::{launch, node_agent, shim, stress, supervise};
+use trialnet_chain::observe;
+
+/// A subcommand that runs in a pod.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Run a node's component as PID 1 of its container.
+    Supervise(supervise::SuperviseArgs),
+    /// Copy this binary to a volume, for the containers that use other images.
+    SuperviseInstall(supervise::InstallArgs),
+    /// Probe links and volumes on request.
+    SuperviseProbe,
+    /// Execute a binary that is killed when its supervisor exits.
+    Shim(shim::ShimArgs),
+    /// Consume CPU, memory or disk space.
+    Stress(stress::StressArgs),
+    /// Execute the command of a setup job.
+    LaunchJob(launch::LaunchJobArgs),
+    /// Run the node agent, which injects faults that need privileges on a cluster node.
+    Agent(node_agent::AgentArgs),
+    /// Poll the nodes from inside the cluster.
+    ObservePod(observe::pod::ObservePodArgs),
+    /// Run a node of the built-in test chain.
+    Devnode(trialnet_devnode::DevnodeArgs),
+}
+
+impl Command {
+    /// Runs the subcommand and returns the code to exit with.
+    #[must_use]
+    pub fn run(self) -> ExitCode {
+        match self {
+            Self::Supervise(args) => supervise::run(&args),
+            Self::SuperviseInstall(args) => supervise::install(&args),
+            Self::SuperviseProbe => supervise::probe::run(),
+            Self::Shim(args) => shim::run(args),
+            Self::Stress(args) => stress::run(&args),
+            Self::LaunchJob(args) => launch::run_job(&args),
+            Self::Agent(args) => node_agent::run(&args),
+            Self::ObservePod(args) => observe::pod::run(&args),
+            Self::Devnode(args) => match trialnet_devnode::main(args) {
+                Ok(()) => ExitCode::SUCCESS,
+                // The devnode has already logged the error.
+                Err(error) => error.exit_code().into(),
+            },
+        }
+    }
+}
+
+/// Returns the command line of this process.
+///
+/// In the image of a dynamically linked binary, [`AGENT_PATH`] is a script that starts the binary. The kernel then
+/// inserts the script's path as the first argument, which this function removes.
+#[must_use]
+pub fn args() -> Vec<OsString> {
+    let mut args: Vec<OsString> = std::env::args_os().collect();
+    if args.get(1).is_some_and(|first| first == AGENT_PATH) {
+        args.remove(1);
+    }
+    args
+}
