@@ -5,7 +5,7 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::verdict::Class;
 
 use super::Judge;
-use super::effects::{effect_of, required_behavior};
+use super::effects::{effects_of, required_behavior};
 use super::faults::FaultTrack;
 use super::findings::DraftFinding;
 
@@ -29,7 +29,7 @@ impl Judge {
             let theirs = self.affected_by(other);
             if let Some(node) = targets.intersection(&theirs).next() {
                 let name = &self.nodes[*node].name;
-                let (kind, other_id) = (other.fault.kind.keyword(), &other.fault.id);
+                let (kind, other_id) = (other.fault.keyword(), &other.fault.id);
                 return Err(if other.is_declared() {
                     format!("{kind} {other_id} is still active on {name}")
                 } else {
@@ -48,7 +48,7 @@ impl Judge {
             return Ok(());
         }
         let mut effects = self.effects(&in_effect, &self.absent());
-        effects.extend(effect_of(&self.plan, &tracked.fault, &tracked.targets));
+        effects.extend(effects_of(&self.plan, &tracked.fault, &tracked.targets));
         if required_behavior(&self.net, &effects) == ExpectedLiveness::MustProgress {
             return Ok(());
         }
@@ -97,7 +97,7 @@ impl Judge {
             }
             let tracked = &self.faults[at];
             let (kind, id, timeout) = (
-                tracked.fault.kind.keyword(),
+                tracked.fault.keyword().to_owned(),
                 tracked.fault.id.clone(),
                 tracked.recovery_timeout,
             );

@@ -19,16 +19,20 @@ pub(super) fn net_of(plan: &Plan) -> NetworkModel {
     net
 }
 
-/// Returns a fault's effect on the quorum analysis, or `None` if it has none. A fault whose leader target is not
+/// Returns a fault's effects on the quorum. A fault whose leader target is not
 /// resolved yet may take down any one of the candidates.
-pub(super) fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect> {
-    match (effects::effect_of(plan, fault, targets)?, &fault.targets, targets) {
-        (Effect::Down(_), Targets::Leader { among }, []) => Some(Effect::SomeDown {
-            among: among.iter().filter_map(|name| plan.node_index(name)).collect(),
+pub(super) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
+    let resolve = |effect| match (effect, &fault.targets, targets) {
+        (Effect::Down(_), Targets::Leader { among }, []) => Effect::SomeDown {
+            among: plan.node_indices(among),
             count: 1,
-        }),
-        (effect, ..) => Some(effect),
-    }
+        },
+        (effect, ..) => effect,
+    };
+    effects::effects_of(plan, fault, targets)
+        .into_iter()
+        .map(resolve)
+        .collect()
 }
 
 /// Returns the required behavior of the chain under these effects. Without any effect it must make progress.

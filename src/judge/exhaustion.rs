@@ -4,10 +4,10 @@
 //! An *error message* such as "too many open files" becomes one only if the run also fails, because a node may recover
 //! from it. From then on, liveness and expectation failures are infrastructure. Safety violations keep their class.
 
+use trialnet_model::Ms;
 use trialnet_model::exhaustion::{Resource, is_exhaustion};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
-use trialnet_model::{FaultKind, Ms};
 
 use super::Judge;
 use super::findings::DraftFinding;
@@ -76,11 +76,8 @@ impl Judge {
     /// Whether a fault has consumed this resource on the node, or on any node if it is `None`.
     fn is_injected(&self, resource: Resource, node: Option<usize>) -> bool {
         self.faults.iter().any(|tracked| {
-            let consumes = match tracked.fault.kind {
-                FaultKind::DiskFill(_) => resource == Resource::Disk,
-                FaultKind::Stress(stress) => resource == Resource::Memory && stress.memory > 0,
-                _ => false,
-            };
+            let consumes = resource == Resource::Disk && tracked.impact.consumes_disk
+                || resource == Resource::Memory && tracked.impact.consumes_memory;
             consumes && tracked.planned.is_some() && node.is_none_or(|node| tracked.targets.contains(&node))
         })
     }

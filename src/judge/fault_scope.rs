@@ -86,7 +86,7 @@ impl Judge {
             ExpectScope::Network | ExpectScope::Unaffected => Vec::new(),
         };
         let awaits_target = |tracked: &FaultTrack| {
-            !tracked.fault.kind.only_slows()
+            !tracked.impact.only_degrades()
                 && named
                     .iter()
                     .any(|i| tracked.targets.contains(i) && self.is_taken_out(*i))

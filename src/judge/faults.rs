@@ -6,12 +6,12 @@ use trialnet_model::quorum::{Effect, ExpectedLiveness};
 use trialnet_model::record::FaultState;
 use trialnet_model::verdict::Class;
 use trialnet_model::{
-    Action, Condition, Expect, Fault, FaultDuration, FaultKind, Invariant, Ms, NodeName, Plan, Repeat, ScheduledFault,
+    Action, Condition, Expect, Fault, FaultDuration, Impact, Invariant, Ms, NodeName, Plan, Repeat, ScheduledFault,
     Step, Targets, Window,
 };
 
 use super::Judge;
-use super::effects::{effect_of, in_flight_blocks, required_behavior, sides};
+use super::effects::{effects_of, in_flight_blocks, required_behavior, sides};
 use super::fault_scope::Commits;
 use super::findings::DraftFinding;
 
@@ -22,6 +22,7 @@ pub(super) const RECOVERY_SAMPLES: u32 = 3;
 #[derive(Clone, Debug)]
 pub(super) struct FaultTrack {
     pub(super) fault: Fault,
+    pub(super) impact: Impact,
     /// Whether Kubernetes restarts its targets automatically.
     pub(super) auto_restarts: bool,
     /// The step that injects it; `None` for a chaos fault.
@@ -170,6 +171,7 @@ impl FaultTrack {
         });
         Self {
             fault: fault.clone(),
+            impact: fault.impact(),
             auto_restarts: plan.auto_restarts(fault),
             step,
             repeat_of: None,
@@ -270,17 +272,15 @@ impl FaultTrack {
         self.verified.is_some()
             && !matches!(self.fault.duration, FaultDuration::Immediate)
             && !self.auto_restarts
-            && !matches!(
-                self.fault.kind,
-                FaultKind::Drain | FaultKind::DiskFill(_) | FaultKind::DiskReadOnly | FaultKind::Halt(_)
-            )
+            && !self.impact.may_stay_online
+            && !self.impact.halts_for_upgrade
             && self.certain_until().is_none_or(|until| now < until)
     }
 
     /// Whether the fault may last until the end of the run: a scenario need not restart a stopped process, or supply
     /// the binary for an upgrade plan.
     pub(super) fn may_persist(&self) -> bool {
-        let dead = matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop | FaultKind::Halt(_));
+        let dead = self.impact.keeps_dead || self.impact.halts_for_upgrade;
         let held = matches!(
             self.fault.duration,
             FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
@@ -288,72 +288,26 @@ impl FaultTrack {
         dead && held && self.reverted.is_none()
     }
 
-    /// Whether the fault explains an unrequested exit of a target's process.
-    fn explains_exit(&self) -> bool {
-        match &self.fault.kind {
-            // In `crash@12` the height follows the keyword. No other misbehavior excuses an exit.
-            FaultKind::Misbehave { behavior, .. } => behavior.split(['@', '=']).next() == Some("crash"),
-            kind => kind.terminates_processes() || kind.blocks_writes(),
-        }
-    }
-
     /// Whether the fault has no effect on a process started after its injection. If it targets one component, the
     /// others may exit later as a result.
     const fn is_one_shot(&self) -> bool {
-        matches!(self.fault.kind, FaultKind::Kill | FaultKind::Stop | FaultKind::Restart)
-            && self.fault.component.is_none()
+        self.impact.one_shot && self.fault.component.is_none()
     }
 
     /// Whether the fault explains that trialnet stops or starts a target's process. A misbehaving node is restarted if
     /// its misbehavior cannot be cleared.
     pub(super) const fn restarts_processes(&self) -> bool {
-        self.fault.kind.terminates_processes()
-            || matches!(self.fault.kind, FaultKind::Misbehave { .. })
-            || self.blocks_writes()
-    }
-
-    /// Whether the fault explains that its targets do not respond.
-    const fn explains_rpc_failure(&self) -> bool {
-        match &self.fault.kind {
-            FaultKind::Kill
-            | FaultKind::Remove(_)
-            | FaultKind::Drain
-            | FaultKind::NodeFailure(_)
-            | FaultKind::Stop
-            | FaultKind::Restart
-            | FaultKind::Upgrade
-            | FaultKind::Pause
-            | FaultKind::DiskReadOnly
-            | FaultKind::Misbehave { .. } => true,
-            FaultKind::DiskFill(fill) => fill.is_full(),
-            FaultKind::Stress(stress) => stress.cpu > 0,
-            FaultKind::Halt(_)
-            | FaultKind::Cordon
-            | FaultKind::Partition { .. }
-            | FaultKind::Isolate
-            | FaultKind::Delay { .. }
-            | FaultKind::PacketLoss { .. }
-            | FaultKind::Bandwidth { .. } => false,
-        }
+        self.impact.explains_exit || self.impact.misbehaves
     }
 
     /// Whether a `start` step ends the fault for the nodes that it names.
     pub(super) const fn ends_by_start(&self) -> bool {
-        self.restarts_processes()
-            && !self.blocks_writes()
-            && !self.auto_restarts
-            && !self.fault.kind.is_kube_node_fault()
+        self.restarts_processes() && !self.impact.blocks_writes && !self.auto_restarts && !self.impact.on_kube_nodes
     }
 
     /// Whether its targets' data is deleted with their pods, at a time that only Kubernetes knows.
     const fn removes_data(&self) -> bool {
-        self.fault.wipe && matches!(self.fault.kind, FaultKind::Remove(_) | FaultKind::Drain)
-    }
-
-    /// Whether its targets cannot write to disk. They may exit as a result, and their last reported blocks may not be
-    /// persisted.
-    const fn blocks_writes(&self) -> bool {
-        self.fault.kind.blocks_writes()
+        self.fault.wipe && self.impact.removes_pods
     }
 
     /// Returns the time from which its targets can recover, as far as it is known.
@@ -361,17 +315,9 @@ impl FaultTrack {
         self.revert_verified.or(self.reverted).unwrap_or_default()
     }
 
-    const fn is_partition(&self) -> bool {
-        matches!(self.fault.kind, FaultKind::Partition { .. })
-    }
-
     /// Whether the fault certainly stops or pauses every process of each target.
     const fn stops_whole_node(&self) -> bool {
-        let still = matches!(
-            self.fault.kind,
-            FaultKind::Kill | FaultKind::Stop | FaultKind::Pause | FaultKind::NodeFailure(_)
-        );
-        still && self.fault.component.is_none()
+        self.impact.stops_running && self.fault.component.is_none()
     }
 
     /// Returns why results under this fault prove nothing, if its effect was not as declared.
@@ -415,7 +361,7 @@ impl Judge {
                         self.nodes[*node].restarted = false;
                     }
                 }
-                if tracked.blocks_writes() {
+                if tracked.impact.blocks_writes {
                     let nodes = &self.nodes;
                     tracked.persisted_heights =
                         tracked.targets.iter().map(|node| (*node, nodes[*node].floor)).collect();
@@ -472,7 +418,7 @@ impl Judge {
         let now = self.now;
         let tracked = &mut self.faults[at];
         let step = tracked.step;
-        let kind = tracked.fault.kind.keyword();
+        let kind = tracked.fault.keyword().to_owned();
         let id = tracked.fault.id.clone();
         let expected = match code {
             "infra/revert-failed" => {
@@ -520,7 +466,7 @@ impl Judge {
         let nodes: Vec<usize> = nodes.iter().filter_map(|name| self.node_index(name)).collect();
         for tracked in &mut self.faults {
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
-            if before && tracked.ends_by_start() && tracked.explains_exit() {
+            if before && tracked.ends_by_start() && tracked.impact.explains_exit {
                 let back = tracked.targets.iter().filter(|i| nodes.contains(i));
                 tracked.started.extend(back);
             }
@@ -597,11 +543,11 @@ impl Judge {
     }
 
     fn max_link_delay(&self) -> Ms {
-        let slow = |tracked: &FaultTrack| match &tracked.fault.kind {
-            FaultKind::Delay { latency, jitter, .. } if tracked.may_be_in_effect(self.now) => *latency + *jitter,
-            _ => Ms(0),
-        };
-        self.faults.iter().map(slow).max().unwrap_or_default()
+        let in_effect = self.faults.iter().filter(|tracked| tracked.may_be_in_effect(self.now));
+        in_effect
+            .map(|tracked| tracked.impact.max_delay)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns the nodes that are not part of the network yet: not started, or started late and still catching up.
@@ -614,9 +560,9 @@ impl Judge {
         let of = |&at: &usize| {
             let tracked = &self.faults[at];
             let held = tracked.targets.iter().copied().filter(|i| !tracked.started.contains(i));
-            effect_of(&self.plan, &tracked.fault, &held.collect::<Vec<_>>())
+            effects_of(&self.plan, &tracked.fault, &held.collect::<Vec<_>>())
         };
-        let mut effects: Vec<Effect> = set.iter().filter_map(of).collect();
+        let mut effects: Vec<Effect> = set.iter().flat_map(of).collect();
         if !absent.is_empty() {
             effects.push(Effect::Down(absent.iter().copied().collect()));
         }
@@ -693,7 +639,7 @@ impl Judge {
             self.liveness_view.peak_delay_allowance
         };
         // Upgrade batches do not reset the stall timer: the total stall across them is what an upgrade tests.
-        let other = |at: &&usize| self.faults[**at].fault.kind != FaultKind::Upgrade;
+        let other = |at: &&usize| !self.faults[**at].impact.upgrades;
         let same = set.iter().filter(other).eq(self.liveness_view.set.iter().filter(other))
             && absent == self.liveness_view.absent
             && self.liveness_view.required == Some(required);
@@ -838,23 +784,21 @@ impl Judge {
     fn must_recover(&self, at: usize) -> Vec<usize> {
         let tracked = &self.faults[at];
         // A batch still waits for nodes that are only slowed down.
-        let batch = matches!(tracked.fault.kind, FaultKind::Upgrade);
-        let takes_away = |tracked: &FaultTrack| {
-            let cuts = matches!(tracked.fault.kind, FaultKind::Partition { .. } | FaultKind::Isolate);
-            cuts || tracked.explains_exit() || tracked.fault.kind == FaultKind::Pause
-        };
+        let batch = tracked.impact.upgrades;
+        let takes_away =
+            |FaultTrack { impact, .. }: &FaultTrack| impact.cuts_links || impact.explains_exit || impact.pauses;
         let held = |node: &usize| {
             // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
             // fault that only slows nodes down.
             let counts = |tracked: &FaultTrack| {
-                tracked.failed.is_none() && !tracked.fault.kind.only_slows() && (!batch || takes_away(tracked))
+                tracked.failed.is_none() && !tracked.impact.only_degrades() && (!batch || takes_away(tracked))
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
             let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
             self.faults.iter().enumerate().any(by)
         };
         let all = (0..self.nodes.len()).filter(|node| self.nodes[*node].started);
-        let nodes: Vec<usize> = if tracked.is_partition() {
+        let nodes: Vec<usize> = if tracked.impact.partitions {
             all.collect()
         } else {
             tracked.targets.clone()
@@ -880,7 +824,7 @@ impl Judge {
     pub(super) fn is_exit_excused(&self, i: usize) -> bool {
         let over = |tracked: &FaultTrack| self.nodes[i].restarted && tracked.is_one_shot();
         let by = |tracked: &FaultTrack| {
-            tracked.is_declared() && tracked.explains_exit() && tracked.explains(i, self.now) && !over(tracked)
+            tracked.is_declared() && tracked.impact.explains_exit && tracked.explains(i, self.now) && !over(tracked)
         };
         self.faults.iter().any(by) || self.may_be_evicted(i) || self.may_fail_liveness_probe(i)
     }
@@ -889,9 +833,7 @@ impl Judge {
     /// of the pause is reported separately.
     fn may_fail_liveness_probe(&self, i: usize) -> bool {
         let by = |tracked: &FaultTrack| {
-            tracked.fault.kind == FaultKind::Pause
-                && tracked.may_be_in_effect(self.now)
-                && tracked.explains(i, self.now)
+            tracked.impact.pauses && tracked.may_be_in_effect(self.now) && tracked.explains(i, self.now)
         };
         self.plan.network.attach.is_some() && self.faults.iter().any(by)
     }
@@ -913,7 +855,7 @@ impl Judge {
                 None
             } else if tracked.is_declared() && tracked.removes_data() {
                 Some(0)
-            } else if tracked.may_be_in_effect(self.now) && tracked.blocks_writes() {
+            } else if tracked.may_be_in_effect(self.now) && tracked.impact.blocks_writes {
                 // Lost writes show only after a restart, which may come after the heal.
                 Some(tracked.persisted_heights.get(&i).copied().unwrap_or(0))
             } else {
@@ -957,7 +899,7 @@ impl Judge {
     /// Whether the node is not expected to respond, for example because of a fault.
     pub(super) fn is_rpc_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
-        let by = |at: &usize| self.faults[*at].explains_rpc_failure() && self.faults[*at].explains(i, self.now);
+        let by = |at: &usize| self.faults[*at].impact.explains_rpc_failure && self.faults[*at].explains(i, self.now);
         let excused = !node.started || node.crashed || node.has_infra_error || node.join_by.is_some();
         excused || self.liveness_view.set.iter().any(by) || self.may_be_evicted(i)
     }
@@ -967,13 +909,13 @@ impl Judge {
         let then =
             |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
         (self.faults.iter())
-            .any(|tracked| tracked.explains_rpc_failure() && tracked.targets.contains(&i) && then(tracked))
+            .any(|tracked| tracked.impact.explains_rpc_failure && tracked.targets.contains(&i) && then(tracked))
     }
 
     /// Whether the node is not expected to keep up, for example because of a fault.
     pub(super) fn is_lag_excused(&self, i: usize) -> bool {
         let node = &self.nodes[i];
-        let by = |at: &usize| !self.faults[*at].is_partition() && self.faults[*at].explains(i, self.now);
+        let by = |at: &usize| !self.faults[*at].impact.partitions && self.faults[*at].explains(i, self.now);
         // A node that is not started or is still catching up belongs to no side.
         let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
         node.has_infra_error || !on_quorum_side || self.liveness_view.set.iter().any(by)
@@ -987,13 +929,13 @@ impl Judge {
 
     /// Whether a declared fault does more than slow the node down now, so that it need not respond or keep up.
     pub(super) fn is_taken_out(&self, i: usize) -> bool {
-        self.is_targeted_now(i, |tracked| !tracked.fault.kind.only_slows())
+        self.is_targeted_now(i, |tracked| !tracked.impact.only_degrades())
     }
 
     fn is_targeted_now(&self, i: usize, counts: impl Fn(&FaultTrack) -> bool) -> bool {
         let on_quorum_side = self.liveness_view.quorum_side.get(i).copied().unwrap_or(true);
         let by = |tracked: &FaultTrack| {
-            tracked.is_declared() && tracked.applies_to(i) && !(tracked.is_partition() && on_quorum_side)
+            tracked.is_declared() && tracked.applies_to(i) && !(tracked.impact.partitions && on_quorum_side)
         };
         self.faults.iter().any(|tracked| counts(tracked) && by(tracked))
     }

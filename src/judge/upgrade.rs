@@ -6,7 +6,7 @@ use trialnet_model::crash::TAIL_LABEL;
 use trialnet_model::record::UpgradeState;
 use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::verdict::{Class, MixedReport, MoveReport, UpgradeReport};
-use trialnet_model::{Action, FaultKind, Ms, NodeName, Step};
+use trialnet_model::{Action, Ms, NodeName, Step};
 
 use super::faults::FaultTrack;
 use super::findings::DraftFinding;
@@ -56,12 +56,12 @@ impl FaultTrack {
     /// Whether this is an upgrade batch that has not passed its gate. Until then, the upgrade explains any behavior of
     /// its nodes.
     pub(super) const fn is_upgrading(&self) -> bool {
-        matches!(self.fault.kind, FaultKind::Upgrade) && self.planned.is_some() && self.gated.is_none()
+        self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
     }
 
     /// Whether the fault currently keeps the node stopped or paused.
     fn holds_down(&self, node: usize) -> bool {
-        let down = self.fault.kind.terminates_processes() || self.fault.kind == FaultKind::Pause;
+        let down = self.impact.terminates_processes || self.impact.pauses;
         down && self.is_declared() && self.applies_to(node)
     }
 }
@@ -269,7 +269,7 @@ impl Judge {
 
     /// Whether a fault other than an upgrade holds the node down. Its exit is then not evidence about the upgrade.
     fn is_held_down(&self, i: usize) -> bool {
-        let other = |tracked: &&FaultTrack| tracked.fault.kind != FaultKind::Upgrade;
+        let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;
         self.faults.iter().filter(other).any(|tracked| tracked.holds_down(i))
     }
 

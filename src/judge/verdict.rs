@@ -7,7 +7,7 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::Header;
 use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::verdict::{Class, Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, FORMAT, FaultDuration, FaultKind, Invariant, Ms, Snapshot, Step};
+use trialnet_model::{Action, FORMAT, FaultDuration, Invariant, Ms, Snapshot, Step};
 
 use super::agreement::{AgreementTable, Conflict, Group};
 use super::expect::describe_condition;
@@ -62,7 +62,7 @@ impl Judge {
             findings,
             steps: self.plan.steps.iter().map(|step| self.step_report(step)).collect(),
             faults: (self.faults.iter())
-                .filter(|tracked| tracked.planned.is_some() || tracked.fault.kind != FaultKind::Upgrade)
+                .filter(|tracked| tracked.planned.is_some() || !tracked.impact.upgrades)
                 .map(|tracked| self.fault_report(tracked))
                 .collect(),
             upgrades: self.upgrade_reports(),
@@ -634,7 +634,7 @@ impl Judge {
             return title.clone();
         }
         match &step.action {
-            Action::Fault(fault) => fault.kind.keyword().to_owned(),
+            Action::Fault(fault) => fault.keyword().to_owned(),
             Action::Start { nodes } => format!("start {}", join_list(nodes.iter().cloned())),
             Action::Heal { faults } => format!("heal {}", join_list(faults.iter().cloned())),
             Action::Wait(time) => format!("wait {time}"),
@@ -712,7 +712,7 @@ impl Judge {
         let ms = |at: Option<Ms>| at.map(|at| self.since_ready(at));
         FaultReport {
             id: tracked.fault.id.clone(),
-            kind: tracked.fault.kind.keyword().to_owned(),
+            kind: tracked.fault.keyword().to_owned(),
             targets: tracked.targets.iter().map(|i| self.nodes[*i].name.clone()).collect(),
             planned_ms: ms(tracked.planned),
             injected_ms: ms(tracked.injected),

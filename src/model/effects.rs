@@ -1,49 +1,61 @@
 //! Converts a plan into the input of the quorum analysis: voting powers, links, and the effect of each fault.
 
-use super::upgrade::Upgrade;
-use super::{Action, Fault, FaultKind, Plan};
-use crate::quorum::{ConsensusModel, Effect, NetworkModel};
+use std::collections::BTreeSet;
 
-/// Returns a fault's effect on the quorum when it targets these node indices; `None` if it has none, as for a delay or
-/// packet loss.
+use crate::quorum::{ConsensusModel, Effect, NetworkModel, connected_components};
+use crate::upgrade::Upgrade;
+use crate::{Action, Disruption, Fault, LinkSet, NodeName, Plan};
+
+/// Returns a fault's effects on the quorum when it targets these node indices. A delay or packet loss has none.
 #[must_use]
-pub fn effect_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Option<Effect> {
+pub fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
+    let impact = fault.impact();
     let nodes = || targets.iter().copied().collect();
-    match &fault.kind {
-        FaultKind::Kill
-        | FaultKind::Remove(_)
-        | FaultKind::Drain
-        | FaultKind::NodeFailure(_)
-        | FaultKind::Pause
-        | FaultKind::Stop
-        | FaultKind::Restart
-        | FaultKind::Upgrade
-        | FaultKind::Halt(_)
-        | FaultKind::DiskReadOnly => Some(Effect::Down(nodes())),
-        FaultKind::DiskFill(fill) => fill.is_full().then(|| Effect::Down(nodes())),
-        FaultKind::Partition { sides, .. } => {
-            let name = |node: usize| plan.network.nodes.get(node).map(|node| &node.name);
-            let side_of = |node: usize| {
-                sides
-                    .iter()
-                    .position(|side| name(node).is_some_and(|name| side.contains(name)))
-            };
-            Some(Effect::Cut(
-                links(plan).filter(|&(a, b)| side_of(a) != side_of(b)).collect(),
-            ))
-        }
-        FaultKind::Isolate => {
-            let touched = |&(a, b): &(usize, usize)| targets.contains(&a) || targets.contains(&b);
-            Some(Effect::Cut(links(plan).filter(touched).collect()))
-        }
-        FaultKind::Misbehave { byzantine: true, .. } => Some(Effect::Byzantine(nodes())),
-        FaultKind::Misbehave { byzantine: false, .. }
-        | FaultKind::Cordon
-        | FaultKind::Delay { .. }
-        | FaultKind::PacketLoss { .. }
-        | FaultKind::Bandwidth { .. }
-        | FaultKind::Stress(_) => None,
+    let effects = [
+        impact.offline.then(|| Effect::Down(nodes())),
+        impact.byzantine.then(|| Effect::Byzantine(nodes())),
+        (impact.cuts_links).then(|| Effect::Cut(cut_links(plan, fault, &plan.node_names(targets)))),
+    ];
+    effects.into_iter().flatten().collect()
+}
+
+/// Returns the pairs of peers that a fault disconnects when it has these targets, lower index first.
+#[must_use]
+pub fn cut_links(plan: &Plan, fault: &Fault, targets: &[NodeName]) -> BTreeSet<(usize, usize)> {
+    let name = |node: usize| &plan.network.nodes[node].name;
+    let mut cut = BTreeSet::new();
+    for (set, _) in fault.link_impairments().filter(|(_, impairment)| impairment.is_cut()) {
+        cut.extend(links(plan).filter(|&(a, b)| set.contains(targets, name(a), name(b))));
     }
+    cut
+}
+
+/// Returns the nodes that a fault separates from the side with the most voting power; ties go to the first side.
+/// Returns `None` unless the fault [partitions](crate::Impact::partitions) the network.
+#[must_use]
+pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTreeSet<usize>> {
+    if !fault.impact().partitions {
+        return None;
+    }
+    let sides = sides(plan, fault);
+    let power = |side: &&Vec<usize>| side.iter().map(|node| u128::from(powers[*node])).sum::<u128>();
+    let strongest = sides.iter().rev().max_by_key(power)?;
+    Some((0..powers.len()).filter(|node| !strongest.contains(node)).collect())
+}
+
+/// Returns the sides into which a fault cuts the network: the sets that it separates if every node is in exactly one,
+/// and otherwise the groups of nodes that stay connected.
+fn sides(plan: &Plan, fault: &Fault) -> Vec<Vec<usize>> {
+    if let [Disruption::Link(LinkSet::Between(sets), _)] = &fault.disruptions()[..] {
+        let sets: Vec<Vec<usize>> = sets.iter().map(|set| plan.node_indices(set)).collect();
+        let mut listed = sets.concat();
+        listed.sort_unstable();
+        if listed.into_iter().eq(0..plan.network.nodes.len()) {
+            return sets;
+        }
+    }
+    let effects = effects_of(plan, fault, &plan.node_indices::<Vec<_>>(fault.targets.nodes()));
+    connected_components(&net_of(plan, plan.network.consensus), &effects)
 }
 
 /// Returns the plan's network with its genesis powers and every node up.

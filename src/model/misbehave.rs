@@ -197,6 +197,12 @@ misbehaviours! {
          the chain depends on the clock.";
 }
 
+/// Returns the name of the misbehavior in a spec, which need not be valid.
+#[must_use]
+pub fn name_in(spec: &str) -> &str {
+    spec.split(['=', ':', '@']).next().unwrap_or_default()
+}
+
 /// The window within which two link losses trigger the `deadlock` misbehavior.
 pub const DEADLOCK_WINDOW: Duration = Duration::from_secs(1);
 

@@ -153,6 +153,13 @@ pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     }
 }
 
+/// Returns the groups of nodes that are up and can reach one another while all `effects` are active.
+#[must_use]
+pub fn connected_components(net: &NetworkModel, effects: &[Effect]) -> Vec<Vec<usize>> {
+    let state = NetworkState::new(net, effects);
+    state.components(&|node| state.up[node])
+}
+
 /// Evaluates a network whose consensus model is unknown.
 fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.powers[*node] > 0);

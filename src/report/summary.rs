@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use trialnet_model::crash::CAUSE_LABEL;
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{FaultReport, Finding, MoveReport, Report, StepEnd, StepReport, UpgradeReport, Verdict};
-use trialnet_model::{Action, BackendKind, FaultKind, Plan};
+use trialnet_model::{Action, BackendKind, Plan};
 
 use super::describe::{
     count, ellipsize, format_elapsed, format_node_names, format_seconds, from_ready, invariant_keyword, step_result,
@@ -380,8 +380,8 @@ fn timings(report: &Report) -> String {
 
 fn push_faults(lines: &mut Vec<String>, report: &Report) {
     // Upgrades have their own rows.
-    let batch = FaultKind::Upgrade.keyword();
-    let shown: Vec<&FaultReport> = report.faults.iter().filter(|fault| fault.kind != batch).collect();
+
+    let shown: Vec<&FaultReport> = report.faults.iter().filter(|fault| fault.kind != "upgrade").collect();
     for (index, fault) in shown.iter().take(MAX_FAULTS).enumerate() {
         let label = if index == 0 { "faults" } else { "" };
         push_row(lines, label, &format_fault_timeline(fault), 2);

@@ -16,7 +16,7 @@ mod tests;
 use std::collections::{BTreeSet, HashMap};
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::effects::effect_of;
+
 use trialnet_model::membership::Membership;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
 use trialnet_model::upgrade::{Proposal, Upgrade};
@@ -123,7 +123,7 @@ pub fn effects_of(plan: &Plan, fault: &Fault, targets: &[NodeName]) -> Option<Ef
         .iter()
         .filter_map(|name| index.get(name.as_str()).copied())
         .collect();
-    effect_of(plan, fault, &targets)
+    trialnet_model::effects::effects_of(plan, fault, &targets).pop()
 }
 
 /// Returns the effect of a planned fault on the quorum, and whether that effect is certain. A leader target is not

@@ -1,0 +1,278 @@
+//! The network of a plan: its nodes, their versions and their data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::quorum::ConsensusModel;
+use crate::{Attach, Invariant, Ms, Resources, custom};
+
+/// A name such as `validator-0`: the group's name, a dash, the index in the group. Unique in a plan.
+pub type NodeName = String;
+
+/// The network as the scenario describes it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Network {
+    /// The name of the chain.
+    pub chain: String,
+    /// The consensus model.
+    #[serde(default)]
+    pub consensus: ConsensusModel,
+    /// Whether the chain jails validators automatically.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub jails: bool,
+    /// The definition of a custom chain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub custom: Option<custom::Custom>,
+    /// The default version of the nodes; a key of [`Plan::versions`](crate::Plan::versions).
+    pub version: String,
+    /// The configured block interval.
+    pub block_time: Ms,
+    /// The height of the first block. `None` if trialnet does not write the genesis, so that only the nodes know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_height: Option<u64>,
+    /// Whether a node's data outlives its process being replaced.
+    pub persistence: Persistence,
+    /// The chain's own configuration keys, for every node.
+    pub config: BTreeMap<String, serde_json::Value>,
+    /// All nodes, including those that start later, in file order.
+    pub nodes: Vec<Node>,
+    /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
+    pub links: Vec<(usize, usize)>,
+    /// The out-of-process application; `None` if it is built into the chain's binary.
+    #[serde(default)]
+    pub app: Option<App>,
+    /// The source of the validator keys.
+    #[serde(default)]
+    pub keys: Keys,
+    /// Set if trialnet attaches to existing pods. `links` then lists all pairs, for the quorum analysis only.
+    #[serde(default)]
+    pub attach: Option<Attach>,
+}
+
+/// Data that a node may expose over RPC, besides its height.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RpcData {
+    /// The hash of a block.
+    Blocks,
+    /// The hash of a block's parent.
+    Parents,
+    /// The application's state after a block.
+    States,
+    /// Its peers.
+    Peers,
+    /// Its version string.
+    Version,
+    /// The validator set.
+    Validators,
+}
+
+impl Network {
+    /// Returns the RPC dialect that `[network.custom]` declares.
+    #[must_use]
+    pub fn custom_dialect(&self) -> Option<custom::Dialect> {
+        self.custom.as_ref().map(|custom| custom.dialect.clone())
+    }
+
+    /// Returns whether nodes expose this data over RPC.
+    #[must_use]
+    pub fn exposes(&self, data: RpcData) -> bool {
+        use custom::{BlockQuery, Dialect, RpcQueries};
+        match self.custom.as_ref().map(|custom| &custom.dialect) {
+            None | Some(Dialect::Comet) => true,
+            // Only Clique names its sealers.
+            Some(Dialect::Eth) => data != RpcData::Validators || self.consensus == ConsensusModel::Clique,
+            Some(Dialect::Own(RpcQueries {
+                block, peers, version, ..
+            })) => match data {
+                RpcData::Blocks => block.is_some(),
+                RpcData::Parents => matches!(block, Some(BlockQuery { parent: Some(_), .. })),
+                RpcData::States => matches!(block, Some(BlockQuery { state: Some(_), .. })),
+                RpcData::Peers => peers.is_some(),
+                RpcData::Version => version.is_some(),
+                RpcData::Validators => false,
+            },
+        }
+    }
+
+    /// Returns the invariants that cannot be judged, because nodes do not expose the data or the consensus model is
+    /// unknown.
+    #[must_use]
+    pub fn uncheckable_invariants(&self) -> BTreeSet<Invariant> {
+        let unexposed = [
+            (RpcData::Blocks, Invariant::Fork),
+            (RpcData::Blocks, Invariant::HashChange),
+            (RpcData::Blocks, Invariant::Coverage),
+            (RpcData::Parents, Invariant::ParentLink),
+            (RpcData::States, Invariant::AppState),
+        ];
+        let unexposed = unexposed.into_iter().filter(|(data, _)| !self.exposes(*data));
+        let uncounted = (self.consensus == ConsensusModel::Unknown).then_some(Invariant::Minority);
+        unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
+    }
+
+    /// Returns whether each node's consensus key is known.
+    #[must_use]
+    pub const fn knows_keys(&self) -> bool {
+        self.attach.is_none() && self.custom.is_none()
+    }
+}
+
+/// An application that runs in each node as a separate component, `app`, and is reached over a Unix socket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct App {
+    /// A name on PATH, or a path; see [`Version::binary`].
+    pub binary: Option<String>,
+    /// An image; see [`Version::image`].
+    pub image: Option<String>,
+    /// The binary's name or path in the image; `None` to use `binary`. The image's entry point is never used.
+    pub program: Option<String>,
+    /// Its arguments; `{socket}` stands for the path of the socket.
+    pub args: Vec<String>,
+    /// Its environment.
+    pub env: BTreeMap<String, String>,
+}
+
+impl App {
+    /// The name of the application component.
+    pub const COMPONENT: &str = "app";
+    /// The name of the consensus component. It exits when it loses its application and never reconnects.
+    pub const CORE: &str = "core";
+}
+
+/// The source of the validator keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Keys {
+    /// Derived by trialnet from the seed, so identical in each run.
+    #[default]
+    Seed,
+    /// Generated by the chain's binary where the node runs, and never copied from there.
+    InPlace,
+}
+
+/// One node of the network.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Node {
+    /// Its unique name.
+    pub name: NodeName,
+    /// Its group in the scenario.
+    pub group: String,
+    /// Its role in consensus.
+    pub role: Role,
+    /// Voting power in the genesis; 0 for non-validators.
+    pub power: u64,
+    /// Its initial version; a key of [`Plan::versions`](crate::Plan::versions).
+    pub version: String,
+    /// Configuration keys that override the network's.
+    pub config: BTreeMap<String, serde_json::Value>,
+    /// Whether it starts with the network.
+    pub start: Start,
+    /// How it catches up.
+    #[serde(default, skip_serializing_if = "SyncMode::is_blocks")]
+    pub sync: SyncMode,
+    /// Its pod's requests and limits; ignored on the local backend.
+    #[serde(default)]
+    pub resources: Resources,
+    /// The node whose initial consensus key it shares; `None` if it uses its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signs_as: Option<NodeName>,
+}
+
+impl Node {
+    /// Returns the node whose initial consensus key this node uses.
+    #[must_use]
+    pub fn key_owner(&self) -> &NodeName {
+        self.signs_as.as_ref().unwrap_or(&self.name)
+    }
+}
+
+/// A node's role in consensus.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// Votes with its power.
+    Validator,
+    /// Follows and relays.
+    Full,
+}
+
+/// When a node is started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Start {
+    /// With the network.
+    Auto,
+    /// By a `start` step.
+    Manual,
+}
+
+/// The method by which a late node catches up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SyncMode {
+    /// Block sync: it fetches every block from the first.
+    #[default]
+    Blocks,
+    /// State sync: it starts from a recent application state and has no earlier blocks.
+    State,
+}
+
+impl SyncMode {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
+    fn is_blocks(&self) -> bool {
+        *self == Self::Blocks
+    }
+}
+
+/// Whether a node's data outlives its process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Persistence {
+    /// Data survives when the process is killed or replaced.
+    Volume,
+    /// Data survives the process but not the pod: volumes are memory-backed, with the size set in the plan.
+    Memory,
+    /// Data is lost with the process.
+    Ephemeral,
+}
+
+impl Persistence {
+    /// Returns the scenario keyword.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Volume => "volume",
+            Self::Memory => "memory",
+            Self::Ephemeral => "ephemeral",
+        }
+    }
+
+    /// Returns whether data is lost when the process exits or, if `with_pod`, when the pod is removed.
+    #[must_use]
+    pub const fn is_lost(self, with_pod: bool) -> bool {
+        match self {
+            Self::Volume => false,
+            Self::Memory => with_pod,
+            Self::Ephemeral => true,
+        }
+    }
+}
+
+/// The definition of a named version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version {
+    /// A name on PATH, or a path. If it exists, a backend that runs images builds an image from it.
+    pub binary: Option<String>,
+    /// An image, for backends that run images. On those, `binary` is `None` if the scenario sets an image.
+    pub image: Option<String>,
+    /// The binary's name or path in that image; `None` for that of the chain's default image.
+    #[serde(default)]
+    pub program: Option<String>,
+    /// The user that runs it in that image; `None`: 1000.
+    #[serde(default)]
+    pub user: Option<u32>,
+    /// The version string that its nodes report over RPC.
+    pub reported_version: Option<String>,
+}

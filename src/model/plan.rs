@@ -1,0 +1,361 @@
+//! The plan: a validated scenario, and the queries on it that several crates share.
+
+use std::collections::BTreeSet;
+
+use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Action, AgentRequirements, Chaos, Disruption, Fault, FaultDuration, Impairment, Invariants, KubeNodeAction,
+    Kubernetes, LinkFaults, Ms, Network, Node, NodeName, ProcessAction, Repeat, Step, Tx, TxBody, Version,
+    VolumeCondition, membership, upgrade, verdict,
+};
+
+/// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
+pub const FORMAT: u32 = 2;
+
+/// The longest `api_outage`. The observer counts as lost after a minute without a message, and the kubelet restarts an
+/// API server that has failed eight probes, which it sends every 10 s.
+pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
+
+/// A valid scenario with resolved targets, defaults and the results of the quorum analysis.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Plan {
+    /// Always [`FORMAT`].
+    pub format: u32,
+    /// The scenario's `name`.
+    pub scenario: String,
+    /// A one-sentence description.
+    pub description: Option<String>,
+    /// The seed of all random choices; the same seed gives the same targets.
+    pub seed: u64,
+    /// Where the network runs.
+    pub backend: BackendKind,
+    /// Settings of the Kubernetes backend; command-line options take precedence.
+    #[serde(default)]
+    pub kubernetes: Kubernetes,
+    /// The network before the first step.
+    pub network: Network,
+    /// The versions that the plan uses, by name.
+    pub versions: IndexMap<String, Version>,
+    /// The timeouts.
+    pub timeouts: Timeouts,
+    /// The properties that are checked throughout the run.
+    pub invariants: Invariants,
+    /// The steps, in execution order.
+    pub steps: Vec<Step>,
+    /// The second and later occurrences of repeated faults (`every`, `times`), ordered by step and start time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repeats: Vec<Repeat>,
+    /// The chaos schedule, which runs concurrently with the steps.
+    #[serde(default)]
+    pub chaos: Option<Chaos>,
+    /// The outcome that a test runner expects; `run` ignores it.
+    pub outcome: Option<Outcome>,
+    /// The quorum analysis of each step, for display.
+    pub quorum: Vec<StepQuorum>,
+    /// This run's `[matrix]` values, by dotted key.
+    #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
+    pub matrix: IndexMap<String, serde_json::Value>,
+}
+
+/// The backend that runs the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BackendKind {
+    /// Plain processes on the host.
+    Local,
+    /// Pods in a namespace of a cluster.
+    Kubernetes,
+    /// The in-memory test double for the engine, the judge and teardown.
+    Memory,
+}
+
+/// The timeouts of a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timeouts {
+    /// From the first process start until every node responds and a block exists.
+    pub start: Ms,
+    /// From *ready* to the end of the last step.
+    pub run: Ms,
+    /// For a started node to catch up, and for the recovery after the last step.
+    pub settle: Ms,
+}
+
+/// The outcome that a test runner expects of a scenario.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The verdict.
+    pub verdict: verdict::Verdict,
+    /// A finding with this code.
+    pub code: Option<String>,
+    /// … on this node.
+    pub node: Option<NodeName>,
+    /// … whose observed text contains this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message_contains: Option<String>,
+    /// The other codes allowed on that node; if set, every step without a finding must succeed. `None` allows anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_codes: Option<Vec<String>>,
+}
+
+/// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.
+pub const STOP_GRACE: Ms = Ms::secs(10);
+/// The timeout for a pod's removal, in addition to its grace period.
+pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
+/// How long a drain retries evictions that the disruption budget blocks.
+pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
+/// The timeout for a cluster node to fail.
+pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
+/// How long a drain that is expected to be blocked must stay blocked.
+pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
+/// The extra time that each occurrence of a repeated fault gets for verifying its effect and its revert.
+pub const REPEAT_MARGIN: Ms = Ms::secs(1);
+/// See [`Plan::max_repeat_delay`].
+const MAX_REPEAT_DELAY: Ms = Ms::secs(5);
+/// How long a `pick = "leader"` may wait for a proposer that qualifies.
+pub const LEADER_TIMEOUT: Ms = Ms::secs(30);
+
+/// The result of the quorum analysis for one step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepQuorum {
+    /// The step's index.
+    pub step: usize,
+    /// Whether the chain must make progress, must halt, or is undetermined.
+    pub liveness: crate::quorum::ExpectedLiveness,
+    /// The calculation behind the result, for display.
+    pub reason: String,
+}
+
+impl Plan {
+    /// Returns the index of a node in `network.nodes`.
+    #[must_use]
+    pub fn node_index(&self, name: &str) -> Option<usize> {
+        self.network.nodes.iter().position(|node| node.name == name)
+    }
+
+    /// Returns the indices of these nodes. Ignores unknown names.
+    pub fn node_indices<'a, C: FromIterator<usize>>(&self, names: impl IntoIterator<Item = &'a NodeName>) -> C {
+        names.into_iter().filter_map(|name| self.node_index(name)).collect()
+    }
+
+    /// Returns the names of the nodes with these indices.
+    pub fn node_names<'a>(&self, indices: impl IntoIterator<Item = &'a usize>) -> Vec<NodeName> {
+        indices
+            .into_iter()
+            .map(|node| self.network.nodes[*node].name.clone())
+            .collect()
+    }
+
+    /// Returns the faults of the steps, in order.
+    pub fn faults(&self) -> impl Iterator<Item = (&Step, &Fault)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Fault(fault) => Some((step, fault)),
+            _ => None,
+        })
+    }
+
+    /// Returns all faults: those of the steps, their repetitions, the upgrade batches, then the chaos schedule.
+    pub fn every_fault(&self) -> impl Iterator<Item = &Fault> {
+        let scheduled = self.chaos.iter().flat_map(|chaos| &chaos.schedule);
+        let of_steps = self.faults().map(|(_, fault)| fault);
+        let repeats = self.repeats.iter().map(|repeat| &repeat.fault);
+        let batches = self.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
+        let batches = batches.flat_map(|batch| [&batch.forward, &batch.rollback]);
+        (of_steps.chain(repeats).chain(batches)).chain(scheduled.map(|timed| &timed.fault))
+    }
+
+    /// Returns the upgrades in step order.
+    pub fn upgrades(&self) -> impl Iterator<Item = (&Step, &upgrade::Upgrade)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Upgrade(upgrade) => Some((step, upgrade)),
+            _ => None,
+        })
+    }
+
+    /// Returns the governance upgrade proposals in step order, each with its step and that step's ID.
+    pub fn proposals(&self) -> impl Iterator<Item = (&Step, &str, &upgrade::Proposal)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Upgrade(upgrade) => Some((step, upgrade.id.as_str(), upgrade.proposal.as_ref()?)),
+            Action::Fault(fault) => Some((step, fault.id.as_str(), fault.proposal()?)),
+            _ => None,
+        })
+    }
+
+    /// Returns the version that a node runs when an upgrade begins.
+    #[must_use]
+    pub fn version_before(&self, node: &str, upgrade: &str) -> Option<&str> {
+        let earlier = self.upgrades().take_while(|(_, other)| other.id != upgrade);
+        let moves = earlier.filter(|(_, other)| other.nodes().any(|name| name == node));
+        let first = || self.network.nodes.iter().find(|other| other.name == node);
+        match moves.last() {
+            Some((_, last)) => Some(&last.to),
+            None => Some(&first()?.version),
+        }
+    }
+
+    /// Returns the steps that change the validator set.
+    pub fn memberships(&self) -> impl Iterator<Item = (&Step, &membership::Membership)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Membership(membership) => Some((step, membership)),
+            _ => None,
+        })
+    }
+
+    /// Returns the whole-run load, which is stored as the last step.
+    #[must_use]
+    pub fn whole_run_load(&self) -> Option<&Step> {
+        let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.duration.is_none());
+        self.steps.last().filter(whole)
+    }
+
+    /// Returns every voting power change in step order: the step, the validator and its new power.
+    pub fn power_changes(&self) -> impl Iterator<Item = (&Step, &NodeName, u64)> {
+        self.steps.iter().flat_map(|step| {
+            let changes: Vec<(&NodeName, u64)> = match &step.action {
+                Action::Tx(Tx {
+                    body: TxBody::Power { validator, power },
+                    ..
+                }) => vec![(validator, *power)],
+                Action::Membership(membership) => (membership.changes.iter())
+                    .map(|change| (&change.validator, change.power))
+                    .collect(),
+                Action::Upgrade(upgrade::Upgrade {
+                    keys: Some(upgrade::KeyMove { from, to, power }),
+                    ..
+                }) => vec![(from, 0), (to, *power)],
+                _ => Vec::new(),
+            };
+            changes
+                .into_iter()
+                .map(move |(validator, power)| (step, validator, power))
+        })
+    }
+
+    /// Returns whether a node is a validator at any point of the plan.
+    #[must_use]
+    pub fn ever_validates(&self, node: &Node) -> bool {
+        let promoted = |(_, validator, power): (&Step, &NodeName, u64)| *validator == node.name && power > 0;
+        node.power > 0 || self.power_changes().any(promoted)
+    }
+
+    /// Returns the number of a step's repetitions and the start offset of the last one; `None` if the step does not
+    /// repeat.
+    #[must_use]
+    pub fn repetitions(&self, step: usize) -> Option<(usize, Ms)> {
+        let of_step = || self.repeats.iter().filter(move |repeat| repeat.step == step);
+        Some((of_step().count(), of_step().next_back()?.after))
+    }
+
+    /// Returns how long a due repetition may wait for the previous one to end. A longer wait is an infrastructure
+    /// error.
+    #[must_use]
+    pub fn max_repeat_delay(&self, fault: &Fault) -> Ms {
+        if self.auto_restarts(fault) {
+            self.timeouts.start
+        } else {
+            MAX_REPEAT_DELAY
+        }
+    }
+
+    /// Returns the nodes that a fault removes from the live network: if it cuts the network into sides, those outside
+    /// the side with the most power; otherwise the targets.
+    #[must_use]
+    pub fn affected_nodes(&self, fault: &Fault) -> BTreeSet<usize> {
+        let powers: Vec<u64> = self.network.nodes.iter().map(|node| node.power).collect();
+        let cut_off = crate::effects::cut_off_nodes(self, fault, &powers);
+        cut_off.unwrap_or_else(|| self.node_indices(fault.targets.nodes()))
+    }
+
+    /// Returns whether Kubernetes restarts this fault's targets automatically, at some time within `timeouts.start`. It
+    /// recreates removed pods and restarts dead containers; a local process stays dead.
+    #[must_use]
+    pub fn auto_restarts(&self, fault: &Fault) -> bool {
+        let pods = fault.impact().removes_pods || self.backend == BackendKind::Kubernetes;
+        fault.duration == FaultDuration::UntilKubeletRestart && pods
+    }
+
+    /// Returns the interval at which the observer polls each node's height.
+    #[must_use]
+    pub fn poll_interval(&self) -> Ms {
+        let least = if self.network.nodes.len() > 20 { Ms(200) } else { Ms(50) };
+        Ms((self.network.block_time.0 / 3).clamp(least.0, 500))
+    }
+
+    /// Returns whether a fault causes its targets' pods or containers to be replaced.
+    #[must_use]
+    pub fn replaces_containers(&self, fault: &Fault) -> bool {
+        fault.impact().replaces_containers || self.auto_restarts(fault)
+    }
+
+    /// Returns the operations that the faults need from the node agent. In attached pods, only the node agent can cut a
+    /// link or pause a process.
+    #[must_use]
+    pub fn agent_requirements(&self) -> AgentRequirements {
+        let attached = self.network.attach.is_some();
+        let mut needs = AgentRequirements::default();
+        for disruption in self.every_fault().flat_map(Fault::disruptions) {
+            match disruption {
+                Disruption::Link(_, impairment) => {
+                    needs.packets |= impairment.drops_packets() || self.has_packet_links();
+                    needs.delays |= matches!(impairment, Impairment::Delay { .. }) && self.has_packet_links();
+                    needs.rates |= matches!(impairment, Impairment::Rate(_));
+                }
+                Disruption::Process(action) => {
+                    needs.pauses |= attached && action == ProcessAction::Pause;
+                    needs.kills |= attached && action == ProcessAction::Kill;
+                }
+                Disruption::Stress { .. } => needs.stresses |= attached,
+                Disruption::Volume(condition) => needs.locks |= condition == VolumeCondition::ReadOnly,
+                Disruption::KubeNode(_) | Disruption::Misbehave { .. } | Disruption::Halt(_) => {}
+            }
+        }
+        needs
+    }
+
+    /// Whether the node agent injects all link faults into packets, instead of proxies into connections.
+    #[must_use]
+    pub fn has_packet_links(&self) -> bool {
+        self.network.attach.is_some() || self.kubernetes.link_faults == LinkFaults::Packets
+    }
+
+    /// The pairs of node indices on which link faults can act. Packet rules also cover the pairs that are not planned
+    /// as peers, because those may find each other by discovery.
+    #[must_use]
+    pub fn fault_links(&self) -> Vec<(usize, usize)> {
+        if !self.has_packet_links() {
+            return self.network.links.clone();
+        }
+        let count = self.network.nodes.len();
+        (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect()
+    }
+
+    /// Returns the nodes whose cluster nodes a step disrupts. Each gets a dedicated cluster node, so that the affected
+    /// nodes are known before the run.
+    #[must_use]
+    pub fn dedicated_nodes(&self) -> BTreeSet<NodeName> {
+        let of_step = |step: &Step| match &step.action {
+            Action::Fault(fault) if fault.impact().on_kube_nodes => fault.targets.nodes().to_vec(),
+            Action::Evict { nodes, drain: true } => nodes.clone(),
+            _ => Vec::new(),
+        };
+        self.steps.iter().flat_map(of_step).collect()
+    }
+
+    /// Returns whether the plan makes cluster nodes or the API server fail, which only some clusters support.
+    #[must_use]
+    pub fn has_cluster_outage(&self) -> bool {
+        let fails = |step: &Step| match &step.action {
+            Action::Fault(fault) => (fault.disruptions().iter())
+                .any(|disruption| matches!(disruption, Disruption::KubeNode(KubeNodeAction::Fail(_)))),
+            action => matches!(action, Action::ApiOutage(_)),
+        };
+        self.steps.iter().any(fails)
+    }
+
+    /// Returns the fault with this id.
+    #[must_use]
+    pub fn fault(&self, id: &str) -> Option<&Fault> {
+        self.every_fault().find(|fault| fault.id == id)
+    }
+}

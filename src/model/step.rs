@@ -1,0 +1,197 @@
+//! The steps of a plan and their actions.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Expect, Fault, Ms, NodeName, membership, upgrade};
+
+/// One step of the scenario.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Step {
+    /// Position, from 0.
+    pub index: usize,
+    /// The name that other steps refer to; faults default to `step-N` (N from 1).
+    pub id: Option<String>,
+    /// A display name.
+    pub name: Option<String>,
+    /// The condition to wait for before the step starts.
+    pub when: Option<StartCondition>,
+    /// Whether the run continues if this step's expectation fails (`continue = true`).
+    pub continue_on_failure: bool,
+    /// Whether the next step starts immediately; a later `join` can wait for this one.
+    pub background: bool,
+    /// Line in the scenario file, from 1.
+    pub line: usize,
+    /// The action.
+    pub action: Action,
+}
+
+/// A condition that delays a step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StartCondition {
+    /// Until the quorum's height is at least `height`; the step fails when that takes longer than `within`.
+    Height {
+        /// The height.
+        height: u64,
+        /// The timeout.
+        within: Ms,
+    },
+    /// For a duration.
+    After(Ms),
+    /// Until `nodes` nodes of an upgrade have passed their gates; the step fails when that takes longer than `within`.
+    Moved {
+        /// The upgrade.
+        of: String,
+        /// How many nodes.
+        nodes: usize,
+        /// The timeout.
+        within: Ms,
+    },
+}
+
+/// The action of a step.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    /// Injects a fault; returns when its effect is verified.
+    Fault(Fault),
+    /// Starts nodes: late ones, stopped ones, and those killed `until-start` (which ends that fault).
+    Start {
+        /// The nodes.
+        nodes: Vec<NodeName>,
+    },
+    /// Ends faults, and returns when the revert is verified.
+    Heal {
+        /// Ids of faults.
+        faults: Vec<String>,
+    },
+    /// Corrupts files of nodes that are down; never reverted.
+    CorruptFiles(Corrupt),
+    /// Saves or restores snapshots of nodes that are down.
+    Snapshot(Snapshot),
+    /// Makes the API server unavailable for this long.
+    ApiOutage(Ms),
+    /// Upgrades nodes to another version in batches, keeping their data.
+    Upgrade(upgrade::Upgrade),
+    /// Changes the validator set or voting powers.
+    Membership(membership::Membership),
+    /// Waits for a duration.
+    Wait(Ms),
+    /// Sends transactions at a rate.
+    Load(Load),
+    /// Sends one transaction.
+    Tx(Tx),
+    /// Waits for a background step.
+    Join {
+        /// The background step's id.
+        id: String,
+        /// The timeout.
+        within: Ms,
+    },
+    /// Tries to evict the nodes' pods one at a time, and expects the disruption budget to block each eviction.
+    Evict {
+        /// The nodes.
+        nodes: Vec<NodeName>,
+        /// Whether to act like a drain: cordon their cluster nodes meanwhile, and retry each eviction for
+        /// [`BLOCKED_DRAIN_TIME`](crate::BLOCKED_DRAIN_TIME).
+        #[serde(default)]
+        drain: bool,
+    },
+    /// Has the judge evaluate an expectation.
+    Expect(Expect),
+}
+
+/// Transactions at a rate.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Load {
+    /// The step's id or `step-N`.
+    pub id: String,
+    /// Transactions per second.
+    pub rate: f64,
+    /// The duration; `None` for the whole run, from the first step until all other steps have finished.
+    pub duration: Option<Ms>,
+    /// The transaction size in bytes; for a call, the size of its input.
+    pub size: usize,
+    /// The contract call that each transaction makes, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<Call>,
+    /// The nodes that receive them, in turn.
+    pub nodes: Vec<NodeName>,
+}
+
+impl Load {
+    /// The ID of the whole-run load. It is not a valid step ID.
+    pub const WHOLE_RUN_ID: &str = "[load]";
+}
+
+/// One transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tx {
+    /// The step's id or `step-N`.
+    pub id: String,
+    /// The payload.
+    pub body: TxBody,
+    /// The node that receives it.
+    pub node: NodeName,
+}
+
+/// The payload of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TxBody {
+    /// Raw bytes in the chain's format (`key=value` on a kvstore).
+    Raw(String),
+    /// Gives the key of this node a voting power; 0 removes the validator.
+    Power {
+        /// The node that owns the key.
+        validator: NodeName,
+        /// The new power.
+        power: u64,
+    },
+    /// Deploys a contract from its init code, in hex.
+    Code(String),
+    /// Calls a contract.
+    Call(Call),
+}
+
+/// A contract call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Call {
+    /// The step that deployed the contract.
+    pub contract: String,
+    /// The call data, in hex.
+    pub input: String,
+}
+
+/// Corruption of files of nodes that are down.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Corrupt {
+    /// The step's id or `step-N`. Together with the seed, it determines which bytes are corrupted.
+    pub id: String,
+    /// The nodes, which earlier steps must keep down.
+    pub nodes: Vec<NodeName>,
+    /// A file pattern relative to the node's first volume; `*` matches any part of a name.
+    pub file: String,
+    /// The number of bytes to corrupt in each file.
+    pub bytes: u64,
+}
+
+impl Corrupt {
+    /// Returns whether `text` is a relative path without empty, `.` or `..` segments.
+    #[must_use]
+    pub fn is_path(text: &str) -> bool {
+        let inside = |part: &str| !part.is_empty() && part != "." && part != "..";
+        text.split('/').all(inside)
+    }
+}
+
+/// Snapshots of the data of nodes that are down.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The id (or `step-N`) of the step that saves them.
+    pub id: String,
+    /// The nodes.
+    pub nodes: Vec<NodeName>,
+    /// Whether to restore instead of save; heights may then regress.
+    pub restore: bool,
+}
