@@ -5,26 +5,27 @@
 //! without any leave it unchanged. Values are not stored: the hash chain is enough to distinguish two histories, and a
 //! long load uses no memory.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashSet;
 
 use arc_malachitebft_signing_ed25519::PublicKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use indexmap::IndexMap;
 
-use super::types::{Block, Hash, Height, MAX_POWER, Validator, ValidatorSet, address_of, hash_parts, sha256};
+use crate::types::{Block, Hash, Height, MAX_POWER, Tx, Validator, ValidatorSet, address_of, digest, sha256};
 
 /// The maximum size of a transaction, in bytes.
-pub const MAX_TX: usize = 64 * 1024;
+pub(crate) const MAX_TX: usize = 64 * 1024;
 /// The maximum total size of a block's transactions, in bytes.
-pub const MAX_BLOCK_BYTES: usize = 512 * 1024;
+pub(crate) const MAX_BLOCK_BYTES: usize = 512 * 1024;
 /// The maximum number of transactions in a block.
-pub const MAX_BLOCK_TXS: usize = 2_000;
+pub(crate) const MAX_BLOCK_TXS: usize = 2_000;
 /// The maximum number of transactions in the mempool.
-pub const MAX_MEMPOOL_TXS: usize = 5_000;
+pub(crate) const MAX_MEMPOOL_TXS: usize = 5_000;
 
 /// The reason that a transaction is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TxError {
+pub(crate) enum TxError {
     /// The transaction has neither of the two formats.
     #[error("expected key=value or val=ed25519!BASE64KEY!POWER")]
     Malformed,
@@ -44,7 +45,7 @@ pub enum TxError {
 
 impl TxError {
     /// Returns the ABCI result code, which is never 0 (success).
-    pub fn code(&self) -> u32 {
+    pub(crate) fn code(&self) -> u32 {
         match self {
             Self::Malformed => 2,
             Self::TooLong => 3,
@@ -57,8 +58,7 @@ impl TxError {
 
 /// The application's state after a block.
 #[derive(Clone, Debug)]
-pub struct App {
-    height: Height,
+pub(crate) struct App {
     hash: Hash,
     /// The validator sets with the height at which each takes effect. Sorted and never empty.
     sets: Vec<(Height, ValidatorSet)>,
@@ -66,37 +66,26 @@ pub struct App {
 
 impl App {
     /// Creates the state before the first block.
-    pub fn new(genesis_hash: Hash, validators: ValidatorSet) -> Self {
+    pub(crate) fn new(genesis_hash: Hash, validators: ValidatorSet) -> Self {
         Self {
-            height: Height(0),
-            hash: hash_parts("app", &[&genesis_hash.0]),
+            hash: digest("app", genesis_hash),
             sets: vec![(Height(1), validators)],
         }
     }
 
-    /// Returns the height of the last applied block.
-    pub fn height(&self) -> Height {
-        self.height
-    }
-
-    /// Advances to `height`. The skipped blocks must be empty.
-    pub fn skip_to(&mut self, height: Height) {
-        self.height = height;
-    }
-
     /// Returns the application hash.
-    pub fn hash(&self) -> Hash {
+    pub(crate) fn hash(&self) -> Hash {
         self.hash
     }
 
     /// Returns the validators at a height. They are final up to two heights after the last applied block.
-    pub fn validators(&self, height: Height) -> &ValidatorSet {
+    pub(crate) fn validators(&self, height: Height) -> &ValidatorSet {
         let index = self.sets.partition_point(|(from, _)| *from <= height);
         &self.sets[index.saturating_sub(1)].1
     }
 
     /// Checks whether a transaction would be accepted now.
-    pub fn check(&self, tx: &[u8]) -> Result<(), TxError> {
+    pub(crate) fn check(&self, tx: &[u8]) -> Result<(), TxError> {
         match parse(tx)? {
             None => Ok(()),
             Some(change) => self.set_with_change(&change).map(|_| ()),
@@ -104,21 +93,21 @@ impl App {
     }
 
     /// Applies a block and returns the result of each transaction, in order.
-    pub fn apply(&mut self, block: &Block) -> Vec<Result<(), TxError>> {
-        self.height = block.header().height;
-        block.txs().iter().map(|tx| self.apply_tx(tx)).collect()
+    pub(crate) fn apply(&mut self, block: &Block) -> Vec<Result<(), TxError>> {
+        let height = block.header().height;
+        block.txs().iter().map(|tx| self.apply_tx(height, &tx.0)).collect()
     }
 
-    fn apply_tx(&mut self, tx: &[u8]) -> Result<(), TxError> {
+    fn apply_tx(&mut self, height: Height, tx: &[u8]) -> Result<(), TxError> {
         if let Some(change) = parse(tx)? {
             let set = self.set_with_change(&change)?;
-            let from = Height(self.height.0 + 2);
+            let from = Height(height.0 + 2);
             match self.sets.last_mut() {
                 Some((last, same)) if *last == from => *same = set,
                 _ => self.sets.push((from, set)),
             }
         }
-        self.hash = hash_parts("app", &[&self.hash.0, tx]);
+        self.hash = sha256(&[&self.hash.0, tx].concat());
         Ok(())
     }
 
@@ -190,67 +179,45 @@ fn parse_change(text: &str) -> Result<Change, TxError> {
 
 /// The pending transactions, oldest first.
 #[derive(Debug, Default)]
-pub struct Mempool {
-    order: VecDeque<Hash>,
-    txs: HashMap<Hash, Vec<u8>>,
+pub(crate) struct Mempool {
+    txs: IndexMap<Hash, Tx>,
 }
 
 impl Mempool {
     /// Returns the number of pending transactions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.txs.len()
     }
 
-    /// Returns whether there are no pending transactions.
-    pub fn is_empty(&self) -> bool {
-        self.txs.is_empty()
-    }
-
     /// Returns whether a transaction is pending.
-    pub fn contains(&self, hash: &Hash) -> bool {
+    pub(crate) fn contains(&self, hash: &Hash) -> bool {
         self.txs.contains_key(hash)
     }
 
     /// Adds a transaction. Returns `false` if it is already pending or the mempool holds [`MAX_MEMPOOL_TXS`].
-    pub fn add(&mut self, tx: Vec<u8>) -> bool {
-        let hash = sha256(&tx);
-        if self.txs.len() >= MAX_MEMPOOL_TXS || self.txs.contains_key(&hash) {
-            return false;
-        }
-        self.order.push_back(hash);
-        self.txs.insert(hash, tx);
-        true
+    pub(crate) fn add(&mut self, tx: Tx) -> bool {
+        self.txs.len() < MAX_MEMPOOL_TXS && self.txs.insert(sha256(&tx.0), tx).is_none()
     }
 
     /// Removes the transactions of a block.
-    pub fn remove(&mut self, txs: &[Vec<u8>]) {
-        if txs.is_empty() {
-            return;
-        }
-        for tx in txs {
-            self.txs.remove(&sha256(tx));
-        }
-        let left = &self.txs;
-        self.order.retain(|hash| left.contains_key(hash));
+    pub(crate) fn remove(&mut self, txs: &[Tx]) {
+        let committed: HashSet<Hash> = txs.iter().map(|tx| sha256(&tx.0)).collect();
+        self.txs.retain(|hash, _| !committed.contains(hash));
     }
 
     /// Returns as many of the oldest transactions as fit in a block.
-    pub fn for_block(&self) -> Vec<Vec<u8>> {
-        let mut remaining = MAX_BLOCK_BYTES;
-        let mut txs = Vec::new();
-        for tx in self.iter().take(MAX_BLOCK_TXS) {
-            if tx.len() > remaining {
-                break;
-            }
-            remaining -= tx.len();
-            txs.push(tx.clone());
-        }
-        txs
+    pub(crate) fn for_block(&self) -> Vec<Tx> {
+        let mut bytes = 0;
+        let fitting = self.iter().take(MAX_BLOCK_TXS).take_while(|tx| {
+            bytes += tx.0.len();
+            bytes <= MAX_BLOCK_BYTES
+        });
+        fitting.cloned().collect()
     }
 
     /// Iterates over the transactions, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.order.iter().filter_map(|hash| self.txs.get(hash))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Tx> {
+        self.txs.values()
     }
 }
 
@@ -260,7 +227,8 @@ mod tests {
     use arc_malachitebft_signing_ed25519::PrivateKey;
 
     use super::*;
-    use crate::types::{Header, Hex};
+    use crate::encoding::{Base64, Hex};
+    use crate::types::Header;
 
     fn key(seed: u8) -> PublicKey {
         PrivateKey::from([seed; 32]).public_key()
@@ -282,7 +250,7 @@ mod tests {
             validators_hash: Hex::ZERO,
             proposer: Hex::ZERO,
         };
-        Block::new(header, txs.iter().map(|tx| tx.as_bytes().to_vec()).collect())
+        Block::new(header, txs.iter().map(|tx| Base64(tx.as_bytes().to_vec())).collect())
     }
 
     fn change(seed: u8, power: u64) -> String {
@@ -346,15 +314,15 @@ mod tests {
     #[test]
     fn mempool_is_bounded_and_rejects_duplicates() {
         let mut pool = Mempool::default();
-        assert!(pool.add(b"a=1".to_vec()));
-        assert!(!pool.add(b"a=1".to_vec()));
+        assert!(pool.add(Base64(b"a=1".to_vec())));
+        assert!(!pool.add(Base64(b"a=1".to_vec())));
         for number in 0..MAX_MEMPOOL_TXS + 10 {
-            pool.add(format!("k={number}").into_bytes());
+            pool.add(Base64(format!("k={number}").into_bytes()));
         }
         assert_eq!(pool.len(), MAX_MEMPOOL_TXS);
         let txs = pool.for_block();
         assert_eq!(txs.len(), MAX_BLOCK_TXS);
-        assert_eq!(txs[0], b"a=1");
+        assert_eq!(txs[0].0, b"a=1");
         pool.remove(&txs);
         assert_eq!(pool.len(), MAX_MEMPOOL_TXS - MAX_BLOCK_TXS);
         assert!(!pool.contains(&sha256(b"a=1")));

@@ -10,7 +10,8 @@
 //! last line is dropped.
 
 use std::collections::{HashMap, HashSet};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use arc_malachitebft_core_consensus::Input;
@@ -18,13 +19,15 @@ use fs_err::{File, OpenOptions};
 
 use super::app::{App, TxError};
 use super::codec::{StoredBlock, WalRecord};
-use super::types::{Block, Ctx, Hash, Height, Hex, ValidatorSet, sha256};
+use super::context::Ctx;
+use super::encoding::{Hex, to_json};
+use super::types::{Block, Hash, Height, ValidatorSet, sha256};
 
 /// The prefix of an empty block's line. Such lines need no parsing at startup.
 const EMPTY_BLOCK: &[u8] = br#"{"block":{"txs":[],"#;
 
 /// The committed blocks and the resulting application state.
-pub struct Ledger {
+pub(crate) struct Ledger {
     file: File,
     /// The start offset of each line, followed by the end of the file.
     offsets: Vec<u64>,
@@ -39,7 +42,7 @@ impl Ledger {
     ///
     /// # Errors
     /// If the file cannot be read or written, or does not hold consecutive blocks.
-    pub fn open(data: &Path, genesis: Hash, validators: ValidatorSet) -> io::Result<Self> {
+    pub(crate) fn open(data: &Path, genesis: Hash, validators: ValidatorSet) -> io::Result<Self> {
         let path = data.join("blocks.jsonl");
         let file = open_append(&path)?;
         let mut ledger = Self {
@@ -69,40 +72,43 @@ impl Ledger {
         // Anything after the last complete line is an interrupted write.
         ledger.file.set_len(ledger.end())?;
         if !last_line.is_empty() {
-            let block = parse_block(&last_line, ledger.offsets.len() - 1)?;
-            ledger.app.skip_to(block.header().height);
-            ledger.last = Some(block);
+            ledger.last = Some(parse_block(&last_line, ledger.offsets.len() - 1)?);
         }
         Ok(ledger)
     }
 
     /// Returns the height of the last committed block, or 0 if there is none.
-    pub fn height(&self) -> Height {
+    pub(crate) fn height(&self) -> Height {
         Height(self.offsets.len() as u64 - 1)
     }
 
+    /// Returns the height of the next block.
+    pub(crate) fn next_height(&self) -> Height {
+        Height(self.offsets.len() as u64)
+    }
+
     /// Returns the last committed block.
-    pub fn last(&self) -> Option<&Block> {
+    pub(crate) fn last(&self) -> Option<&Block> {
         self.last.as_ref()
     }
 
     /// Returns the hash of the last committed block, or zero if there is none.
-    pub fn last_hash(&self) -> Hash {
+    pub(crate) fn last_hash(&self) -> Hash {
         self.last.as_ref().map_or(Hex::ZERO, Block::hash)
     }
 
     /// Returns the application state after the last committed block.
-    pub fn app(&self) -> &App {
+    pub(crate) fn app(&self) -> &App {
         &self.app
     }
 
     /// Returns the height of a committed transaction and its index in the block.
-    pub fn find_tx(&self, hash: &Hash) -> Option<(Height, u32)> {
+    pub(crate) fn find_tx(&self, hash: &Hash) -> Option<(Height, u32)> {
         self.txs.get(hash).copied()
     }
 
     /// Returns the error of a committed transaction that failed.
-    pub fn failure(&self, height: Height, index: u32) -> Option<&TxError> {
+    pub(crate) fn failure(&self, height: Height, index: u32) -> Option<&TxError> {
         self.failed.get(&(height, index))
     }
 
@@ -110,12 +116,12 @@ impl Ledger {
     ///
     /// # Errors
     /// When the file cannot be written; the state is then as before.
-    pub fn commit(&mut self, stored: &StoredBlock, block: &Block) -> io::Result<()> {
-        let mut line = serde_json::to_vec(stored)?;
+    pub(crate) fn commit(&mut self, stored: &StoredBlock) -> io::Result<()> {
+        let mut line = to_json(stored);
         line.push(b'\n');
         self.file.write_all(&line)?;
         self.offsets.push(self.end() + line.len() as u64);
-        self.apply_block(block.clone());
+        self.apply_block(stored.block.clone());
         Ok(())
     }
 
@@ -124,7 +130,7 @@ impl Ledger {
     ///
     /// # Errors
     /// If the file cannot be read.
-    pub fn lines(&self, from: Height, to: Height, bytes: u64) -> io::Result<Vec<Vec<u8>>> {
+    pub(crate) fn lines(&self, from: Height, to: Height, bytes: u64) -> io::Result<Vec<Vec<u8>>> {
         let mut lines = Vec::new();
         let mut size = 0;
         for height in from.0.max(1)..=to.0.min(self.height().0) {
@@ -142,7 +148,7 @@ impl Ledger {
     ///
     /// # Errors
     /// If the file cannot be read.
-    pub fn block(&self, height: Height) -> io::Result<Option<StoredBlock>> {
+    pub(crate) fn block(&self, height: Height) -> io::Result<Option<StoredBlock>> {
         if height.0 == 0 || height > self.height() {
             return Ok(None);
         }
@@ -153,9 +159,7 @@ impl Ledger {
         let index = usize::try_from(height.0).map_err(io::Error::other)?;
         let (from, to) = (self.offsets[index - 1], self.offsets[index]);
         let mut line = vec![0; usize::try_from(to - from - 1).map_err(io::Error::other)?];
-        let mut file = self.file.file();
-        file.seek(SeekFrom::Start(from))?;
-        file.read_exact(&mut line)?;
+        self.file.file().read_exact_at(&mut line, from)?;
         Ok(line)
     }
 
@@ -167,7 +171,7 @@ impl Ledger {
         let height = block.header().height;
         let outcomes = self.app.apply(&block);
         for ((index, tx), outcome) in (0_u32..).zip(block.txs()).zip(outcomes) {
-            self.txs.insert(sha256(tx), (height, index));
+            self.txs.insert(sha256(&tx.0), (height, index));
             if let Err(error) = outcome {
                 self.failed.insert((height, index), error);
             }
@@ -179,13 +183,12 @@ impl Ledger {
 fn parse_block(line: &[u8], height: usize) -> io::Result<Block> {
     let stored: StoredBlock = serde_json::from_slice(line)
         .map_err(|error| io::Error::other(format!("blocks.jsonl line {height}: {error}")))?;
-    if stored.block.header.height.0 != height as u64 {
-        return Err(io::Error::other(format!(
-            "blocks.jsonl line {height} holds the block of height {}",
-            stored.block.header.height
-        )));
+    let found = stored.block.header().height;
+    if found.0 != height as u64 {
+        let message = format!("blocks.jsonl line {height} holds the block of height {found}");
+        return Err(io::Error::other(message));
     }
-    Ok(stored.block.into())
+    Ok(stored.block)
 }
 
 fn open_append(path: &Path) -> io::Result<File> {
@@ -196,7 +199,7 @@ fn open_append(path: &Path) -> io::Result<File> {
 const MAX_WAL_BYTES: u64 = 1024 * 1024;
 
 /// The write-ahead log.
-pub struct Wal {
+pub(crate) struct Wal {
     file: File,
     size: u64,
     /// The lines that are being replayed, which must not be written again.
@@ -208,7 +211,7 @@ impl Wal {
     ///
     /// # Errors
     /// If the file cannot be read or written, or a line of this height cannot be parsed.
-    pub fn open(data: &Path, height: Height) -> io::Result<(Self, Vec<Input<Ctx>>)> {
+    pub(crate) fn open(data: &Path, height: Height) -> io::Result<(Self, Vec<Input<Ctx>>)> {
         let path = data.join("wal.jsonl");
         let mut file = open_append(&path)?;
         let mut text = Vec::new();
@@ -238,11 +241,11 @@ impl Wal {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn append(&mut self, height: Height, input: &Input<Ctx>) -> io::Result<()> {
+    pub(crate) fn append(&mut self, height: Height, input: Input<Ctx>) -> io::Result<()> {
         let Some(record) = WalRecord::from_input(height, input) else {
             return Ok(());
         };
-        let mut line = serde_json::to_vec(&record)?;
+        let mut line = to_json(&record);
         line.push(b'\n');
         if !self.replaying.contains(&line) {
             self.file.write_all(&line)?;
@@ -252,7 +255,7 @@ impl Wal {
     }
 
     /// Marks the replay as complete.
-    pub fn finish_replay(&mut self) {
+    pub(crate) fn finish_replay(&mut self) {
         self.replaying = HashSet::new();
     }
 
@@ -260,7 +263,7 @@ impl Wal {
     ///
     /// # Errors
     /// If the file cannot be truncated.
-    pub fn finish_height(&mut self) -> io::Result<()> {
+    pub(crate) fn finish_height(&mut self) -> io::Result<()> {
         if self.size > MAX_WAL_BYTES {
             self.file.set_len(0)?;
             self.size = 0;
@@ -275,6 +278,7 @@ mod tests {
     use arc_malachitebft_signing_ed25519::PrivateKey;
 
     use super::*;
+    use crate::encoding::Base64;
     use crate::types::{Header, Validator};
 
     fn validators() -> ValidatorSet {
@@ -282,8 +286,8 @@ mod tests {
         ValidatorSet::new(vec![Validator::new("a", key, 10)])
     }
 
-    fn next(ledger: &Ledger, txs: &[&str]) -> (StoredBlock, Block) {
-        let txs: Vec<Vec<u8>> = txs.iter().map(|tx| tx.as_bytes().to_vec()).collect();
+    fn next(ledger: &Ledger, txs: &[&str]) -> StoredBlock {
+        let txs: Vec<_> = txs.iter().map(|tx| Base64(tx.as_bytes().to_vec())).collect();
         let height = Height(ledger.height().0 + 1);
         let header = Header {
             chain_id: "c".into(),
@@ -295,13 +299,11 @@ mod tests {
             validators_hash: ledger.app().validators(height).hash(),
             proposer: Hex::ZERO,
         };
-        let block = Block::new(header, txs);
-        let stored = StoredBlock {
-            block: (&block).into(),
-            round: 0,
+        StoredBlock {
+            block: Block::new(header, txs),
+            round: Round::new(0),
             signers: Vec::new(),
-        };
-        (stored, block)
+        }
     }
 
     fn open(dir: &Path) -> Ledger {
@@ -314,8 +316,8 @@ mod tests {
         let mut ledger = open(dir.path());
         assert_eq!(ledger.height(), Height(0));
         for txs in [&[] as &[&str], &["a=1", "bad"], &[], &["b=1"], &[]] {
-            let (stored, block) = next(&ledger, txs);
-            ledger.commit(&stored, &block).unwrap();
+            let stored = next(&ledger, txs);
+            ledger.commit(&stored).unwrap();
         }
         let (hash, app_hash) = (ledger.last_hash(), ledger.app().hash());
         let mut file = open_append(&dir.path().join("blocks.jsonl")).unwrap();
@@ -323,19 +325,19 @@ mod tests {
 
         let mut again = open(dir.path());
         assert_eq!(again.height(), Height(5));
-        assert_eq!(again.app().height(), Height(5));
+
         assert_eq!(again.last_hash(), hash);
         assert_eq!(again.app().hash(), app_hash);
         assert_eq!(again.find_tx(&sha256(b"b=1")), Some((Height(4), 0)));
         assert_eq!(again.failure(Height(2), 1), Some(&TxError::Malformed));
         let third = again.block(Height(3)).unwrap().unwrap();
-        assert_eq!(third.block.header.height, Height(3));
+        assert_eq!(third.block.header().height, Height(3));
         assert_eq!(again.block(Height(6)).unwrap(), None);
         assert_eq!(again.lines(Height(2), Height(9), u64::MAX).unwrap().len(), 4);
         assert_eq!(again.lines(Height(2), Height(9), 1).unwrap().len(), 1);
 
-        let (stored, block) = next(&again, &[]);
-        again.commit(&stored, &block).unwrap();
+        let stored = next(&again, &[]);
+        again.commit(&stored).unwrap();
         assert_eq!(open(dir.path()).height(), Height(6));
     }
 
@@ -343,9 +345,9 @@ mod tests {
     fn blocks_out_of_order_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = open(dir.path());
-        let (stored, block) = next(&ledger, &[]);
-        ledger.commit(&stored, &block).unwrap();
-        ledger.commit(&stored, &block).unwrap();
+        let stored = next(&ledger, &[]);
+        ledger.commit(&stored).unwrap();
+        ledger.commit(&stored).unwrap();
         let error = Ledger::open(dir.path(), Hex([7; 32]), validators()).err().unwrap();
         assert!(
             error.to_string().contains("line 2 holds the block of height 1"),
@@ -359,16 +361,16 @@ mod tests {
         let timeout = |round| Input::TimeoutElapsed(Timeout::propose(Round::new(round)));
         let (mut wal, inputs) = Wal::open(dir.path(), Height(1)).unwrap();
         assert!(inputs.is_empty());
-        wal.append(Height(1), &timeout(0)).unwrap();
-        wal.append(Height(2), &timeout(0)).unwrap();
-        wal.append(Height(2), &timeout(1)).unwrap();
+        wal.append(Height(1), timeout(0)).unwrap();
+        wal.append(Height(2), timeout(0)).unwrap();
+        wal.append(Height(2), timeout(1)).unwrap();
         let path = dir.path().join("wal.jsonl");
         open_append(&path).unwrap().write_all(b"{\"height\":2,\"ent").unwrap();
 
         let (mut wal, inputs) = Wal::open(dir.path(), Height(2)).unwrap();
         assert_eq!(inputs, [timeout(0), timeout(1)]);
-        wal.append(Height(2), &timeout(1)).unwrap();
-        wal.append(Height(2), &timeout(2)).unwrap();
+        wal.append(Height(2), timeout(1)).unwrap();
+        wal.append(Height(2), timeout(2)).unwrap();
         wal.finish_replay();
         let (_, inputs) = Wal::open(dir.path(), Height(2)).unwrap();
         assert_eq!(inputs, [timeout(0), timeout(1), timeout(2)]);

@@ -4,25 +4,28 @@
 //! can be tested both passing and failing in seconds. Consensus is Malachite's Tendermint core. Networking, timers,
 //! sync, storage and RPC are implemented here:
 //!
-//! - `types`, `codec`: the chain's data types and their serialization
+//! - `types`, `context`: the chain's data types, and their binding to the consensus core
+//! - `codec`, `encoding`: the messages between nodes and the records on disk
 //! - `app`: transactions, validator changes, the application hash, the mempool
 //! - `ledger`: the block file and the write-ahead log
 //! - `net`: links between nodes
 //! - `node`: the task that owns all state and drives consensus
-//! - `rpc`: the CometBFT-compatible RPC
+//! - `rpc`: the server of the CometBFT-compatible RPC
 //! - `misbehave`: the misbehaviors that can be enabled
 //!
 //! A node's home directory holds `config.json` ([`Config`]), `key.json` ([`KeyFile`]), `genesis.json` ([`Genesis`],
 //! identical on all nodes) and `data/`, which the node creates.
 
-pub mod app;
-pub mod codec;
-pub mod ledger;
-pub mod misbehave;
-pub mod net;
-pub mod node;
-pub mod rpc;
-pub mod types;
+mod app;
+mod codec;
+mod context;
+mod encoding;
+mod ledger;
+mod misbehave;
+mod net;
+mod node;
+mod rpc;
+mod types;
 
 use std::collections::HashSet;
 use std::fs::{File, TryLockError};
@@ -30,13 +33,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use arc_malachitebft_signing_ed25519::{PrivateKey, PublicKey};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use arc_malachitebft_signing_ed25519::PrivateKey;
+use encoding::Base64;
+pub use encoding::PublicKeyText;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 use trialnet_model::misbehave::Spec;
-use types::{Address, Hash, Validator, ValidatorSet, address_of, sha256};
+use types::{Hash, Validator, ValidatorSet, address_of, sha256};
 
 /// The exit code of a node with the [crash](trialnet_model::misbehave::Misbehaviour::Crash) misbehavior.
 pub const CRASH_EXIT_CODE: u8 = 13;
@@ -55,22 +61,6 @@ pub struct DevnodeArgs {
     pub misbehave: Vec<Spec>,
 }
 
-/// The startup options of a devnode.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The node's home directory.
-    pub home: PathBuf,
-    /// Misbehaviors in addition to those in the configuration.
-    pub misbehave: Vec<Spec>,
-}
-
-impl From<DevnodeArgs> for Options {
-    fn from(args: DevnodeArgs) -> Self {
-        let DevnodeArgs { home, misbehave } = args;
-        Self { home, misbehave }
-    }
-}
-
 /// `config.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -87,18 +77,18 @@ pub struct Config {
     #[serde(default)]
     pub peers: Vec<PeerConfig>,
     /// The target interval between blocks.
-    #[serde(default = "default_block_time", with = "duration")]
+    #[serde(default = "default_block_time", with = "humantime_serde")]
     pub block_time: Duration,
     /// How long to wait for a proposal in round 0. Each further round adds half of this. Default: twice the block time
     /// plus 200 ms, at least 400 ms.
-    #[serde(default, skip_serializing_if = "Option::is_none", with = "duration_option")]
+    #[serde(default, with = "humantime_serde")]
     pub timeout_propose: Option<Duration>,
     /// How long to wait for more prevotes once two thirds have arrived but disagree. Default: the block time, at least
     /// 200 ms.
-    #[serde(default, skip_serializing_if = "Option::is_none", with = "duration_option")]
+    #[serde(default, with = "humantime_serde")]
     pub timeout_prevote: Option<Duration>,
     /// Like `timeout_prevote`, for precommits.
-    #[serde(default, skip_serializing_if = "Option::is_none", with = "duration_option")]
+    #[serde(default, with = "humantime_serde")]
     pub timeout_precommit: Option<Duration>,
     /// The version that the node reports.
     #[serde(default = "default_version")]
@@ -107,11 +97,10 @@ pub struct Config {
     #[serde(default)]
     pub misbehave: Vec<Spec>,
     /// How long the node idles after starting.
-    #[serde(default, with = "duration")]
+    #[serde(default, with = "humantime_serde")]
     pub start_delay: Duration,
     /// The height at which the node stops participating in consensus. It briefly serves blocks to its peers and then
     /// exits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt_height: Option<u64>,
 }
 
@@ -148,68 +137,25 @@ pub struct PeerConfig {
     pub address: String,
 }
 
-/// A public key, written as base64.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PublicKeyText(pub PublicKey);
-
-impl PublicKeyText {
-    /// Returns the key's address, which is also the node ID.
-    pub fn address(&self) -> Address {
-        address_of(&self.0)
-    }
-
-    /// Returns the key in base64.
-    pub fn base64(&self) -> String {
-        BASE64.encode(self.0.as_bytes())
-    }
-}
-
-impl Serialize for PublicKeyText {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.base64())
-    }
-}
-
-impl<'de> Deserialize<'de> for PublicKeyText {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = codec::Base64::deserialize(deserializer)?.0;
-        let bytes: Option<[u8; 32]> = bytes.try_into().ok();
-        bytes
-            .and_then(|bytes| PublicKey::from_bytes(bytes).ok())
-            .map(Self)
-            .ok_or_else(|| serde::de::Error::custom("not an ed25519 public key"))
-    }
-}
-
 /// `key.json`: the node's key, which signs both its votes and its handshakes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyFile {
     /// The 32 bytes of an ed25519 private key, as base64.
-    private_key: codec::Base64,
+    private_key: Base64<[u8; 32]>,
 }
 
 impl KeyFile {
     /// Creates a key from 32 random bytes.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self {
-            private_key: codec::Base64(seed.to_vec()),
+            private_key: Base64(seed),
         }
     }
 
     /// Returns the public key.
-    ///
-    /// # Errors
-    /// If the private key does not have 32 bytes.
-    pub fn public_key(&self) -> Result<PublicKeyText, Error> {
-        Ok(PublicKeyText(self.secret()?.public_key()))
-    }
-
-    fn secret(&self) -> Result<PrivateKey, Error> {
-        let bytes: Result<[u8; 32], _> = self.private_key.0.as_slice().try_into();
-        bytes
-            .map(PrivateKey::from)
-            .map_err(|_| Error::Invalid("key.json: the private key must have 32 bytes".into()))
+    pub fn public_key(&self) -> PublicKeyText {
+        PublicKeyText(PrivateKey::from(self.private_key.0).public_key())
     }
 }
 
@@ -220,7 +166,7 @@ pub struct Genesis {
     /// The chain's id.
     pub chain_id: String,
     /// The chain's start time in RFC 3339. No block has an earlier time.
-    #[serde(with = "time")]
+    #[serde(with = "humantime_serde")]
     pub genesis_time: SystemTime,
     /// The validators of the first blocks; at least one.
     pub validators: Vec<GenesisValidator>,
@@ -230,40 +176,32 @@ pub struct Genesis {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GenesisValidator {
-    /// Its name.
+    /// The validator's name.
     pub name: String,
-    /// Its key.
+    /// The key that verifies its votes.
     pub public_key: PublicKeyText,
-    /// Its power: from 1 to [`types::MAX_POWER`].
+    /// The voting power, from 1 to 2^40.
     pub power: u64,
 }
 
 impl Genesis {
     fn validators(&self) -> Result<ValidatorSet, Error> {
+        let invalid = |problem: String| Err(Error::Invalid(format!("genesis.json: {problem}")));
         let mut seen = HashSet::new();
-        let mut validators = Vec::new();
         for validator in &self.validators {
-            let GenesisValidator {
-                name,
-                public_key,
-                power,
-            } = validator;
-            if *power == 0 || *power > types::MAX_POWER {
-                return Err(Error::Invalid(format!(
-                    "genesis.json: the power of {name} is {power}; it must be from 1 to 2^40"
-                )));
+            let (name, power) = (&validator.name, validator.power);
+            if !(1..=types::MAX_POWER).contains(&power) {
+                return invalid(format!("the power of {name} is {power}; it must be from 1 to 2^40"));
             }
-            if !seen.insert(public_key.address()) {
-                return Err(Error::Invalid(format!(
-                    "genesis.json: {name} has the key of another validator"
-                )));
+            if !seen.insert(address_of(&validator.public_key.0)) {
+                return invalid(format!("{name} has the key of another validator"));
             }
-            validators.push(Validator::new(name, public_key.0, *power));
         }
-        if validators.is_empty() {
-            return Err(Error::Invalid("genesis.json: there is no validator".into()));
+        if seen.is_empty() {
+            return invalid("there is no validator".into());
         }
-        Ok(ValidatorSet::new(validators))
+        let validator = |v: &GenesisValidator| Validator::new(&v.name, v.public_key.0, v.power);
+        Ok(ValidatorSet::new(self.validators.iter().map(validator).collect()))
     }
 }
 
@@ -337,8 +275,7 @@ struct Home {
 }
 
 impl Home {
-    fn read(options: &Options) -> Result<Self, Error> {
-        let Options { home, misbehave } = options;
+    fn read(DevnodeArgs { home, misbehave }: &DevnodeArgs) -> Result<Self, Error> {
         let (mut config, _): (Config, _) = read_json(&home.join("config.json"))?;
         config.misbehave.extend(misbehave.iter().cloned());
         let (key, _): (KeyFile, _) = read_json(&home.join("key.json"))?;
@@ -357,7 +294,7 @@ impl Home {
         Ok(Self {
             data,
             config,
-            key: key.secret()?,
+            key: key.private_key.0.into(),
             validators: genesis.validators()?,
             genesis,
             genesis_hash: sha256(&bytes),
@@ -374,17 +311,9 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<(T, Vec<u8>), Error> {
     Ok((value, bytes))
 }
 
-/// Runs a node until SIGTERM or SIGINT, or until it reaches its `halt_height`.
-///
-/// Requires a single-threaded runtime, which [`main`] creates. Dropping the future stops the node and leaves its data
-/// valid.
-///
-/// # Errors
-/// If the home directory or a port cannot be used, if consensus or the disk fails, or if a misbehavior makes the node
-/// crash.
-pub async fn run(options: Options) -> Result<(), Error> {
+async fn run(args: &DevnodeArgs) -> Result<(), Error> {
     let mut stop = node::StopSignals::new()?;
-    let home = Home::read(&options)?;
+    let home = Home::read(args)?;
     let ready = async {
         tokio::time::sleep(home.config.start_delay).await;
         lock_data_dir(&home.data).await
@@ -424,66 +353,22 @@ async fn lock_data_dir(data: &Path) -> Result<File, Error> {
     }
 }
 
-/// Runs `trialnet devnode`: logs to stderr and calls [`run`] on a single-threaded runtime.
+/// Runs `trialnet devnode` until SIGTERM or SIGINT, or until the node reaches its `halt_height`. Logs to stderr.
 ///
 /// # Errors
-/// See [`run`]. [`Error::exit_code`] gives the exit code.
+/// If the home directory or a port cannot be used, if consensus or the disk fails, or if a misbehavior makes the node
+/// crash. [`Error::exit_code`] gives the exit code.
 pub fn main(args: DevnodeArgs) -> Result<(), Error> {
-    log::init();
+    // The consensus core logs only its errors.
+    let filter = Targets::new()
+        .with_default(LevelFilter::ERROR)
+        .with_target("trialnet", LevelFilter::INFO);
+    let log = tracing_subscriber::fmt().with_target(false).with_writer(io::stderr);
+    // Fails only if a subscriber is already set, which then receives the messages.
+    let _already_set = log.finish().with(filter).try_init();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(run(args.into()));
-    if let Err(error) = &result {
-        tracing::error!(%error, "stopped");
-    }
-    result
-}
-
-/// Log lines: `2026-11-22T16:55:03.424Z LEVEL message key=value`.
-mod log {
-    use std::fmt;
-
-    use tracing::{Event, Subscriber};
-    use tracing_subscriber::filter::{LevelFilter, Targets};
-    use tracing_subscriber::fmt::format::{DefaultFields, Writer};
-    use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-    use tracing_subscriber::layer::{Layer, SubscriberExt};
-    use tracing_subscriber::registry::LookupSpan;
-    use tracing_subscriber::util::SubscriberInitExt;
-
-    struct Line;
-
-    impl<S, F> FormatEvent<S, F> for Line
-    where
-        S: Subscriber + for<'a> LookupSpan<'a>,
-        F: for<'a> FormatFields<'a> + 'static,
-    {
-        fn format_event(
-            &self,
-            context: &FmtContext<'_, S, F>,
-            mut writer: Writer<'_>,
-            event: &Event<'_>,
-        ) -> fmt::Result {
-            let now = humantime::format_rfc3339_millis(std::time::SystemTime::now());
-            write!(writer, "{now} {} ", event.metadata().level())?;
-            context.format_fields(writer.by_ref(), event)?;
-            writeln!(writer)
-        }
-    }
-
-    /// Logs trialnet's messages at *info* and above, and the consensus core's errors.
-    pub(crate) fn init() {
-        let filter = Targets::new()
-            .with_default(LevelFilter::ERROR)
-            .with_target("trialnet", LevelFilter::INFO);
-        let lines = tracing_subscriber::fmt::layer()
-            .event_format(Line)
-            .fmt_fields(DefaultFields::new())
-            .with_writer(std::io::stderr);
-        // Fails only if a subscriber is already set, which then receives the messages.
-        let _already_set = tracing_subscriber::registry()
-            .with(lines.with_filter(filter))
-            .try_init();
-    }
+    let result = runtime.block_on(run(&args));
+    result.inspect_err(|error| tracing::error!(%error, "stopped"))
 }
 
 fn default_block_time() -> Duration {
@@ -494,56 +379,6 @@ fn default_version() -> String {
     env!("CARGO_PKG_VERSION").to_owned()
 }
 
-/// Serializes durations as text with a unit.
-mod duration {
-    use std::time::Duration;
-
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&humantime::format_duration(*value))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        trialnet_model::duration::parse(&text).map_err(serde::de::Error::custom)
-    }
-}
-
-/// Serializes optional durations as text with a unit.
-mod duration_option {
-    use std::time::Duration;
-
-    use serde::{Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
-        match value {
-            Some(value) => super::duration::serialize(value, serializer),
-            None => serializer.serialize_none(),
-        }
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-        super::duration::deserialize(deserializer).map(Some)
-    }
-}
-
-/// Serializes times as RFC 3339.
-mod time {
-    use std::time::SystemTime;
-
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(value: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&humantime::format_rfc3339_millis(*value))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SystemTime, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        humantime::parse_rfc3339(&text).map_err(serde::de::Error::custom)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -551,7 +386,7 @@ mod tests {
     fn genesis(powers: &[(u8, u64)]) -> Genesis {
         let validator = |(seed, power): &(u8, u64)| GenesisValidator {
             name: format!("v{seed}"),
-            public_key: KeyFile::from_seed([*seed; 32]).public_key().unwrap(),
+            public_key: KeyFile::from_seed([*seed; 32]).public_key(),
             power: *power,
         };
         Genesis {
@@ -571,14 +406,14 @@ mod tests {
         assert_eq!(serde_json::from_str::<Config>(&text).unwrap(), config);
         let genesis = genesis(&[(1, 10), (2, 10)]);
         let text = serde_json::to_string(&genesis).unwrap();
-        assert!(text.contains("2001-09-09T01:46:40.000Z"), "{text}");
+        assert!(text.contains("2001-09-09T01:46:40Z"), "{text}");
         assert_eq!(serde_json::from_str::<Genesis>(&text).unwrap(), genesis);
     }
 
     #[test]
     fn invalid_files_give_specific_errors() {
         let dir = tempfile::tempdir().unwrap();
-        let options = Options {
+        let options = DevnodeArgs {
             home: dir.path().to_owned(),
             misbehave: Vec::new(),
         };

@@ -1,19 +1,21 @@
 //! Links between nodes: framing, the handshake, dialing, and a reader and a writer task per link.
 //!
 //! A frame is a length (4 bytes, big-endian, at most [`MAX_FRAME`]) followed by that many bytes of JSON: a
-//! [`Message`](super::codec::Message), or during the handshake a `Hello` and then a `Proof`. A peer is identified only
+//! [`Message`](super::codec::Message), or during the handshake a `Hello` and then a signature. A peer is identified only
 //! by the handshake, never by its address, so proxies are transparent. The node never blocks on a link: a link that
 //! cannot keep up is closed and dialed again.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use arc_malachitebft_signing_ed25519::{PrivateKey, PublicKey};
+use arc_malachitebft_core_types::SignedMessage;
+use arc_malachitebft_signing_ed25519::{PrivateKey, PublicKey, Signature};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -21,12 +23,13 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::PeerConfig;
-use super::codec::{Base64, Sig};
+use super::context::Ctx;
+use super::encoding::{Base64, Hex, PublicKeyText, to_json};
 use super::node::Event;
-use super::types::{Address, Hash, Hex, address_of, hash_parts};
+use super::types::{Address, Hash, Signable, address_of, digest};
 
 /// The maximum size of a frame, in bytes.
-pub const MAX_FRAME: usize = 4 * 1024 * 1024;
+pub(crate) const MAX_FRAME: usize = 4 * 1024 * 1024;
 /// The maximum size of a handshake frame, in bytes.
 const MAX_HELLO: usize = 4 * 1024;
 /// The time without data after which a link is considered dead. Peers send at least once a second.
@@ -42,32 +45,33 @@ const MAX_INBOUND_HANDSHAKES: usize = 64;
 
 /// The identity that a node presents in the handshake.
 #[derive(Debug)]
-pub struct Identity {
-    /// The key that signs the handshake.
-    pub key: PrivateKey,
-    /// Derived from the key.
-    pub address: Address,
-    /// The node's name.
-    pub name: String,
-    /// The version it reports.
-    pub version: String,
-    /// The chain ID.
-    pub chain_id: String,
-    /// The hash of its genesis file.
-    pub genesis: Hash,
+pub(crate) struct Identity {
+    /// The key that signs handshakes and consensus messages.
+    pub(crate) key: PrivateKey,
+    /// The node ID, derived from the key.
+    pub(crate) address: Address,
+    pub(crate) name: String,
+    pub(crate) version: String,
+    pub(crate) chain_id: String,
+    /// The hash of the genesis file.
+    pub(crate) genesis: Hash,
+}
+
+impl Identity {
+    pub(crate) fn sign<T: Signable>(&self, message: T) -> SignedMessage<Ctx, T> {
+        let signature = self.key.sign(&message.sign_bytes(&self.chain_id).0);
+        SignedMessage::new(message, signature)
+    }
 }
 
 /// The identity of a peer.
 #[derive(Clone, Debug)]
-pub struct PeerInfo {
-    /// Its id.
-    pub address: Address,
-    /// Its name.
-    pub name: String,
-    /// Its version.
-    pub version: String,
+pub(crate) struct PeerInfo {
+    pub(crate) address: Address,
+    pub(crate) name: String,
+    pub(crate) version: String,
     /// The remote address of the link, which is the peer's or a proxy's.
-    pub remote: String,
+    pub(crate) remote: IpAddr,
 }
 
 /// The handshake message that each peer sends first on a new connection.
@@ -76,35 +80,27 @@ pub struct PeerInfo {
 struct Hello {
     chain_id: String,
     genesis: Hash,
-    key: Base64,
+    key: PublicKeyText,
     name: String,
     version: String,
     nonce: Hash,
 }
 
-/// The second frame of each side: a signature over both nonces.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Proof {
-    signature: Sig,
-}
-
 /// The reason that a link could not be established.
 #[derive(Debug, thiserror::Error)]
-pub enum LinkError {
-    /// The connection failed.
+pub(crate) enum LinkError {
     #[error("connection: {0}")]
     Io(#[from] io::Error),
-    /// The handshake timed out.
+
     #[error("no handshake within {}", humantime::format_duration(HANDSHAKE_TIMEOUT))]
     Timeout,
-    /// The peer sent an invalid handshake.
+
     #[error("unreadable handshake: {0}")]
-    InvalidHandshake(String),
-    /// The peer is on a different chain.
+    InvalidHandshake(#[from] serde_json::Error),
+
     #[error("the other node is on chain '{0}'")]
     Chain(String),
-    /// The peer has a different genesis.
+
     #[error("the other node has a different genesis ({0})")]
     Genesis(Hash),
     /// The peer has an unexpected key, or failed to prove that it owns its key.
@@ -114,20 +110,21 @@ pub enum LinkError {
 
 /// An encoded frame, including its length prefix. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Frame(Arc<[u8]>);
+pub(crate) struct Frame(Arc<[u8]>);
 
 impl Frame {
     /// Builds a frame. Peers reject payloads longer than [`MAX_FRAME`].
-    pub fn new(payload: &[u8]) -> Self {
+    pub(crate) fn new(payload: &[u8]) -> Self {
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        let mut bytes = Vec::with_capacity(payload.len() + 4);
-        bytes.extend_from_slice(&length.to_be_bytes());
-        bytes.extend_from_slice(payload);
-        Self(bytes.into())
+        Self([&length.to_be_bytes(), payload].concat().into())
     }
 
-    /// Returns the payload.
-    pub fn payload(&self) -> &[u8] {
+    /// Builds the frame of a message.
+    pub(crate) fn of(message: &impl Serialize) -> Self {
+        Self::new(&to_json(message))
+    }
+
+    pub(crate) fn payload(&self) -> &[u8] {
         &self.0[4..]
     }
 }
@@ -160,20 +157,16 @@ async fn read_full(reader: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> 
 }
 
 async fn send<T: Serialize>(stream: &mut (impl AsyncWrite + Unpin), value: &T) -> Result<(), LinkError> {
-    let payload = serde_json::to_vec(value).map_err(|e| LinkError::InvalidHandshake(e.to_string()))?;
-    stream.write_all(&Frame::new(&payload).0).await?;
-    Ok(())
+    Ok(stream.write_all(&Frame::of(value).0).await?)
 }
 
 async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> Result<T, LinkError> {
-    let payload = read_frame(stream, MAX_HELLO).await?;
-    serde_json::from_slice(&payload).map_err(|e| LinkError::InvalidHandshake(e.to_string()))
+    Ok(serde_json::from_slice(&read_frame(stream, MAX_HELLO).await?)?)
 }
 
 /// Returns the bytes to sign: the signer's role and key, and both nonces, which prevents replay.
 fn proof_bytes(dialer: bool, genesis: &Hash, key: &PublicKey, own: &Hash, other: &Hash) -> Hash {
-    let role: &[u8] = if dialer { b"dialer" } else { b"listener" };
-    hash_parts("handshake", &[role, &genesis.0, key.as_bytes(), &own.0, &other.0])
+    digest("handshake", (dialer, genesis, PublicKeyText(*key), own, other))
 }
 
 /// Runs the handshake. `expected` is the address of the dialed peer.
@@ -189,7 +182,7 @@ async fn handshake(
     let hello = Hello {
         chain_id: identity.chain_id.clone(),
         genesis: identity.genesis,
-        key: Base64(own_key.as_bytes().to_vec()),
+        key: PublicKeyText(own_key),
         name: identity.name.clone(),
         version: identity.version.clone(),
         nonce,
@@ -202,45 +195,41 @@ async fn handshake(
     if theirs.genesis != identity.genesis {
         return Err(LinkError::Genesis(theirs.genesis));
     }
-    let key: [u8; 32] = theirs.key.0.try_into().map_err(|_| LinkError::Identity)?;
-    let key = PublicKey::from_bytes(key).map_err(|_| LinkError::Identity)?;
+    let key = theirs.key.0;
     let address = address_of(&key);
     if address == identity.address || expected.is_some_and(|expected| expected != address) {
         return Err(LinkError::Identity);
     }
     let genesis = &identity.genesis;
     let bytes = proof_bytes(dialer, genesis, &own_key, &nonce, &theirs.nonce);
-    let signature = Sig(identity.key.sign(&bytes.0));
-    send(stream, &Proof { signature }).await?;
-    let proof: Proof = receive(stream).await?;
+    send(stream, &Base64(identity.key.sign(&bytes.0).to_bytes())).await?;
+    let Base64(proof) = receive(stream).await?;
     let bytes = proof_bytes(!dialer, genesis, &key, &theirs.nonce, &nonce);
-    key.verify(&bytes.0, &proof.signature.0)
+    key.verify(&bytes.0, &Signature::from_bytes(proof))
         .map_err(|_| LinkError::Identity)?;
     Ok(PeerInfo {
         address,
         name: theirs.name,
         version: theirs.version,
-        remote: stream.peer_addr()?.to_string(),
+        remote: stream.peer_addr()?.ip(),
     })
 }
 
 /// A connection that has completed the handshake.
 #[derive(Debug)]
-pub struct Connected {
-    /// The peer's identity.
-    pub peer: PeerInfo,
+pub(crate) struct Connected {
+    pub(crate) peer: PeerInfo,
     /// Whether this side dialed.
-    pub dialed: bool,
-    /// The connection.
-    pub stream: TcpStream,
+    pub(crate) dialed: bool,
+    pub(crate) stream: TcpStream,
     /// Held while the link is in use. The dialer waits for it to be dropped.
-    pub in_use: oneshot::Sender<()>,
+    pub(crate) in_use: oneshot::Sender<()>,
 }
 
 /// Dials a peer whenever there is no link to it.
 ///
 /// `linked` reports whether there is a link, regardless of which side dialed.
-pub async fn keep_dialing(
+pub(crate) async fn keep_dialing(
     identity: Arc<Identity>,
     peer: PeerConfig,
     events: mpsc::Sender<Event>,
@@ -285,7 +274,7 @@ pub async fn keep_dialing(
 async fn dial(identity: &Identity, peer: &PeerConfig) -> Result<(PeerInfo, TcpStream), LinkError> {
     let attempt = async {
         let mut stream = TcpStream::connect(&peer.address).await?;
-        let expected = Some(peer.public_key.address());
+        let expected = Some(address_of(&peer.public_key.0));
         let info = handshake(&mut stream, identity, true, expected).await?;
         Ok((info, stream))
     };
@@ -295,7 +284,7 @@ async fn dial(identity: &Identity, peer: &PeerConfig) -> Result<(PeerInfo, TcpSt
 }
 
 /// Accepts inbound connections indefinitely.
-pub async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, events: mpsc::Sender<Event>) {
+pub(crate) async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, events: mpsc::Sender<Event>) {
     let callers = Arc::new(Semaphore::new(MAX_INBOUND_HANDSHAKES));
     loop {
         let Ok(permit) = Arc::clone(&callers).acquire_owned().await else {
@@ -336,102 +325,76 @@ pub async fn keep_listening(identity: Arc<Identity>, listener: TcpListener, even
 
 /// A link in use. Dropping it closes the connection.
 #[derive(Debug)]
-pub struct Link {
-    /// The peer's identity.
-    pub peer: PeerInfo,
+pub(crate) struct Link {
+    pub(crate) peer: PeerInfo,
     /// Whether this side dialed.
-    pub dialed: bool,
+    pub(crate) dialed: bool,
     /// Distinguishes this link from earlier links to the same peer.
-    pub number: u64,
-    /// The time at which the link was established.
-    pub since: Instant,
+    pub(crate) number: u64,
+    pub(crate) established_at: Instant,
     queue: mpsc::Sender<Frame>,
     queued: Arc<AtomicUsize>,
     _reader: AbortOnDropHandle<()>,
-    _writer: AbortOnDropHandle<()>,
+    _writer: AbortOnDropHandle<io::Result<()>>,
     _in_use: oneshot::Sender<()>,
 }
 
 impl Link {
     /// Starts the reader and the writer.
-    pub fn start(connected: Connected, number: u64, events: &mpsc::Sender<Event>) -> Self {
-        let Connected {
-            peer,
-            dialed,
-            stream,
-            in_use,
-        } = connected;
-        let (read_half, write_half) = stream.into_split();
+    pub(crate) fn start(connected: Connected, number: u64, events: &mpsc::Sender<Event>) -> Self {
+        let (read_half, write_half) = connected.stream.into_split();
         let (queue, frames) = mpsc::channel(QUEUE_LIMITS.0);
         let queued = Arc::new(AtomicUsize::new(0));
-        let from = peer.address;
-        let reader = tokio::spawn(read_all(read_half, from, number, events.clone()));
+        let reader = tokio::spawn(read_all(read_half, connected.peer.address, number, events.clone()));
         let writer = tokio::spawn(write_all(write_half, frames, Arc::clone(&queued)));
         Self {
-            peer,
-            dialed,
+            peer: connected.peer,
+            dialed: connected.dialed,
             number,
-            since: Instant::now(),
+            established_at: Instant::now(),
             queue,
             queued,
             _reader: AbortOnDropHandle::new(reader),
             _writer: AbortOnDropHandle::new(writer),
-            _in_use: in_use,
+            _in_use: connected.in_use,
         }
     }
 
     /// Queues a frame. Returns `false` if the link is closed or cannot keep up, in which case the caller should drop
     /// it.
     #[must_use]
-    pub fn send(&self, frame: &Frame) -> bool {
+    pub(crate) fn send(&self, frame: &Frame) -> bool {
         let queued = self.queued.fetch_add(frame.0.len(), Ordering::Relaxed);
         queued + frame.0.len() <= QUEUE_LIMITS.1 && self.queue.try_send(frame.clone()).is_ok()
     }
 }
 
-async fn read_all(half: OwnedReadHalf, from: Address, number: u64, events: mpsc::Sender<Event>) {
+async fn read_all(half: OwnedReadHalf, from: Address, link: u64, events: mpsc::Sender<Event>) {
     let mut reader = BufReader::with_capacity(16 * 1024, half);
-    let problem = loop {
-        match read_frame(&mut reader, MAX_FRAME).await {
-            Ok(payload) => {
-                let event = Event::Frame {
-                    from,
-                    link: number,
-                    payload,
-                };
-                if events.send(event).await.is_err() {
-                    return;
-                }
-            }
-            Err(error) => break error.to_string(),
+    loop {
+        let frame = read_frame(&mut reader, MAX_FRAME).await;
+        let closed = frame.is_err();
+        if events.send(Event::Received { from, link, frame }).await.is_err() || closed {
+            return;
         }
-    };
-    let closed = Event::Closed {
-        from,
-        link: number,
-        problem,
-    };
-    let _closing = events.send(closed).await;
+    }
 }
 
 /// Writes queued frames in batches. A blocked write fills the queue, and a full queue closes the link.
-async fn write_all(mut half: OwnedWriteHalf, mut frames: mpsc::Receiver<Frame>, queued: Arc<AtomicUsize>) {
-    let mut buffer = Vec::new();
+async fn write_all(
+    half: OwnedWriteHalf,
+    mut frames: mpsc::Receiver<Frame>,
+    queued: Arc<AtomicUsize>,
+) -> io::Result<()> {
+    let mut writer = BufWriter::new(half);
     while let Some(frame) = frames.recv().await {
-        buffer.clear();
-        buffer.extend_from_slice(&frame.0);
-        while buffer.len() < 64 * 1024 {
-            match frames.try_recv() {
-                Ok(frame) => buffer.extend_from_slice(&frame.0),
-                Err(_) => break,
-            }
+        writer.write_all(&frame.0).await?;
+        if frames.is_empty() {
+            writer.flush().await?;
         }
-        if half.write_all(&buffer).await.is_err() {
-            return;
-        }
-        queued.fetch_sub(buffer.len(), Ordering::Relaxed);
-        buffer.shrink_to(64 * 1024);
+        queued.fetch_sub(frame.0.len(), Ordering::Relaxed);
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -506,7 +469,7 @@ mod tests {
             let hello = Hello {
                 chain_id: "c".into(),
                 genesis: Hex([1; 32]),
-                key: Base64(victim.key.public_key().as_bytes().to_vec()),
+                key: PublicKeyText(victim.key.public_key()),
                 name: "victim".into(),
                 version: "1".into(),
                 nonce,
@@ -515,8 +478,8 @@ mod tests {
             let theirs: Hello = receive(&mut stream).await.unwrap();
             let key = victim.key.public_key();
             let bytes = proof_bytes(false, &Hex([1; 32]), &key, &nonce, &theirs.nonce);
-            let signature = Sig(thief.key.sign(&bytes.0));
-            send(&mut stream, &Proof { signature }).await.unwrap();
+            let signature = Base64(thief.key.sign(&bytes.0).to_bytes());
+            send(&mut stream, &signature).await.unwrap();
             stream
         };
         let one = identity(1, "c", 1);

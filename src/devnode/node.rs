@@ -11,10 +11,11 @@ mod byzantine;
 mod effects;
 mod gossip;
 mod heights;
+mod methods;
 mod sync;
 mod verifier;
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -27,18 +28,21 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use trialnet_model::misbehave::{Misbehaviour, Spec};
+use trialnet_model::misbehave::Misbehaviour;
 
-use self::byzantine::DelayedMessage;
+use self::byzantine::Byzantine;
 use self::gossip::SeenFrames;
+pub(crate) use self::methods::{METHODS, Method};
+use self::sync::SyncState;
 use self::verifier::Verifier;
 use super::app::Mempool;
-use super::codec::{Base64, Flood, Gossip, StoredBlock};
+use super::codec::Gossip;
+use super::context::Ctx;
 use super::ledger::{Ledger, Wal};
 use super::misbehave::Misbehaviours;
 use super::net::{self, Connected, Identity, Link};
-use super::types::{Address, Block, Ctx, Hash, Height, Validator, address_of};
-use super::{Config, Error, Home, rpc};
+use super::types::{Address, Block, Hash, Height, address_of};
+use super::{Config, Error, Genesis, Home, rpc};
 
 /// The interval between height announcements.
 const BEACON_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,26 +55,14 @@ const PEER_WAIT: Duration = Duration::from_millis(500);
 
 /// An event that the node handles.
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// A handshake succeeded.
     Connected(Connected),
-    /// A frame arrived.
-    Frame {
-        /// The sender.
+    /// A link delivered the payload of a frame, or closed with an error.
+    Received {
         from: Address,
-        /// The link number.
         link: u64,
-        /// The frame's payload.
-        payload: Vec<u8>,
-    },
-    /// A link closed.
-    Closed {
-        /// The peer.
-        from: Address,
-        /// The link number.
-        link: u64,
-        /// The reason.
-        problem: String,
+        frame: io::Result<Vec<u8>>,
     },
     /// An RPC request arrived.
     Rpc(rpc::Request),
@@ -109,25 +101,23 @@ pub(super) async fn run(home: Home, mut stop: StopSignals) -> Result<(), Error> 
     tasks.spawn(net::keep_listening(identity, p2p, events.clone()));
     for peer in &node.host.config.peers {
         let (link_watch, linked) = watch::channel(false);
-        node.host.link_watches.insert(peer.public_key.address(), link_watch);
+        node.host
+            .link_watches
+            .insert(address_of(&peer.public_key.0), link_watch);
         let identity = Arc::clone(&node.host.identity);
         tasks.spawn(net::keep_dialing(identity, peer.clone(), events.clone(), linked));
     }
-    let delay = node.host.misbehaviours.time(Misbehaviour::SlowStart, 0);
     let address = node.host.config.rpc_listen.clone();
-    if delay.is_none() {
-        let listener = listen("rpc", &address).await?;
-        tasks.spawn(rpc::serve(listener, events));
-    } else {
-        let opens = Instant::now() + delay.unwrap_or_default();
-        tasks.spawn(async move {
-            sleep_until(opens).await;
+    match node.host.misbehaviours.time(Misbehaviour::SlowStart) {
+        None => tasks.spawn(rpc::serve(listen("rpc", &address).await?, events)),
+        Some(delay) => tasks.spawn(async move {
+            tokio::time::sleep(delay).await;
             match listen("rpc", &address).await {
                 Ok(listener) => rpc::serve(listener, events).await,
                 Err(error) => tracing::error!(%error, "cannot start the RPC server"),
             }
-        });
-    }
+        }),
+    };
     loop {
         let deadline = node.deadline();
         tokio::select! {
@@ -155,13 +145,13 @@ async fn listen(what: &'static str, address: &str) -> Result<TcpListener, Error>
 }
 
 /// A node.
-pub struct Node {
+pub(crate) struct Node {
     core: State<Ctx>,
     host: Host,
 }
 
 /// All node state except the consensus core. Handles the core's effects.
-struct Host {
+pub(crate) struct Host {
     config: Config,
     identity: Arc<Identity>,
     events: mpsc::Sender<Event>,
@@ -169,8 +159,8 @@ struct Host {
     wal: Wal,
     mempool: Mempool,
     misbehaviours: Misbehaviours,
-    /// The genesis time, in Unix milliseconds.
-    genesis_time: u64,
+    byzantine: Byzantine,
+    genesis: Genesis,
     timeouts: LinearTimeouts,
     /// Set when the node cannot continue.
     fatal: Option<Error>,
@@ -191,21 +181,6 @@ struct Host {
     syncing: Option<Block>,
     verifier: Verifier,
 
-    /// The genesis validators, in genesis order.
-    genesis_order: Vec<Address>,
-    /// The time at which the link to each peer was last lost. Tracked only for the `deadlock` misbehavior.
-    link_lost_at: HashMap<Address, Instant>,
-    /// Whether the `deadlock` misbehavior has stopped consensus.
-    deadlocked: bool,
-    /// The time at which the `crash-loop` misbehavior exits the process.
-    crash_at: Option<Instant>,
-    /// Memory leaked by the `leak-memory` misbehavior.
-    leaked: Vec<Vec<u8>>,
-    /// Messages delayed by a misbehavior.
-    delayed: Vec<DelayedMessage>,
-    /// For the `fork` misbehavior: maps each block that a colluding node proposed at this height to the block shown to
-    /// the victims.
-    forged: HashMap<Hash, Hash>,
     /// The time at which the node exits, set once it reaches its halt height.
     exit_at: Option<Instant>,
 
@@ -218,6 +193,7 @@ struct Host {
     recent: BTreeMap<Height, Vec<Gossip>>,
     /// Messages of uncommitted heights that were sent to this node only.
     private_messages: BTreeMap<Height, Vec<Gossip>>,
+    /// The number of the last rebroadcast.
     repeats: u32,
     next_beacon: Instant,
     /// The time at which consensus starts even with few peers. `None` once it has started.
@@ -228,22 +204,6 @@ struct Host {
 struct Peer {
     link: Link,
     tip: Height,
-}
-
-/// The state of block sync.
-#[derive(Default)]
-struct SyncState {
-    pending_request: Option<(Address, Instant)>,
-    blocks: VecDeque<(Address, StoredBlock)>,
-    behind_since: Option<Instant>,
-    /// Peers that sent no blocks or invalid ones, with the time until which they are avoided.
-    avoided: HashMap<Address, Instant>,
-    /// The time of the next sync check.
-    next_check: Option<Instant>,
-    /// The time until which sync is paused because every peer sent blocks that this node rejects.
-    paused_until: Option<Instant>,
-    /// Whether blocks were synced since the node was last at the tip.
-    caught_up: bool,
 }
 
 /// Converts a time to Unix milliseconds.
@@ -273,120 +233,6 @@ fn timeouts(config: &Config) -> LinearTimeouts {
     }
 }
 
-// Accessors for the RPC.
-impl Node {
-    /// Returns the committed blocks and the application state.
-    pub fn ledger(&self) -> &Ledger {
-        &self.host.ledger
-    }
-
-    /// Returns the pending transactions.
-    pub fn mempool(&self) -> &Mempool {
-        &self.host.mempool
-    }
-
-    /// Returns this node's identity.
-    pub fn identity(&self) -> &Identity {
-        &self.host.identity
-    }
-
-    /// Returns the open links.
-    pub fn links(&self) -> impl Iterator<Item = &Link> {
-        self.host.peers.values().map(|peer| &peer.link)
-    }
-
-    /// Returns the enabled misbehaviors.
-    pub fn misbehaviours(&self) -> &Misbehaviours {
-        &self.host.misbehaviours
-    }
-
-    /// Returns this node's application hash after the last committed block.
-    pub fn app_hash(&self) -> Hash {
-        self.host.app_hash()
-    }
-
-    /// Returns whether a misbehavior is active.
-    pub fn misbehaves(&self, kind: Misbehaviour) -> bool {
-        self.host.misbehaves(kind)
-    }
-
-    /// Returns whether a peer is more than one block ahead. Always `false` with the `lag` misbehavior.
-    pub fn catching_up(&self) -> bool {
-        let best = self.host.best_tip();
-        best.0 > self.host.ledger.height().0 + 1 && !self.misbehaves(Misbehaviour::Lag)
-    }
-
-    /// Returns the current height, round and step. The round is 0 until one has started.
-    pub fn position(&self) -> (Height, u32, u8) {
-        let driver = &self.core.driver;
-        // The numbers of CometBFT's RoundStepType.
-        let step = if driver.step_is_propose() {
-            3
-        } else if driver.step_is_prevote() {
-            4
-        } else if driver.step_is_precommit() {
-            6
-        } else if driver.step_is_commit() {
-            8
-        } else {
-            1
-        };
-        (self.core.height(), self.core.round().as_u32().unwrap_or(0), step)
-    }
-
-    /// Returns the proposer of the current round.
-    pub fn proposer(&self) -> &Validator {
-        let (height, round, _) = self.position();
-        let set = self.host.ledger.app().validators(height);
-        set.proposer(height, Round::new(round))
-    }
-
-    /// Adds a validated transaction to the mempool and broadcasts it. Returns `false` if the mempool is full.
-    pub fn submit(&mut self, tx: Vec<u8>) -> bool {
-        if !self.host.mempool.add(tx.clone()) {
-            return false;
-        }
-        self.host.flood(&Flood::Tx(Base64(tx)));
-        true
-    }
-
-    /// Enables a misbehavior, either now or from the height in its spec.
-    pub fn misbehave(&mut self, spec: Spec) {
-        tracing::warn!(%spec, "misbehavior enabled");
-        let committed = self.host.ledger.height().0;
-        let alone = self.host.misbehaves(Misbehaviour::CommitAlone);
-        self.host.misbehaviours.set(spec, committed);
-        if alone != self.host.misbehaves(Misbehaviour::CommitAlone) {
-            self.host.restart_height();
-        }
-    }
-
-    /// Clears all misbehaviors.
-    pub fn behave(&mut self) {
-        tracing::warn!("misbehaviors cleared");
-        let suspended = self.host.is_suspended();
-        let frozen = self.host.misbehaves(Misbehaviour::Freeze);
-        let alone = self.host.misbehaves(Misbehaviour::CommitAlone);
-        self.host.misbehaviours.clear();
-        self.host.deadlocked = false;
-        self.host.crash_at = None;
-        self.host.leaked.clear();
-        self.host.sync.paused_until = None;
-        self.host.sync.avoided.clear();
-        if alone {
-            self.host.restart_height();
-        }
-        if frozen {
-            self.host.thaw();
-        }
-        if suspended {
-            self.host.feed_recent(self.host.current_height);
-            self.host.feed_sync();
-            self.host.sync_if_behind();
-        }
-    }
-}
-
 impl Node {
     /// Restores the node's state from disk.
     fn open(home: Home, events: mpsc::Sender<Event>) -> Result<Self, Error> {
@@ -399,25 +245,21 @@ impl Node {
             validators,
         } = home;
         let ledger = Ledger::open(&data, genesis_hash, validators)?;
-        let height = Height(ledger.height().0 + 1);
+        let height = ledger.next_height();
         let (wal, replay) = Wal::open(&data, height)?;
         let address = address_of(&key.public_key());
-        let genesis_order = genesis
-            .validators
-            .iter()
-            .map(|validator| validator.public_key.address())
-            .collect();
         let identity = Identity {
             address,
             key,
             name: config.name.clone(),
             version: config.version.clone(),
-            chain_id: genesis.chain_id,
+            chain_id: genesis.chain_id.clone(),
             genesis: genesis_hash,
         };
         let mut misbehaviours = Misbehaviours::default();
+        misbehaviours.committed = ledger.height().0;
         for spec in &config.misbehave {
-            misbehaviours.set(spec.clone(), ledger.height().0);
+            misbehaviours.set(spec.clone());
         }
         let set = ledger.app().validators(height).clone();
         let params = Params {
@@ -435,7 +277,8 @@ impl Node {
             "starting"
         );
         let now = Instant::now();
-        let crash = misbehaviours.time(Misbehaviour::CrashLoop, 0).map(|after| now + after);
+        let mut byzantine = Byzantine::default();
+        byzantine.crash_at = misbehaviours.time(Misbehaviour::CrashLoop).map(|after| now + after);
         // A sole validator without peers has nothing to wait for.
         let peer_wait = if config.peers.is_empty() && set.as_slice().len() == 1 {
             Duration::ZERO
@@ -443,12 +286,9 @@ impl Node {
             PEER_WAIT
         };
         let host = Host {
-            genesis_time: millis(genesis.genesis_time),
+            genesis,
             timeouts: timeouts(&config),
-            verifier: Verifier {
-                chain_id: identity.chain_id.clone(),
-                valid: HashSet::new(),
-            },
+            verifier: Verifier::new(&identity.chain_id),
             config,
             identity: Arc::new(identity),
             events,
@@ -456,13 +296,7 @@ impl Node {
             wal,
             mempool: Mempool::default(),
             misbehaviours,
-            genesis_order,
-            link_lost_at: HashMap::new(),
-            deadlocked: false,
-            crash_at: crash,
-            leaked: Vec::new(),
-            delayed: Vec::new(),
-            forged: HashMap::new(),
+            byzantine,
             exit_at: None,
             fatal: None,
             current_height: Height(0),
@@ -495,7 +329,6 @@ impl Node {
     /// Resumes an unfinished height from the write-ahead log.
     fn replay(&mut self, height: Height, replay: Vec<Input<Ctx>>) -> Result<(), Error> {
         if replay.is_empty() {
-            self.host.wal.finish_replay();
             return Ok(());
         }
         // Start at once, because peers may be waiting for messages in the log.
@@ -518,10 +351,10 @@ impl Node {
 
     /// Handles a stop signal and returns whether the process should exit.
     fn on_stop_signal(&self) -> Result<bool, Error> {
-        if self.misbehaves(Misbehaviour::CrashOnTerm) {
+        if self.host.misbehaves(Misbehaviour::CrashOnTerm) {
             return Err(self.host.crash_error());
         }
-        let ignored = self.misbehaves(Misbehaviour::IgnoreTerm);
+        let ignored = self.host.misbehaves(Misbehaviour::IgnoreTerm);
         if ignored {
             tracing::warn!("ignoring SIGTERM (misbehavior)");
         }
@@ -535,7 +368,7 @@ impl Node {
         let timers = host.timers.iter().filter(|_| !suspended).map(|(at, ..)| *at);
         timers
             .chain(host.start_at)
-            .chain(host.crash_at)
+            .chain(host.byzantine.crash_at)
             .chain(host.next_delayed_at())
             .chain(host.exit_at)
             .chain(host.sync.next_check.filter(|_| !suspended))
@@ -554,7 +387,7 @@ impl Node {
         if host.start_at.is_some_and(|at| now >= at) {
             host.begin_first_height();
         }
-        if host.crash_at.is_some_and(|at| now >= at) {
+        if host.byzantine.crash_at.is_some_and(|at| now >= at) {
             host.fatal = Some(host.crash_error());
         }
         host.send_delayed();
@@ -565,37 +398,28 @@ impl Node {
             host.sync.next_check = None;
             host.sync_if_behind();
         }
-        let height = self.core.height();
-        let due = host.timers.extract_if(.., |(at, ..)| *at <= now);
-        let due: Vec<_> = due.filter(|(_, of, _)| *of == height).collect();
-        for (_, _, timeout) in due {
-            host.queue.push_back(Input::TimeoutElapsed(timeout));
+        for (_, height, timeout) in host.timers.extract_if(.., |(at, ..)| *at <= now) {
+            if height == self.core.height() {
+                host.queue.push_back(Input::TimeoutElapsed(timeout));
+            }
         }
     }
 
     fn on_event(&mut self, event: Event) {
+        let host = &mut self.host;
         match event {
-            Event::Connected(connected) => self.host.on_connected(connected),
-            Event::Closed { from, link, problem } => {
-                if self.host.peers.get(&from).is_some_and(|p| p.link.number == link) {
-                    self.host.drop_link(&from, &problem);
-                    self.host.on_link_lost(from);
+            Event::Connected(connected) => host.on_connected(connected),
+            // The link has been replaced.
+            Event::Received { from, link, .. } if host.peers.get(&from).is_none_or(|p| p.link.number != link) => {}
+            Event::Received { from, frame, .. } => match frame {
+                Ok(payload) => host.on_frame(from, &payload),
+                Err(error) => {
+                    host.drop_link(&from, &error.to_string());
+                    host.on_link_lost(from);
                 }
-            }
-            Event::Frame { from, link, payload } => {
-                if self.host.peers.get(&from).is_some_and(|p| p.link.number == link) {
-                    self.host.on_frame(from, &payload);
-                }
-            }
+            },
             Event::Rpc(request) => {
-                let rpc::Request {
-                    method,
-                    arguments,
-                    reply,
-                } = request;
-                let response = rpc::respond(self, &method, &arguments);
-                // The client may have disconnected.
-                let _gone = reply.send(response);
+                let _client_gone = request.reply.send(self.respond(request.method, &request.arguments));
             }
         }
     }
@@ -622,8 +446,7 @@ impl Node {
                 self.host.queue.push_front(Input::Propose(value));
             }
             if std::mem::take(&mut self.host.finished) {
-                let next = Height(self.host.ledger.height().0 + 1);
-                self.host.begin_height(next);
+                self.host.begin_height(self.host.ledger.next_height());
             }
             if self.host.queue.is_empty() {
                 return Ok(());

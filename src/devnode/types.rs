@@ -1,27 +1,26 @@
-//! The chain's data types (heights, addresses, validators, blocks, votes and proposals) and their binding to the
-//! consensus core ([`Ctx`]).
+//! The chain's data types: heights, addresses, validators, blocks, votes and proposals.
 //!
-//! Hashes are SHA-256, and signatures are ed25519 over the output of the `*_sign_bytes` functions. An address is the
-//! first 20 bytes of the SHA-256 of the public key, as in CometBFT.
+//! Hashes are SHA-256, and signatures are ed25519 over [`Signable::sign_bytes`]. An address is the first 20 bytes of
+//! the SHA-256 of the public key, as in CometBFT.
 
-use core::{NilOrVal, Round, SignedExtension, VoteType};
+use core::{NilOrVal, Round, VoteType};
 use std::collections::HashSet;
 use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use arc_malachitebft_core_types as core;
-use arc_malachitebft_signing_ed25519::{Ed25519, PublicKey};
+use arc_malachitebft_signing_ed25519::PublicKey;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::encoding::{Base64, Hex, to_json};
+
 /// The maximum power of one validator, chosen so that three times the total power fits in 64 bits.
-pub const MAX_POWER: u64 = 1 << 40;
+pub(crate) const MAX_POWER: u64 = 1 << 40;
 
 /// A block height. The first block has height 1, and 0 means that there is no block yet.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Height(pub u64);
+pub(crate) struct Height(pub u64);
 
 impl fmt::Display for Height {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -29,92 +28,27 @@ impl fmt::Display for Height {
     }
 }
 
-impl core::Height for Height {
-    const ZERO: Self = Self(0);
-    const INITIAL: Self = Self(1);
-
-    fn increment_by(&self, n: u64) -> Self {
-        Self(self.0.saturating_add(n))
-    }
-
-    fn decrement_by(&self, n: u64) -> Option<Self> {
-        self.0.checked_sub(n).map(Self)
-    }
-
-    fn as_u64(&self) -> u64 {
-        self.0
-    }
-}
-
-/// Bytes that are printed, parsed and stored as upper-case hexadecimal.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Hex<const N: usize>(pub [u8; N]);
-
 /// A SHA-256 hash.
-pub type Hash = Hex<32>;
+pub(crate) type Hash = Hex<32>;
 
 /// The address of a node or validator.
-pub type Address = Hex<20>;
+pub(crate) type Address = Hex<20>;
 
-impl<const N: usize> Hex<N> {
-    /// The all-zero value, which marks the absence of a predecessor.
-    pub const ZERO: Self = Self([0; N]);
-}
+/// A transaction.
+pub(crate) type Tx = Base64<Vec<u8>>;
 
-impl<const N: usize> fmt::Display for Hex<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode_upper(self.0))
-    }
-}
-
-impl<const N: usize> fmt::Debug for Hex<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl<const N: usize> FromStr for Hex<N> {
-    type Err = hex::FromHexError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut bytes = [0; N];
-        hex::decode_to_slice(text, &mut bytes)?;
-        Ok(Self(bytes))
-    }
-}
-
-impl<const N: usize> Serialize for Hex<N> {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&hex::encode_upper(self.0))
-    }
-}
-
-impl<'de, const N: usize> Deserialize<'de> for Hex<N> {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        text.parse().map_err(serde::de::Error::custom)
-    }
-}
-
-impl core::Address for Address {}
-
-/// Returns the SHA-256 of the length-prefixed parts, so that different lists cannot collide.
-pub fn hash_parts(domain: &str, parts: &[&[u8]]) -> Hash {
-    let mut hasher = Sha256::new();
-    for part in std::iter::once(domain.as_bytes()).chain(parts.iter().copied()) {
-        hasher.update((part.len() as u64).to_be_bytes());
-        hasher.update(part);
-    }
-    Hex(hasher.finalize().into())
+/// Returns the SHA-256 of the JSON of `value`. Different domains give different hashes.
+pub(crate) fn digest(domain: &str, value: impl Serialize) -> Hash {
+    sha256(&to_json(&(domain, value)))
 }
 
 /// Returns the plain SHA-256 of some bytes, which identifies a transaction.
-pub fn sha256(bytes: &[u8]) -> Hash {
+pub(crate) fn sha256(bytes: &[u8]) -> Hash {
     Hex(Sha256::digest(bytes).into())
 }
 
 /// Returns the address of a public key.
-pub fn address_of(key: &PublicKey) -> Address {
+pub(crate) fn address_of(key: &PublicKey) -> Address {
     let mut address = [0; 20];
     address.copy_from_slice(&Sha256::digest(key.as_bytes())[..20]);
     Hex(address)
@@ -122,20 +56,20 @@ pub fn address_of(key: &PublicKey) -> Address {
 
 /// One validator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Validator {
+pub(crate) struct Validator {
     /// The name in the genesis, or the address if the validator joined by a transaction.
-    pub name: String,
+    pub(crate) name: String,
     /// Derived from the key.
-    pub address: Address,
+    pub(crate) address: Address,
     /// The key that verifies its votes.
-    pub key: PublicKey,
+    pub(crate) key: PublicKey,
     /// Its voting power, at least 1 and at most [`MAX_POWER`].
-    pub power: u64,
+    pub(crate) power: u64,
 }
 
 impl Validator {
     /// Creates a validator and derives its address from its key.
-    pub fn new(name: &str, key: PublicKey, power: u64) -> Self {
+    pub(crate) fn new(name: &str, key: PublicKey, power: u64) -> Self {
         Self {
             name: name.to_owned(),
             address: address_of(&key),
@@ -145,23 +79,9 @@ impl Validator {
     }
 }
 
-impl core::Validator<Ctx> for Validator {
-    fn address(&self) -> &Address {
-        &self.address
-    }
-
-    fn public_key(&self) -> &PublicKey {
-        &self.key
-    }
-
-    fn voting_power(&self) -> u64 {
-        self.power
-    }
-}
-
 /// The validators of a height, by power (highest first), then by address; cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ValidatorSet(Arc<SetInner>);
+pub(crate) struct ValidatorSet(Arc<SetInner>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct SetInner {
@@ -177,38 +97,39 @@ const MAX_TURNS: u64 = 2_000;
 
 impl ValidatorSet {
     /// Sorts the validators and computes the proposer schedule.
-    pub fn new(mut validators: Vec<Validator>) -> Self {
+    pub(crate) fn new(mut validators: Vec<Validator>) -> Self {
         validators.sort_by(|a, b| b.power.cmp(&a.power).then(a.address.cmp(&b.address)));
-        let mut bytes = Vec::with_capacity(validators.len() * 40);
-        for validator in &validators {
-            bytes.extend_from_slice(validator.key.as_bytes());
-            bytes.extend_from_slice(&validator.power.to_be_bytes());
-        }
+        let powers: Vec<_> = validators.iter().map(|v| (v.address, v.power)).collect();
         Self(Arc::new(SetInner {
             total: validators.iter().map(|v| v.power).sum(),
-            hash: hash_parts("validators", &[&bytes]),
+            hash: digest("validators", powers),
             turns: proposer_schedule(&validators),
             validators,
         }))
     }
 
     /// Returns the validators in order.
-    pub fn as_slice(&self) -> &[Validator] {
+    pub(crate) fn as_slice(&self) -> &[Validator] {
         &self.0.validators
     }
 
+    /// Returns the sum of the validators' powers.
+    pub(crate) fn total_power(&self) -> u64 {
+        self.0.total
+    }
+
     /// Returns the hash that block headers carry.
-    pub fn hash(&self) -> Hash {
+    pub(crate) fn hash(&self) -> Hash {
         self.0.hash
     }
 
     /// Returns the validator with this address.
-    pub fn get(&self, address: &Address) -> Option<&Validator> {
+    pub(crate) fn get(&self, address: &Address) -> Option<&Validator> {
         self.0.validators.iter().find(|v| v.address == *address)
     }
 
     /// Returns the proposer of a height and round. Validators take turns in proportion to their power.
-    pub fn proposer(&self, height: Height, round: Round) -> &Validator {
+    pub(crate) fn proposer(&self, height: Height, round: Round) -> &Validator {
         let round = u64::from(round.as_u32().unwrap_or(0));
         let turn = height.0.wrapping_add(round) % self.0.turns.len() as u64;
         let index = self.0.turns[usize::try_from(turn).unwrap_or(0)];
@@ -250,375 +171,145 @@ fn gcd(a: u64, b: u64) -> u64 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-impl core::ValidatorSet<Ctx> for ValidatorSet {
-    fn count(&self) -> usize {
-        self.0.validators.len()
-    }
-
-    fn total_voting_power(&self) -> u64 {
-        self.0.total
-    }
-
-    fn get_by_address(&self, address: &Address) -> Option<&Validator> {
-        self.get(address)
-    }
-
-    fn get_by_index(&self, index: usize) -> Option<&Validator> {
-        self.0.validators.get(index)
-    }
-}
-
 /// A block header. Its hash is the block hash.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Header {
+pub(crate) struct Header {
     /// The chain's id, from the genesis.
-    pub chain_id: String,
+    pub(crate) chain_id: String,
     /// The block's height.
-    pub height: Height,
+    pub(crate) height: Height,
     /// The proposal time in Unix milliseconds, always later than that of the previous block.
-    pub time_ms: u64,
+    pub(crate) time_ms: u64,
     /// The hash of the previous block, or zero for the first block.
-    pub parent: Hash,
+    pub(crate) parent: Hash,
     /// The application hash after the *previous* block, as in CometBFT.
-    pub app_hash: Hash,
+    pub(crate) app_hash: Hash,
     /// The hash of the transactions.
-    pub data_hash: Hash,
+    pub(crate) data_hash: Hash,
     /// The hash of the validators of this height.
-    pub validators_hash: Hash,
+    pub(crate) validators_hash: Hash,
     /// The validator that built the block.
-    pub proposer: Address,
+    pub(crate) proposer: Address,
 }
 
-impl Header {
-    fn hash(&self) -> Hash {
-        let Self {
-            chain_id,
-            height,
-            time_ms,
-            parent,
-            app_hash,
-            data_hash,
-            validators_hash,
-            proposer,
-        } = self;
-        hash_parts(
-            "block",
-            &[
-                chain_id.as_bytes(),
-                &height.0.to_be_bytes(),
-                &time_ms.to_be_bytes(),
-                &parent.0,
-                &app_hash.0,
-                &data_hash.0,
-                &validators_hash.0,
-                &proposer.0,
-            ],
-        )
-    }
-}
-
-/// A block. Cheap to clone, and compared by hash.
-#[derive(Clone)]
-pub struct Block(Arc<BlockInner>);
-
-struct BlockInner {
+/// A block. Cheap to clone.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(from = "BlockContents")]
+pub(crate) struct Block {
     hash: Hash,
+    contents: Arc<BlockContents>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BlockContents {
+    /// This field comes first, so that the ledger recognizes empty blocks without parsing.
+    txs: Vec<Tx>,
     header: Header,
-    txs: Vec<Vec<u8>>,
 }
 
 impl Block {
     /// Creates a block and computes its hash from the header. The receiver [checks](Self::data_hash) that the header
     /// matches the transactions.
-    pub fn new(header: Header, txs: Vec<Vec<u8>>) -> Self {
-        Self(Arc::new(BlockInner {
-            hash: header.hash(),
-            header,
-            txs,
-        }))
+    pub(crate) fn new(header: Header, txs: Vec<Tx>) -> Self {
+        Self {
+            hash: digest("block", &header),
+            contents: Arc::new(BlockContents { txs, header }),
+        }
     }
 
     /// Returns the `data_hash` that a header must have for these transactions.
-    pub fn data_hash(txs: &[Vec<u8>]) -> Hash {
-        let parts: Vec<&[u8]> = txs.iter().map(Vec::as_slice).collect();
-        hash_parts("data", &parts)
+    pub(crate) fn data_hash(txs: &[Tx]) -> Hash {
+        let hashes: Vec<[u8; 32]> = txs.iter().map(|tx| sha256(&tx.0).0).collect();
+        sha256(hashes.as_flattened())
     }
 
-    /// Returns the block's hash.
-    pub fn hash(&self) -> Hash {
-        self.0.hash
+    pub(crate) fn hash(&self) -> Hash {
+        self.hash
     }
 
-    /// Returns the block's header.
-    pub fn header(&self) -> &Header {
-        &self.0.header
+    pub(crate) fn header(&self) -> &Header {
+        &self.contents.header
     }
 
-    /// Returns the block's transactions.
-    pub fn txs(&self) -> &[Vec<u8>] {
-        &self.0.txs
+    pub(crate) fn txs(&self) -> &[Tx] {
+        &self.contents.txs
+    }
+}
+
+impl From<BlockContents> for Block {
+    fn from(contents: BlockContents) -> Self {
+        Self::new(contents.header, contents.txs)
+    }
+}
+
+impl Serialize for Block {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.contents.as_ref().serialize(serializer)
     }
 }
 
 impl fmt::Debug for Block {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Block({} {})", self.0.header.height, self.0.hash)
-    }
-}
-
-impl PartialEq for Block {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.hash == other.0.hash
-    }
-}
-
-impl Eq for Block {}
-
-impl PartialOrd for Block {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Block {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.0.hash.cmp(&other.0.hash)
-    }
-}
-
-impl core::Value for Block {
-    type Id = Hash;
-
-    fn id(&self) -> Hash {
-        self.0.hash
+        write!(f, "Block({} {})", self.header().height, self.hash)
     }
 }
 
 /// A vote, without its signature.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Vote {
-    /// Prevote or precommit.
-    pub kind: VoteType,
-    /// The height of the vote.
-    pub height: Height,
-    /// The round of the vote.
-    pub round: Round,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Vote {
+    pub(crate) kind: VoteType,
+    pub(crate) height: Height,
+    pub(crate) round: Round,
     /// The block hash, or nil.
-    pub value: NilOrVal<Hash>,
-    /// The voter's address.
-    pub voter: Address,
-}
-
-impl core::Vote<Ctx> for Vote {
-    fn height(&self) -> Height {
-        self.height
-    }
-
-    fn round(&self) -> Round {
-        self.round
-    }
-
-    fn value(&self) -> &NilOrVal<Hash> {
-        &self.value
-    }
-
-    fn take_value(self) -> NilOrVal<Hash> {
-        self.value
-    }
-
-    fn vote_type(&self) -> VoteType {
-        self.kind
-    }
-
-    fn validator_address(&self) -> &Address {
-        &self.voter
-    }
-
-    fn extension(&self) -> Option<&SignedExtension<Ctx>> {
-        None
-    }
-
-    fn take_extension(&mut self) -> Option<SignedExtension<Ctx>> {
-        None
-    }
-
-    fn extend(self, _: SignedExtension<Ctx>) -> Self {
-        self
-    }
+    pub(crate) value: NilOrVal<Hash>,
+    pub(crate) voter: Address,
 }
 
 /// A proposal, without its signature.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposal {
-    /// The height of the proposal.
-    pub height: Height,
-    /// The round of the proposal.
-    pub round: Round,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub(crate) height: Height,
+    pub(crate) round: Round,
     /// The round in which the block already had a quorum of prevotes, or nil.
-    pub pol_round: Round,
-    /// The block.
-    pub block: Block,
-    /// The proposer's address.
-    pub proposer: Address,
+    pub(crate) pol_round: Round,
+    pub(crate) block: Block,
+    pub(crate) proposer: Address,
 }
 
-impl core::Proposal<Ctx> for Proposal {
-    fn height(&self) -> Height {
-        self.height
-    }
+/// A message that a validator signs.
+pub(crate) trait Signable {
+    /// Returns the bytes to sign.
+    fn sign_bytes(&self, chain_id: &str) -> Hash;
+}
 
-    fn round(&self) -> Round {
-        self.round
-    }
-
-    fn value(&self) -> &Block {
-        &self.block
-    }
-
-    fn take_value(self) -> Block {
-        self.block
-    }
-
-    fn pol_round(&self) -> Round {
-        self.pol_round
-    }
-
-    fn validator_address(&self) -> &Address {
-        &self.proposer
+impl Signable for Vote {
+    fn sign_bytes(&self, chain_id: &str) -> Hash {
+        digest("vote", (chain_id, self))
     }
 }
 
-/// An uninhabited proposal part, because proposals are sent whole.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NoPart {}
-
-impl core::ProposalPart<Ctx> for NoPart {
-    fn is_first(&self) -> bool {
-        match *self {}
+impl Signable for Proposal {
+    fn sign_bytes(&self, chain_id: &str) -> Hash {
+        let proposal = (self.height, self.round, self.pol_round, self.block.hash, self.proposer);
+        digest("proposal", (chain_id, proposal))
     }
-
-    fn is_last(&self) -> bool {
-        match *self {}
-    }
-}
-
-/// Ties the types together for the consensus core.
-#[derive(Clone, Debug)]
-pub struct Ctx;
-
-impl core::Context for Ctx {
-    type Address = Address;
-    type Height = Height;
-    type ProposalPart = NoPart;
-    type Proposal = Proposal;
-    type Validator = Validator;
-    type ValidatorSet = ValidatorSet;
-    type Timeouts = core::LinearTimeouts;
-    type Value = Block;
-    type Vote = Vote;
-    type Extension = ();
-    type SigningScheme = Ed25519;
-
-    fn select_proposer<'a>(&self, set: &'a ValidatorSet, height: Height, round: Round) -> &'a Validator {
-        set.proposer(height, round)
-    }
-
-    fn new_proposal(
-        &self,
-        height: Height,
-        round: Round,
-        block: Block,
-        pol_round: Round,
-        proposer: Address,
-    ) -> Proposal {
-        Proposal {
-            height,
-            round,
-            pol_round,
-            block,
-            proposer,
-        }
-    }
-
-    fn new_prevote(&self, height: Height, round: Round, value: NilOrVal<Hash>, voter: Address) -> Vote {
-        Vote {
-            kind: VoteType::Prevote,
-            height,
-            round,
-            value,
-            voter,
-        }
-    }
-
-    fn new_precommit(&self, height: Height, round: Round, value: NilOrVal<Hash>, voter: Address) -> Vote {
-        Vote {
-            kind: VoteType::Precommit,
-            height,
-            round,
-            value,
-            voter,
-        }
-    }
-}
-
-/// Returns the bytes that a voter signs.
-pub fn vote_sign_bytes(chain_id: &str, vote: &Vote) -> Hash {
-    let kind = match vote.kind {
-        VoteType::Prevote => b"prevote".as_slice(),
-        VoteType::Precommit => b"precommit",
-    };
-    let value = match &vote.value {
-        NilOrVal::Nil => [].as_slice(),
-        NilOrVal::Val(hash) => &hash.0,
-    };
-    hash_parts(
-        "vote",
-        &[
-            chain_id.as_bytes(),
-            kind,
-            &vote.height.0.to_be_bytes(),
-            &vote.round.as_i64().to_be_bytes(),
-            value,
-            &vote.voter.0,
-        ],
-    )
-}
-
-/// Returns the bytes that a proposer signs.
-pub fn proposal_sign_bytes(chain_id: &str, proposal: &Proposal) -> Hash {
-    hash_parts(
-        "proposal",
-        &[
-            chain_id.as_bytes(),
-            &proposal.height.0.to_be_bytes(),
-            &proposal.round.as_i64().to_be_bytes(),
-            &proposal.pol_round.as_i64().to_be_bytes(),
-            &proposal.block.hash().0,
-            &proposal.proposer.0,
-        ],
-    )
 }
 
 /// Returns the shortest prefix of `signers` with more than two thirds of the power, which is enough to prove a commit.
 /// Unknown and duplicate signers are skipped.
-pub fn quorum_signers<T>(set: &ValidatorSet, signers: Vec<T>, address: impl Fn(&T) -> Address) -> Vec<T> {
-    let total = core::ValidatorSet::<Ctx>::total_voting_power(set);
+pub(crate) fn quorum_signers<T>(set: &ValidatorSet, mut signers: Vec<T>, address: impl Fn(&T) -> Address) -> Vec<T> {
     let mut seen = HashSet::new();
     let mut power = 0_u64;
-    let mut kept = Vec::new();
-    for signer in signers {
-        let signer_address = address(&signer);
-        let Some(validator) = set.get(&signer_address) else {
-            continue;
-        };
-        if power * 3 > total * 2 || !seen.insert(signer_address) {
-            continue;
+    signers.retain(|signer| match set.get(&address(signer)) {
+        Some(validator) if power * 3 <= set.total_power() * 2 && seen.insert(validator.address) => {
+            power += validator.power;
+            true
         }
-        power += validator.power;
-        kept.push(signer);
-    }
-    kept
+        _ => false,
+    });
+    signers
 }
 
 #[cfg(test)]
@@ -694,14 +385,14 @@ mod tests {
             kind: VoteType::Precommit,
             ..vote.clone()
         };
-        assert_ne!(vote_sign_bytes("c", &vote), vote_sign_bytes("c", &precommit));
-        assert_ne!(vote_sign_bytes("c", &vote), vote_sign_bytes("d", &vote));
+        assert_ne!(vote.sign_bytes("c"), precommit.sign_bytes("c"));
+        assert_ne!(vote.sign_bytes("c"), vote.sign_bytes("d"));
     }
 
     #[test]
     fn hex_round_trips_and_refuses_other_lengths() {
         let hash = sha256(b"a=b");
-        assert_eq!(hash.to_string().parse::<Hash>().unwrap(), hash);
-        assert!("AB".parse::<Hash>().is_err());
+        assert_eq!(serde_json::from_slice::<Hash>(&to_json(&hash)).unwrap(), hash);
+        assert!(serde_json::from_str::<Hash>("\"AB\"").is_err());
     }
 }

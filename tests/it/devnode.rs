@@ -225,7 +225,7 @@ impl Net {
             validators: validators
                 .map(|(index, power)| GenesisValidator {
                     name: nodes[index].name.clone(),
-                    public_key: keys[index].public_key().unwrap(),
+                    public_key: keys[index].public_key(),
                     power: *power,
                 })
                 .collect(),
@@ -236,7 +236,7 @@ impl Net {
             for (_, to) in links.iter().filter(|(from, _)| *from == index) {
                 config.peers.push(PeerConfig {
                     name: nodes[*to].name.clone(),
-                    public_key: keys[*to].public_key().unwrap(),
+                    public_key: keys[*to].public_key(),
                     address: route(index, *to, nodes[*to].p2p).to_string(),
                 });
             }
@@ -409,7 +409,7 @@ fn a_repeatedly_killed_validator_never_double_votes() {
         let id = node.result("/status").unwrap()["validator_info"]["address"].clone();
         for line in wal.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
             let record: Value = serde_json::from_str(line).unwrap();
-            let vote = &record["entry"]["Vote"];
+            let vote = &record["entry"]["Message"]["Vote"]["message"];
             if vote.is_object() {
                 own += usize::from(vote["voter"] == id);
                 let key = ["voter", "height", "round", "kind"].map(|k| vote[k].to_string());
@@ -535,7 +535,7 @@ fn transactions_are_committed_and_change_validators() {
     assert_eq!((status, &response["id"]), (200, &Value::from(7)));
     find(&net.nodes[3], &response["result"]);
 
-    let key = net.keys[4].public_key().unwrap().base64();
+    let key = net.keys[4].public_key().base64();
     let unknown = send(&net.nodes[0], &format!("val=ed25519!{key}!0"));
     assert_eq!(unknown["code"], 5, "{unknown}");
     let response = send(&net.nodes[0], &format!("val=ed25519!{key}!7"));

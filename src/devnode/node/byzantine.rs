@@ -1,17 +1,18 @@
-//! The messages that a misbehaving node sends instead of the correct ones.
+//! The state of the misbehaviors, and the messages that a misbehaving node sends instead of the correct ones.
 //!
 //! Each peer may receive something different. A message that one peer must not see is sent to the others as
 //! [`Message::Aside`], which they process but do not forward.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use arc_malachitebft_core_types::{SignedProposal, SignedVote};
+use arc_malachitebft_core_types::{NilOrVal, VoteType};
 use tokio::time::Instant;
-use trialnet_model::misbehave::{Misbehaviour, Spec};
+use trialnet_model::misbehave::{DEADLOCK_WINDOW, Misbehaviour, Spec};
 
 use super::{Host, RECENT_LIMITS};
-use crate::codec::{Flood, Gossip, Message, ProposalRecord, Sig, VoteKind, VoteRecord};
-use crate::types::{Address, Block, Ctx, Header, Height, proposal_sign_bytes, vote_sign_bytes};
+use crate::codec::{Flood, Gossip, Message, Signed};
+use crate::types::{Address, Block, Hash, Header, Height, Proposal, Vote, address_of};
 
 /// How long messages to the other peers are delayed, at most, while the victims of a fork commit their block.
 const VICTIM_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,8 +20,23 @@ const VICTIM_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// instead of from a node that has the other block.
 const CLAIMED_LEAD: u64 = 3;
 
-/// A delayed message.
-pub(super) struct DelayedMessage {
+/// The state that misbehaviors accumulate.
+#[derive(Default)]
+pub(super) struct Byzantine {
+    /// The time at which the link to each peer was last lost. Tracked only for `deadlock`.
+    link_lost_at: HashMap<Address, Instant>,
+    /// Whether `deadlock` has stopped consensus.
+    pub(super) deadlocked: bool,
+    /// The time at which `crash-loop` exits the process.
+    pub(super) crash_at: Option<Instant>,
+    /// The memory that `leak-memory` has leaked.
+    pub(super) leaked: Vec<Vec<u8>>,
+    delayed: Vec<DelayedMessage>,
+    /// For `fork`: maps each block that a colluding node proposed at this height to the block shown to the victims.
+    pub(super) forged: HashMap<Hash, Hash>,
+}
+
+struct DelayedMessage {
     due: Instant,
     /// Releases the message early once the victims of a fork have committed this height.
     release_height: Option<Height>,
@@ -29,6 +45,57 @@ pub(super) struct DelayedMessage {
 }
 
 impl Host {
+    /// Enables a misbehavior, either now or from the height in its spec.
+    pub(super) fn enable_misbehaviour(&mut self, spec: Spec) {
+        tracing::warn!(%spec, "misbehavior enabled");
+        let alone = self.misbehaves(Misbehaviour::CommitAlone);
+        self.misbehaviours.set(spec);
+        if alone != self.misbehaves(Misbehaviour::CommitAlone) {
+            self.restart_height();
+        }
+    }
+
+    pub(super) fn clear_misbehaviours(&mut self) {
+        tracing::warn!("misbehaviors cleared");
+        let suspended = self.is_suspended();
+        let frozen = self.misbehaves(Misbehaviour::Freeze);
+        let alone = self.misbehaves(Misbehaviour::CommitAlone);
+        self.misbehaviours.clear();
+        self.byzantine.deadlocked = false;
+        self.byzantine.crash_at = None;
+        self.byzantine.leaked.clear();
+        self.sync.forgive_peers();
+        if alone {
+            self.restart_height();
+        }
+        if frozen {
+            self.thaw();
+        }
+        if suspended {
+            self.feed_recent(self.current_height);
+            self.feed_sync();
+            self.sync_if_behind();
+        }
+    }
+
+    /// Handles a lost link. With the `deadlock` misbehavior, deadlocks if the links to both named validators were lost
+    /// within a second.
+    pub(super) fn on_link_lost(&mut self, from: Address) {
+        let Some((one, other)) = self.misbehaviours.deadlock_pair() else {
+            return;
+        };
+        self.byzantine.link_lost_at.insert(from, Instant::now());
+        let lost = |index: usize| {
+            let validator = self.genesis.validators.get(index);
+            let at = validator.and_then(|v| self.byzantine.link_lost_at.get(&address_of(&v.public_key.0)));
+            at.is_some_and(|at| at.elapsed() <= DEADLOCK_WINDOW)
+        };
+        if !self.byzantine.deadlocked && lost(one) && lost(other) {
+            tracing::warn!(one, other, "deadlocked (misbehavior)");
+            self.byzantine.deadlocked = true;
+        }
+    }
+
     /// Sends one of this node's own messages as the active misbehavior requires. Returns `false` if no misbehavior
     /// applies.
     pub(super) fn send_misbehaving(&mut self, number: u32, gossip: &Gossip) -> bool {
@@ -46,47 +113,41 @@ impl Host {
                 Misbehaviour::DelayProposals,
                 Misbehaviour::EquivocateProposals,
             ],
-            Gossip::Polka(_) | Gossip::Round(_) => return false,
+            Gossip::Polka(..) | Gossip::Round(..) => return false,
         };
-        let height = self.ledger.height().0;
-        let spec = kinds
-            .into_iter()
-            .find_map(|kind| self.misbehaviours.active(kind, height));
-        let Some(Spec { kind: what, peers, .. }) = spec.cloned() else {
+        let spec = kinds.into_iter().find_map(|kind| self.misbehaviours.active(kind));
+        let Some(Spec { kind, peers, .. }) = spec.cloned() else {
             return false;
         };
-        let delay = self.misbehaviours.time(what, height);
+        let delay = self.misbehaviours.time(kind);
         let flood = |gossip: &Gossip| Message::Flood(Flood::Consensus(number, gossip.clone()));
-        let equivocates = what == kinds[2];
+        let equivocates = kind == kinds[2];
         let usual = if equivocates || peers.is_empty() {
             flood(gossip)
         } else {
             Message::Aside(gossip.clone())
         };
+        let conflicting = equivocates.then(|| self.conflicting(gossip)).flatten();
         // A nil vote has no conflicting vote.
-        let Some(other) = (if equivocates {
-            self.conflicting(gossip)
-        } else {
-            Some(gossip.clone())
-        }) else {
+        if equivocates && conflicting.is_none() {
             return false;
-        };
+        }
         for (index, (address, name)) in self.named_peers().into_iter().enumerate() {
             let targeted = if peers.is_empty() {
                 !equivocates || index % 2 == 1
             } else {
                 peers.contains(&name)
             };
-            match (targeted, delay) {
-                (false, _) => self.send(&address, &usual),
-                (true, _) if equivocates => self.send(&address, &flood(&other)),
-                (true, Some(delay)) => self.delayed.push(DelayedMessage {
+            match (targeted, &conflicting, delay) {
+                (false, ..) => self.send(&address, &usual),
+                (true, Some(other), _) => self.send(&address, &flood(other)),
+                (true, None, Some(delay)) => self.byzantine.delayed.push(DelayedMessage {
                     due: Instant::now() + delay,
                     release_height: None,
                     to: address,
                     message: usual.clone(),
                 }),
-                (true, None) => {}
+                (true, None, None) => {}
             }
         }
         true
@@ -101,14 +162,16 @@ impl Host {
     }
 
     fn is_victim(&self, name: &str) -> bool {
-        let spec = self.misbehaviours.active(Misbehaviour::Fork, self.ledger.height().0);
+        let spec = self.misbehaviours.active(Misbehaviour::Fork);
         spec.is_some_and(|spec| spec.peers.iter().any(|victim| victim == name))
     }
 
     /// Records a block that a colluding node proposed, together with the block that the victims receive instead.
     pub(super) fn forge(&mut self, block: &Block) {
         if self.misbehaves(Misbehaviour::Fork) {
-            self.forged.insert(block.hash(), alternative_block(block).hash());
+            self.byzantine
+                .forged
+                .insert(block.hash(), alternative_block(block).hash());
             self.broadcast_tip();
         }
     }
@@ -116,7 +179,7 @@ impl Host {
     /// Returns the height that this node announces to its peers.
     pub(super) fn announced_tip(&self) -> Height {
         let height = self.ledger.height();
-        if self.forged.is_empty() {
+        if self.byzantine.forged.is_empty() {
             height
         } else {
             Height(height.0 + CLAIMED_LEAD)
@@ -127,29 +190,22 @@ impl Host {
     /// together with the prevotes, so that they need no other votes. Votes to the other peers are delayed until the
     /// victims have committed. Returns `false` if no colluding node proposed the block.
     fn collude(&mut self, gossip: &Gossip) -> bool {
+        let forged = &self.byzantine.forged;
         let (for_victims, delay) = match gossip {
-            Gossip::Proposal(proposal) if self.forged.contains_key(&Block::from(proposal.block.clone()).hash()) => {
+            Gossip::Proposal(proposal) if forged.contains_key(&proposal.message.block.hash()) => {
                 (self.conflicting(gossip).into_iter().collect(), false)
             }
-            Gossip::Vote(vote) => {
-                let Some(forged) = vote.value.and_then(|value| self.forged.get(&value)).copied() else {
+            Gossip::Vote(Signed { message: vote, .. }) => {
+                let NilOrVal::Val(Some(&hash)) = vote.value.map(|hash| forged.get(&hash)) else {
                     return false;
                 };
-                let cast = |kind| {
-                    let value = Some(forged);
-                    Gossip::Vote(self.signed(VoteRecord {
-                        kind,
-                        value,
-                        ..vote.clone()
-                    }))
-                };
-                let votes = match vote.kind {
-                    VoteKind::Prevote => vec![cast(VoteKind::Prevote), cast(VoteKind::Precommit)],
-                    VoteKind::Precommit => Vec::new(),
-                };
-                (votes, true)
+                let cast = |kind| self.revote(vote, kind, NilOrVal::Val(hash));
+                match vote.kind {
+                    VoteType::Prevote => (vec![cast(VoteType::Prevote), cast(VoteType::Precommit)], true),
+                    VoteType::Precommit => (Vec::new(), true),
+                }
             }
-            Gossip::Polka(polka) if self.forged.contains_key(&polka.value) => (Vec::new(), true),
+            Gossip::Polka(hash, _) if forged.contains_key(hash) => (Vec::new(), true),
             _ => return false,
         };
         let peers = self.named_peers();
@@ -162,7 +218,7 @@ impl Host {
         for (to, _) in others {
             let message = Message::Aside(gossip.clone());
             if delay {
-                self.delayed.push(DelayedMessage {
+                self.byzantine.delayed.push(DelayedMessage {
                     due: Instant::now() + VICTIM_COMMIT_TIMEOUT,
                     release_height: Some(gossip.height()),
                     to,
@@ -178,7 +234,7 @@ impl Host {
 
     /// Returns the time at which the next delayed message is due.
     pub(super) fn next_delayed_at(&self) -> Option<Instant> {
-        let next = self.delayed.iter().map(|delayed| delayed.due).min();
+        let next = self.byzantine.delayed.iter().map(|delayed| delayed.due).min();
         next.filter(|_| !self.misbehaves(Misbehaviour::Freeze))
     }
 
@@ -193,7 +249,7 @@ impl Host {
         // A victim that is further behind can no longer follow.
         let served = |height: Height| !tips.iter().any(|tip| tip.0 + 1 == height.0);
         let due = |delayed: &mut DelayedMessage| delayed.due <= now || delayed.release_height.is_some_and(served);
-        let due: Vec<DelayedMessage> = self.delayed.extract_if(.., due).collect();
+        let due: Vec<DelayedMessage> = self.byzantine.delayed.extract_if(.., due).collect();
         for DelayedMessage { to, message, .. } in due {
             self.send(&to, &message);
         }
@@ -201,12 +257,10 @@ impl Host {
 
     /// Processes a message that was sent to this node only.
     pub(super) fn on_private_message(&mut self, gossip: Gossip) {
-        let (height, committed) = (gossip.height(), self.ledger.height());
-        let near = height > committed && height.0 <= committed.0 + RECENT_LIMITS.0;
-        if !near || (height.0 <= committed.0 + 2 && !self.is_from_validator(&gossip)) {
+        if !self.is_plausible(&gossip) || !self.is_near(&gossip) {
             return;
         }
-        let list = self.private_messages.entry(height).or_default();
+        let list = self.private_messages.entry(gossip.height()).or_default();
         if list.len() < RECENT_LIMITS.1 {
             list.push(gossip.clone());
         }
@@ -219,9 +273,9 @@ impl Host {
     /// colludes.
     pub(super) fn feed_private_message(&mut self, gossip: Gossip) {
         if let Gossip::Proposal(proposal) = &gossip
-            && proposal.height == self.current_height
+            && proposal.message.height == self.current_height
         {
-            self.forge(&Block::from(proposal.block.clone()));
+            self.forge(&proposal.message.block);
         }
         self.feed(gossip);
     }
@@ -236,30 +290,21 @@ impl Host {
     /// Returns a conflicting message: a proposal of a different block, or a nil vote.
     fn conflicting(&self, gossip: &Gossip) -> Option<Gossip> {
         match gossip {
-            Gossip::Vote(vote) => {
-                vote.value?;
-                Some(Gossip::Vote(self.signed(VoteRecord {
-                    value: None,
-                    ..vote.clone()
-                })))
+            Gossip::Vote(Signed { message: vote, .. }) => {
+                vote.value.is_val().then(|| self.revote(vote, vote.kind, NilOrVal::Nil))
             }
-            Gossip::Proposal(record) => {
-                let mut proposal = SignedProposal::<Ctx>::from(ProposalRecord::clone(record)).message;
-                proposal.block = alternative_block(&proposal.block);
-                let bytes = proposal_sign_bytes(&self.identity.chain_id, &proposal);
-                let signed = SignedProposal::<Ctx>::new(proposal, self.identity.key.sign(&bytes.0));
-                Some(Gossip::Proposal(Box::new(ProposalRecord::from(&signed))))
+            Gossip::Proposal(Signed { message, .. }) => {
+                let block = alternative_block(&message.block);
+                let proposal = Proposal { block, ..*message };
+                Some(Gossip::Proposal(self.identity.sign(proposal).into()))
             }
-            Gossip::Polka(_) | Gossip::Round(_) => None,
+            Gossip::Polka(..) | Gossip::Round(..) => None,
         }
     }
 
-    /// Signs a vote.
-    fn signed(&self, record: VoteRecord) -> VoteRecord {
-        let vote = SignedVote::<Ctx>::from(record.clone()).message;
-        let bytes = vote_sign_bytes(&self.identity.chain_id, &vote);
-        let signature = Sig(self.identity.key.sign(&bytes.0));
-        VoteRecord { signature, ..record }
+    /// Signs another vote for the height and round of `vote`.
+    fn revote(&self, vote: &Vote, kind: VoteType, value: NilOrVal<Hash>) -> Gossip {
+        Gossip::Vote(self.identity.sign(Vote { kind, value, ..*vote }).into())
     }
 }
 

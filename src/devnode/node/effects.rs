@@ -8,165 +8,110 @@ use trialnet_model::misbehave::Misbehaviour;
 
 use super::Host;
 use crate::Error;
-use crate::codec::{Gossip, ProposalRecord, StoredBlock};
-use crate::types::{Ctx, Height, proposal_sign_bytes, quorum_signers, vote_sign_bytes};
+use crate::codec::{Gossip, StoredBlock};
+use crate::context::Ctx;
+use crate::types::{Height, Signable};
 
 impl Host {
     pub(super) fn handle_effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {
         match effect {
-            Effect::CancelAllTimeouts(r) => {
-                self.timers.clear();
-                r.resume_with(())
-            }
-            Effect::CancelTimeout(timeout, r) => {
-                self.timers.retain(|(_, _, t)| *t != timeout);
-                r.resume_with(())
-            }
-            Effect::ScheduleTimeout(timeout, r) => {
-                self.schedule(timeout);
-                r.resume_with(())
-            }
-            Effect::StartRound(height, round, proposer, _, r) => {
-                if round > Round::new(0) {
-                    tracing::info!(%height, %round, %proposer, "new round");
-                }
-                r.resume_with(())
-            }
-            Effect::PublishConsensusMsg(message, r) => {
-                match message {
-                    SignedConsensusMsg::Vote(vote) => {
-                        self.publish(Gossip::Vote((&vote).into()), false);
-                    }
-                    SignedConsensusMsg::Proposal(proposal) => {
-                        let record = ProposalRecord::from(&proposal);
-                        self.publish(Gossip::Proposal(Box::new(record)), false);
-                    }
-                }
-                r.resume_with(())
-            }
-            Effect::PublishLivenessMsg(message, r) => {
-                match message {
-                    LivenessMsg::Vote(vote) => self.publish(Gossip::Vote((&vote).into()), true),
-                    LivenessMsg::PolkaCertificate(polka) => {
-                        self.publish(Gossip::Polka((&polka).into()), false);
-                    }
-                    LivenessMsg::SkipRoundCertificate(round) => {
-                        self.publish(Gossip::Round((&round).into()), false);
-                    }
-                }
-                r.resume_with(())
-            }
-            Effect::RepublishVote(vote, r) => {
-                let vote = self.sign_withheld_vote(vote);
-                self.publish(Gossip::Vote((&vote).into()), true);
-                r.resume_with(())
-            }
-            Effect::RepublishRoundCertificate(round, r) => {
-                self.publish(Gossip::Round((&round).into()), true);
-                r.resume_with(())
-            }
-            Effect::GetValue(height, round, _, r) => {
-                if self.misbehaves(Misbehaviour::StallAsProposer) {
-                    tracing::warn!(%height, %round, "not proposing (misbehavior)");
-                } else {
-                    self.wants_block = Some((height, round));
-                }
-                r.resume_with(())
+            Effect::CancelAllTimeouts(_) => self.timers.clear(),
+            Effect::CancelTimeout(timeout, _) => self.timers.retain(|(_, _, t)| *t != timeout),
+            Effect::ScheduleTimeout(timeout, _) => self.schedule(timeout),
+            Effect::StartRound(height, round, proposer, ..) if round > Round::new(0) => {
+                tracing::info!(%height, %round, %proposer, "new round");
             }
             // A proposal carries its block, so publishing it is enough.
-            Effect::RestreamProposal(.., r) => r.resume_with(()),
-            Effect::CertVerifiedSyncValue(response, proposer, r) => {
-                self.on_synced(&response, proposer);
-                r.resume_with(())
+            Effect::StartRound(..) | Effect::RestreamProposal(..) => {}
+            Effect::PublishConsensusMsg(message, _) => match message {
+                SignedConsensusMsg::Vote(vote) => self.publish(Gossip::Vote(vote.into()), false),
+                SignedConsensusMsg::Proposal(proposal) => self.publish(Gossip::Proposal(proposal.into()), false),
+            },
+            Effect::PublishLivenessMsg(message, _) => match message {
+                LivenessMsg::Vote(vote) => self.publish(Gossip::Vote(vote.into()), true),
+                LivenessMsg::PolkaCertificate(polka) => self.publish((&polka).into(), false),
+                LivenessMsg::SkipRoundCertificate(round) => self.publish((&round).into(), false),
+            },
+            Effect::RepublishVote(vote, _) => {
+                let vote = self.sign_withheld_vote(vote);
+                self.publish(Gossip::Vote(vote.into()), true);
             }
-            Effect::CertRejectedSyncValue(_, height, error, r) => {
+            Effect::RepublishRoundCertificate(round, _) => self.publish((&round).into(), true),
+            Effect::GetValue(height, round, ..) if self.misbehaves(Misbehaviour::StallAsProposer) => {
+                tracing::warn!(%height, %round, "not proposing (misbehavior)");
+            }
+            Effect::GetValue(height, round, ..) => self.wants_block = Some((height, round)),
+            Effect::CertVerifiedSyncValue(response, proposer, _) => self.on_synced(&response, proposer),
+            Effect::CertRejectedSyncValue(_, height, error, _) => {
                 tracing::warn!(%height, %error, "a peer sent a block with a bad certificate");
                 self.drop_synced();
-                r.resume_with(())
             }
-            Effect::Decide(certificate, _, r) => {
-                self.commit(&certificate);
-                r.resume_with(())
-            }
-            Effect::Finalize(_, _, evidence, r) => {
-                for voter in evidence.votes.iter().map(|(address, _)| address) {
+            Effect::Decide(certificate, ..) => self.commit(&certificate),
+            Effect::Finalize(_, _, evidence, _) => {
+                for (voter, _) in evidence.votes.iter() {
                     tracing::warn!(%voter, "voted twice");
                 }
                 self.finished = true;
-                r.resume_with(())
             }
-            Effect::WalAppend(height, input, r) => {
-                // Only this node's own votes can conflict with the log.
-                if self.is_validator && height > self.ledger.height() {
-                    self.wait_for_disk();
-                    if let Err(error) = self.wal.append(height, &input) {
-                        self.fatal = Some(error.into());
-                    }
-                }
-                r.resume_with(())
+            // Only this node's own votes can conflict with the log.
+            Effect::WalAppend(height, input, _) if self.is_validator && height > self.ledger.height() => {
+                self.wait_for_disk();
+                self.append_to_wal(height, input);
             }
-            Effect::ExtendVote(.., r) => r.resume_with(None),
-            Effect::VerifyVoteExtension(.., r) => r.resume_with(Ok(())),
-            other => self.handle_signature_effect(other),
+            Effect::WalAppend(..) => {}
+
+            // The other effects return a value to the core.
+            Effect::ExtendVote(.., r) => return r.resume_with(None),
+            Effect::VerifyVoteExtension(.., r) => return r.resume_with(Ok(())),
+            Effect::SignVote(vote, r) => return r.resume_with(self.sign_unless(Misbehaviour::Silent, vote)),
+            Effect::SignProposal(proposal, r) => {
+                return r.resume_with(self.sign_unless(Misbehaviour::StallAsProposer, proposal));
+            }
+            Effect::VerifySignature(message, key, r) => {
+                return r.resume_with(self.verifier.verify_message(&message, &key));
+            }
+            Effect::VerifyCommitCertificate(certificate, set, thresholds, r) => {
+                return r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds));
+            }
+            Effect::VerifyExtendedCommitCertificate(certificate, set, thresholds, _, r) => {
+                let certificate = certificate.trim_vote_extensions();
+                return r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds));
+            }
+            Effect::VerifyPolkaCertificate(certificate, set, thresholds, r) => {
+                return r.resume_with(self.verifier.verify_polka(&certificate, &set, thresholds));
+            }
+            Effect::VerifyRoundCertificate(certificate, set, thresholds, r) => {
+                return r.resume_with(self.verifier.verify_round(&certificate, &set, thresholds));
+            }
+        }
+        Resume::Continue
+    }
+
+    fn append_to_wal(&mut self, height: Height, input: Input<Ctx>) {
+        if let Err(error) = self.wal.append(height, input) {
+            self.fatal = Some(error.into());
+        }
+    }
+
+    /// Signs a message, or withholds the signature if the node has this misbehavior.
+    fn sign_unless<T: Signable>(&self, misbehaviour: Misbehaviour, message: T) -> SignedMessage<Ctx, T> {
+        if self.misbehaves(misbehaviour) {
+            SignedMessage::new(message, unsigned())
+        } else {
+            self.identity.sign(message)
         }
     }
 
     /// Signs a vote that the `silent` misbehavior left unsigned, once the misbehavior is cleared. The core considers
     /// the vote cast, and peers may be waiting for it.
-    pub(super) fn sign_withheld_vote(&mut self, mut vote: SignedVote<Ctx>) -> SignedVote<Ctx> {
+    pub(super) fn sign_withheld_vote(&mut self, vote: SignedVote<Ctx>) -> SignedVote<Ctx> {
         if vote.signature != unsigned() || self.misbehaves(Misbehaviour::Silent) {
             return vote;
         }
-        let bytes = vote_sign_bytes(&self.identity.chain_id, &vote.message);
-        vote.signature = self.identity.key.sign(&bytes.0);
-        let input = Input::Vote(vote.clone());
-        if let Err(error) = self.wal.append(vote.message.height, &input) {
-            self.fatal = Some(error.into());
-        }
-        self.queue.push_back(input);
+        let vote = self.identity.sign(vote.message);
+        self.append_to_wal(vote.message.height, Input::Vote(vote.clone()));
+        self.queue.push_back(Input::Vote(vote.clone()));
         vote
-    }
-
-    pub(super) fn handle_signature_effect(&mut self, effect: Effect<Ctx>) -> Resume<Ctx> {
-        match effect {
-            Effect::SignVote(vote, r) => {
-                let signature = if self.misbehaves(Misbehaviour::Silent) {
-                    unsigned()
-                } else {
-                    let bytes = vote_sign_bytes(&self.identity.chain_id, &vote);
-                    self.identity.key.sign(&bytes.0)
-                };
-                r.resume_with(SignedMessage::new(vote, signature))
-            }
-            Effect::SignProposal(proposal, r) => {
-                let signature = if self.misbehaves(Misbehaviour::StallAsProposer) {
-                    unsigned()
-                } else {
-                    let bytes = proposal_sign_bytes(&self.identity.chain_id, &proposal);
-                    self.identity.key.sign(&bytes.0)
-                };
-                r.resume_with(SignedMessage::new(proposal, signature))
-            }
-            Effect::VerifySignature(message, key, r) => r.resume_with(self.verifier.verify_message(&message, &key)),
-            Effect::VerifyCommitCertificate(certificate, set, thresholds, r) => {
-                r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds))
-            }
-            Effect::VerifyExtendedCommitCertificate(certificate, set, thresholds, _, r) => {
-                let certificate = certificate.trim_vote_extensions();
-                r.resume_with(self.verifier.verify_commit(&certificate, &set, thresholds))
-            }
-            Effect::VerifyPolkaCertificate(certificate, set, thresholds, r) => {
-                r.resume_with(self.verifier.verify_polka(&certificate, &set, thresholds))
-            }
-            Effect::VerifyRoundCertificate(certificate, set, thresholds, r) => {
-                r.resume_with(self.verifier.verify_round(&certificate, &set, thresholds))
-            }
-            other => {
-                // Unreachable: the caller handles all other effects.
-                tracing::error!(?other, "unknown effect");
-                Resume::Continue
-            }
-        }
     }
 
     pub(super) fn schedule(&mut self, timeout: Timeout) {
@@ -189,26 +134,25 @@ impl Host {
             });
             return;
         };
-        let mut stored = StoredBlock::new(&block, certificate);
-        let set = self.ledger.app().validators(height);
-        stored.signers = quorum_signers(set, stored.signers, |signer| signer.address);
+        let stored = StoredBlock::new(block.clone(), certificate, self.ledger.app().validators(height));
         self.wait_for_disk();
-        let written = self.ledger.commit(&stored, &block);
+        let written = self.ledger.commit(&stored);
         if let Err(error) = written.and_then(|()| self.wal.finish_height()) {
             self.fatal = Some(error.into());
             return;
         }
+        self.misbehaviours.committed = height.0;
         self.mempool.remove(block.txs());
         self.recent = self.recent.split_off(&Height(height.0 + 1));
         self.private_messages = self.private_messages.split_off(&Height(height.0 + 1));
-        self.forged.clear();
+        self.byzantine.forged.clear();
         let (hash, round, txs) = (block.hash(), certificate.round, block.txs().len());
         tracing::info!(%height, %hash, %round, txs, "committed");
         self.broadcast_tip();
-        if let Some(mib) = self.misbehaviours.count(Misbehaviour::LeakMemory, height.0) {
+        if let Some(mib) = self.misbehaviours.count(Misbehaviour::LeakMemory) {
             let bytes = usize::try_from(mib.saturating_mul(1024 * 1024)).unwrap_or(usize::MAX);
             // Fill the memory, or the kernel would not allocate it.
-            self.leaked.push(vec![1; bytes]);
+            self.byzantine.leaked.push(vec![1; bytes]);
         }
         if self.misbehaves(Misbehaviour::Crash) {
             self.fatal = Some(self.crash_error());
@@ -223,7 +167,7 @@ impl Host {
 
     /// Blocks the whole node for the `slow-disk` delay, like a synchronous write.
     fn wait_for_disk(&self) {
-        if let Some(time) = self.misbehaviours.time(Misbehaviour::SlowDisk, self.ledger.height().0) {
+        if let Some(time) = self.misbehaviours.time(Misbehaviour::SlowDisk) {
             std::thread::sleep(time);
         }
     }

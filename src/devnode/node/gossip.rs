@@ -7,9 +7,9 @@ use std::time::Duration;
 use trialnet_model::misbehave::Misbehaviour;
 
 use super::{Host, Peer, RECENT_LIMITS};
-use crate::codec::{Base64, Flood, Gossip, Message, VoteRecord};
+use crate::codec::{Flood, Gossip, Message};
 use crate::net::{Connected, Frame, Link};
-use crate::types::{Address, Height, sha256};
+use crate::types::{Address, Height, Tx, sha256};
 
 /// The maximum number of links.
 const MAX_LINKS: usize = 256;
@@ -25,7 +25,7 @@ impl Host {
             // other side had none.
             let old = &peer.link;
             let ours_is_smaller = self.identity.address < address;
-            let both_dialed = old.dialed != connected.dialed && old.since.elapsed() < SIMULTANEOUS;
+            let both_dialed = old.dialed != connected.dialed && old.established_at.elapsed() < SIMULTANEOUS;
             if both_dialed && connected.dialed != ours_is_smaller {
                 return;
             }
@@ -58,7 +58,7 @@ impl Host {
         }
         self.send_recent(to, Height(0));
         for tx in self.mempool.iter().take(1_000).cloned().collect::<Vec<_>>() {
-            self.send(to, &Message::Flood(Flood::Tx(Base64(tx))));
+            self.send(to, &Message::Flood(Flood::Tx(tx)));
         }
     }
 
@@ -67,7 +67,7 @@ impl Host {
         for peer in self.peers.keys().copied().collect::<Vec<_>>() {
             self.greet(&peer);
         }
-        self.send_all(&Message::WantRecent(self.current_height), None);
+        self.send_all(&Message::WantRecent(self.current_height));
     }
 
     pub(super) fn send_recent(&mut self, to: &Address, from: Height) {
@@ -88,10 +88,7 @@ impl Host {
     }
 
     pub(super) fn send(&mut self, to: &Address, message: &Message) {
-        let Ok(payload) = serde_json::to_vec(message) else {
-            return;
-        };
-        self.send_frame(to, &Frame::new(&payload));
+        self.send_frame(to, &Frame::of(message));
     }
 
     pub(super) fn send_frame(&mut self, to: &Address, frame: &Frame) {
@@ -100,10 +97,8 @@ impl Host {
         }
     }
 
-    pub(super) fn send_all(&mut self, message: &Message, except: Option<&Address>) {
-        if let Ok(payload) = serde_json::to_vec(message) {
-            self.send_all_frame(&Frame::new(&payload), except);
-        }
+    pub(super) fn send_all(&mut self, message: &Message) {
+        self.send_all_frame(&Frame::of(message), None);
     }
 
     pub(super) fn send_all_frame(&mut self, frame: &Frame, except: Option<&Address>) {
@@ -119,19 +114,16 @@ impl Host {
     }
 
     /// Broadcasts one of this node's own messages.
-    pub(super) fn flood(&mut self, flood: &Flood) {
-        if self.misbehaves(Misbehaviour::Freeze) {
-            return;
-        }
-        let message = Message::Flood(flood.clone());
-        if let Ok(payload) = serde_json::to_vec(&message) {
-            self.seen_frames.insert(&payload);
-            self.send_all_frame(&Frame::new(&payload), None);
+    pub(super) fn flood(&mut self, flood: Flood) {
+        if !self.misbehaves(Misbehaviour::Freeze) {
+            let frame = Frame::of(&Message::Flood(flood));
+            self.seen_frames.insert(frame.payload());
+            self.send_all_frame(&frame, None);
         }
     }
 
     pub(super) fn broadcast_tip(&mut self) {
-        self.send_all(&Message::Tip(self.announced_tip()), None);
+        self.send_all(&Message::Tip(self.announced_tip()));
     }
 
     pub(super) fn on_frame(&mut self, from: Address, payload: &[u8]) {
@@ -158,10 +150,8 @@ impl Host {
                 self.send_delayed();
                 self.sync_if_behind();
             }
-            Message::Flood(Flood::Tx(tx)) => self.on_tx(from, tx.0, payload),
-            Message::Flood(Flood::Consensus(_, gossip)) => {
-                self.on_gossip(from, gossip, Some(payload));
-            }
+            Message::Flood(Flood::Tx(tx)) => self.on_tx(from, tx, payload),
+            Message::Flood(Flood::Consensus(_, gossip)) => self.on_gossip(from, gossip, Some(payload)),
             Message::Recent(gossip) => self.on_gossip(from, gossip, None),
             Message::Aside(gossip) => self.on_private_message(gossip),
             Message::WantRecent(height) => self.send_recent(&from, height),
@@ -171,37 +161,24 @@ impl Host {
         }
     }
 
-    pub(super) fn on_tx(&mut self, from: Address, tx: Vec<u8>, payload: &[u8]) {
-        let known = self.ledger.find_tx(&sha256(&tx)).is_some();
-        if !known && self.ledger.app().check(&tx).is_ok() && self.mempool.add(tx) {
+    pub(super) fn on_tx(&mut self, from: Address, tx: Tx, payload: &[u8]) {
+        let known = self.ledger.find_tx(&sha256(&tx.0)).is_some();
+        if !known && self.ledger.app().check(&tx.0).is_ok() && self.mempool.add(tx) {
             self.send_all_frame(&Frame::new(payload), Some(&from));
         }
     }
 
     /// Forwards and processes a consensus message. `payload` is `None` if the message was sent directly to this node.
     pub(super) fn on_gossip(&mut self, from: Address, gossip: Gossip, payload: Option<&[u8]>) {
-        let height = gossip.height();
-        let committed = self.ledger.height();
-        if height <= committed {
+        if !self.is_plausible(&gossip) {
             return;
         }
-        // The validator sets are final up to two heights ahead.
-        if height.0 <= committed.0 + 2 && !self.is_from_validator(&gossip) {
-            return;
-        }
-        let frame = match payload {
-            Some(payload) => Some(Frame::new(payload)),
-            None => {
-                let message = Message::Flood(Flood::Consensus(0, gossip.clone()));
-                let payload = serde_json::to_vec(&message).unwrap_or_default();
-                let new = self.seen_frames.insert(&payload);
-                new.then(|| Frame::new(&payload))
-            }
-        };
-        if let Some(frame) = frame {
+        let as_flood = || Frame::of(&Message::Flood(Flood::Consensus(0, gossip.clone())));
+        let frame = payload.map_or_else(as_flood, Frame::new);
+        if payload.is_some() || self.seen_frames.insert(frame.payload()) {
             self.send_all_frame(&frame, Some(&from));
         }
-        if height.0 <= committed.0 + RECENT_LIMITS.0 {
+        if self.is_near(&gossip) {
             self.keep_recent(&gossip);
             if !self.is_suspended() {
                 self.feed(gossip);
@@ -209,14 +186,16 @@ impl Host {
         }
     }
 
-    pub(super) fn is_from_validator(&self, gossip: &Gossip) -> bool {
-        let set = self.ledger.app().validators(gossip.height());
-        match gossip {
-            Gossip::Vote(VoteRecord { voter, .. }) => set.get(voter).is_some(),
-            Gossip::Proposal(proposal) => set.get(&proposal.proposer).is_some(),
-            Gossip::Polka(polka) => polka.signers.iter().all(|s| set.get(&s.address).is_some()),
-            Gossip::Round(round) => round.signers.iter().all(|s| set.get(&s.address).is_some()),
-        }
+    /// Returns whether a message is for an uncommitted height and, as far as this node can know, from validators.
+    pub(super) fn is_plausible(&self, gossip: &Gossip) -> bool {
+        let (height, committed) = (gossip.height(), self.ledger.height());
+        // The validator sets are final up to two heights ahead.
+        height > committed && (height.0 > committed.0 + 2 || gossip.is_from(self.ledger.app().validators(height)))
+    }
+
+    /// Returns whether a message is for a height that is near enough to keep the message.
+    pub(super) fn is_near(&self, gossip: &Gossip) -> bool {
+        gossip.height().0 <= self.ledger.height().0 + RECENT_LIMITS.0
     }
 }
 
@@ -245,8 +224,9 @@ impl SeenFrames {
 #[cfg(test)]
 mod tests {
     use super::*;
+
     #[test]
-    pub(super) fn seen_frames_are_not_forwarded_again() {
+    fn seen_frames_are_not_forwarded_again() {
         let mut seen = SeenFrames::default();
         assert!(seen.insert(b"a"));
         assert!(!seen.insert(b"a"));

@@ -2,19 +2,21 @@
 
 use std::time::SystemTime;
 
-use arc_malachitebft_core_consensus::{ConsensusMsg, Input, ProposedValue};
+use arc_malachitebft_core_consensus::{Input, ProposedValue};
 use arc_malachitebft_core_types::{SignedProposal, Validity, ValueOrigin, VoteExtensionPolicy};
 use tokio::time::Instant;
-use trialnet_model::misbehave::{DEADLOCK_WINDOW, Misbehaviour};
+use trialnet_model::misbehave::Misbehaviour;
 
 use super::{Host, LINGER, RECENT_LIMITS, millis};
 use crate::app::{MAX_BLOCK_BYTES, MAX_BLOCK_TXS};
-use crate::codec::{Flood, Gossip, Message, ProposalRecord};
-use crate::types::{Address, Block, Ctx, Hash, Header, Height, ValidatorSet, hash_parts};
+use crate::codec::{Flood, Gossip, Message};
+use crate::context::Ctx;
+use crate::misbehave::falsify_if;
+use crate::types::{Block, Hash, Header, Height, ValidatorSet};
 
 impl Host {
     pub(super) fn misbehaves(&self, kind: Misbehaviour) -> bool {
-        self.misbehaviours.is_active(kind, self.ledger.height().0)
+        self.misbehaviours.is_active(kind)
     }
 
     /// Stops consensus and schedules the exit once the node has reached its halt height.
@@ -29,36 +31,15 @@ impl Host {
     /// Returns whether consensus is suspended by a misbehavior or by the halt height.
     pub(super) fn is_suspended(&self) -> bool {
         self.exit_at.is_some()
-            || self.deadlocked
+            || self.byzantine.deadlocked
             || self.misbehaves(Misbehaviour::Freeze)
             || self.misbehaves(Misbehaviour::Lag)
-    }
-
-    /// Handles a lost link. With the `deadlock` misbehavior, deadlocks if the links to both named validators were lost
-    /// within a second.
-    pub(super) fn on_link_lost(&mut self, from: Address) {
-        let Some((one, other)) = self.misbehaviours.deadlock_pair(self.ledger.height().0) else {
-            return;
-        };
-        let now = Instant::now();
-        self.link_lost_at.insert(from, now);
-        let lost = |index: usize| {
-            let when = self
-                .genesis_order
-                .get(index)
-                .and_then(|address| self.link_lost_at.get(address));
-            when.is_some_and(|when| now.duration_since(*when) <= DEADLOCK_WINDOW)
-        };
-        if !self.deadlocked && lost(one) && lost(other) {
-            tracing::warn!(one, other, "deadlocked (misbehavior)");
-            self.deadlocked = true;
-        }
     }
 
     /// Starts the first height after startup.
     pub(super) fn begin_first_height(&mut self) {
         if self.start_at.take().is_some() {
-            self.begin_height(Height(self.ledger.height().0 + 1));
+            self.begin_height(self.ledger.next_height());
         }
     }
 
@@ -79,7 +60,7 @@ impl Host {
         self.verifier.valid.clear();
         self.syncing = None;
         self.wants_block = None;
-        self.forged.clear();
+        self.byzantine.forged.clear();
         let pace = Some(self.config.block_time);
         let policy = VoteExtensionPolicy::Disabled;
         self.queue.clear();
@@ -92,7 +73,7 @@ impl Host {
             // This node missed the messages of this height while it was behind.
             self.sync.caught_up = false;
             if self.is_validator {
-                self.send_all(&Message::WantRecent(height), None);
+                self.send_all(&Message::WantRecent(height));
             }
         }
     }
@@ -106,16 +87,8 @@ impl Host {
 
     pub(super) fn make_block(&self, height: Height) -> Block {
         let txs = self.mempool.for_block();
-        let now = self
-            .misbehaviours
-            .clock(millis(SystemTime::now()), self.ledger.height().0);
-        let wrong = |kind, hash: Hash| {
-            if self.misbehaves(kind) {
-                hash_parts("wrong", &[&hash.0])
-            } else {
-                hash
-            }
-        };
+        let now = self.misbehaviours.clock(millis(SystemTime::now()));
+        let wrong = |kind, hash| falsify_if(self.misbehaves(kind), "wrong", hash);
         let header = Header {
             chain_id: self.identity.chain_id.clone(),
             height,
@@ -131,55 +104,40 @@ impl Host {
 
     /// Returns this node's application hash after the last committed block.
     pub(super) fn app_hash(&self) -> Hash {
-        let hash = self.ledger.app().hash();
-        if self.misbehaves(Misbehaviour::Diverge) {
-            hash_parts("diverged", &[&hash.0])
-        } else {
-            hash
-        }
+        let diverges = self.misbehaves(Misbehaviour::Diverge);
+        falsify_if(diverges, "diverged", self.ledger.app().hash())
     }
 
     /// Returns the time of the last block, which the next block must exceed.
     pub(super) fn last_time(&self) -> u64 {
         self.ledger
             .last()
-            .map_or(self.genesis_time, |block| block.header().time_ms)
+            .map_or(millis(self.genesis.genesis_time), |block| block.header().time_ms)
     }
 
     /// Returns whether a block is a valid successor of the last committed block.
     pub(super) fn is_valid_successor(&self, block: &Block) -> bool {
-        let Header {
-            chain_id,
-            height,
-            time_ms,
-            parent,
-            app_hash,
-            data_hash,
-            validators_hash,
-            proposer,
-        } = block.header();
-        let next = Height(self.ledger.height().0 + 1);
-        let set = self.ledger.app().validators(next);
-        let bytes: usize = block.txs().iter().map(Vec::len).sum();
-        *chain_id == self.identity.chain_id
-            && *height == next
-            && *time_ms > self.last_time()
-            && *parent == self.ledger.last_hash()
-            && *app_hash == self.app_hash()
-            && *data_hash == Block::data_hash(block.txs())
-            && *validators_hash == set.hash()
-            && set.get(proposer).is_some()
-            && block.txs().len() <= MAX_BLOCK_TXS
-            && bytes <= MAX_BLOCK_BYTES
+        let (header, txs) = (block.header(), block.txs());
+        let set = self.ledger.app().validators(self.ledger.next_height());
+        header.chain_id == self.identity.chain_id
+            && header.height == self.ledger.next_height()
+            && header.time_ms > self.last_time()
+            && header.parent == self.ledger.last_hash()
+            && header.app_hash == self.app_hash()
+            && header.data_hash == Block::data_hash(txs)
+            && header.validators_hash == set.hash()
+            && set.get(&header.proposer).is_some()
+            && txs.len() <= MAX_BLOCK_TXS
+            && txs.iter().map(|tx| tx.0.len()).sum::<usize>() <= MAX_BLOCK_BYTES
     }
 
     /// Broadcasts one of this node's own messages and keeps it for future peers.
     pub(super) fn publish(&mut self, gossip: Gossip, again: bool) {
         let suppressed = match &gossip {
             Gossip::Proposal(proposal) => {
-                proposal.proposer == self.identity.address && self.misbehaves(Misbehaviour::StallAsProposer)
+                proposal.message.proposer == self.identity.address && self.misbehaves(Misbehaviour::StallAsProposer)
             }
-            Gossip::Vote(_) | Gossip::Polka(_) | Gossip::Round(_) => self.misbehaves(Misbehaviour::Silent),
+            Gossip::Vote(_) | Gossip::Polka(..) | Gossip::Round(..) => self.misbehaves(Misbehaviour::Silent),
         };
         if suppressed || self.fatal.is_some() {
             return;
@@ -194,7 +152,7 @@ impl Host {
             return;
         }
         self.keep_recent(&gossip);
-        self.flood(&Flood::Consensus(number, gossip));
+        self.flood(Flood::Consensus(number, gossip));
     }
 
     pub(super) fn keep_recent(&mut self, gossip: &Gossip) {
@@ -220,33 +178,24 @@ impl Host {
         if !self.is_validator || !ready || self.misbehaves(Misbehaviour::CommitAlone) {
             return;
         }
-        match gossip {
-            Gossip::Vote(vote) => self.queue.push_back(Input::Vote(vote.into())),
-            Gossip::Polka(polka) => self.queue.push_back(Input::PolkaCertificate(polka.into())),
-            Gossip::Round(round) => self.queue.push_back(Input::RoundCertificate(round.into())),
-            Gossip::Proposal(proposal) => self.feed_proposal(*proposal),
+        match gossip.into_input() {
+            Input::Proposal(proposal) => self.feed_proposal(proposal),
+            input => self.queue.push_back(input),
         }
     }
 
     /// Queues a proposal with the validity of its block, if it comes from the expected proposer.
-    pub(super) fn feed_proposal(&mut self, record: ProposalRecord) {
-        let signed: SignedProposal<Ctx> = record.into();
+    pub(super) fn feed_proposal(&mut self, signed: SignedProposal<Ctx>) {
         let proposal = &signed.message;
         let set = self.ledger.app().validators(proposal.height);
         let proposer = set.proposer(proposal.height, proposal.round);
-        let key = proposer.key;
-        let message = signed.clone().map(ConsensusMsg::Proposal);
-        if proposer.address != proposal.proposer || !self.verifier.verify_message(&message, &key) {
+        if proposer.address != proposal.proposer || !self.verifier.verify(proposal, &signed.signature, &proposer.key) {
             tracing::warn!(height = %proposal.height, from = %proposal.proposer, "bad proposal");
             return;
         }
-        let good = self.is_valid_successor(&proposal.block);
-        if !good {
-            tracing::warn!(
-                height = %proposal.height,
-                hash = %proposal.block.hash(),
-                "proposed block is invalid"
-            );
+        let valid = self.is_valid_successor(&proposal.block);
+        if !valid {
+            tracing::warn!(height = %proposal.height, hash = %proposal.block.hash(), "proposed block is invalid");
         }
         self.blocks.insert(proposal.block.hash(), proposal.block.clone());
         let value = ProposedValue {
@@ -255,7 +204,7 @@ impl Host {
             valid_round: proposal.pol_round,
             proposer: proposal.proposer,
             value: proposal.block.clone(),
-            validity: Validity::from_bool(good),
+            validity: Validity::from_bool(valid),
         };
         self.queue
             .push_back(Input::ProposedValue(value, ValueOrigin::Consensus));

@@ -1,5 +1,6 @@
 //! Block sync: requests blocks from peers that are ahead.
 
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use arc_malachitebft_core_consensus::{Input, PeerId, ProposedValue};
@@ -9,8 +10,9 @@ use trialnet_model::misbehave::Misbehaviour;
 
 use super::Host;
 use crate::codec::{Message, StoredBlock};
+use crate::context::Ctx;
 use crate::net::Frame;
-use crate::types::{Address, Block, Ctx, Height, quorum_signers};
+use crate::types::{Address, Height};
 
 /// How long a validator that is one block behind waits for its own consensus before syncing.
 const SYNC_DELAY: Duration = Duration::from_millis(150);
@@ -18,6 +20,30 @@ const SYNC_DELAY: Duration = Duration::from_millis(150);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of blocks per request, and the maximum number of bytes per response.
 const SYNC_BATCH: (u64, u64) = (100, 1024 * 1024);
+
+/// The state of block sync.
+#[derive(Default)]
+pub(super) struct SyncState {
+    pending_request: Option<(Address, Instant)>,
+    pub(super) blocks: VecDeque<(Address, StoredBlock)>,
+    behind_since: Option<Instant>,
+    /// Peers that sent no blocks or invalid ones, with the time until which they are avoided.
+    avoided: HashMap<Address, Instant>,
+    /// The time of the next sync check.
+    pub(super) next_check: Option<Instant>,
+    /// The time until which sync is paused because every peer sent blocks that this node rejects.
+    paused_until: Option<Instant>,
+    /// Whether blocks were synced since the node was last at the tip.
+    pub(super) caught_up: bool,
+}
+
+impl SyncState {
+    /// Forgets which peers sent blocks that this node rejected.
+    pub(super) fn forgive_peers(&mut self) {
+        self.paused_until = None;
+        self.avoided.clear();
+    }
+}
 
 impl Host {
     pub(super) fn best_tip(&self) -> Height {
@@ -91,7 +117,7 @@ impl Host {
         self.sync.next_check = None;
         let mut next = self.ledger.height().0 + 1;
         for block in blocks {
-            if block.block.header.height.0 == next {
+            if block.block.header().height.0 == next {
                 next += 1;
                 self.sync.blocks.push_back((from, block));
             }
@@ -105,24 +131,20 @@ impl Host {
 
     /// Queues the next synced block if the core is ready for it.
     pub(super) fn feed_sync(&mut self) {
-        let next = Height(self.ledger.height().0 + 1);
-        while let Some((_, stored)) = self.sync.blocks.front() {
-            if stored.block.header.height >= next {
-                break;
-            }
-            self.sync.blocks.pop_front();
-        }
+        let next = self.ledger.next_height();
+        let committed = self
+            .sync
+            .blocks
+            .partition_point(|(_, stored)| stored.block.header().height < next);
+        self.sync.blocks.drain(..committed);
         if self.current_height != next || self.syncing.is_some() || self.is_suspended() {
             return;
         }
         let Some((_, stored)) = self.sync.blocks.front() else {
             return;
         };
-        let mut stored = stored.clone();
-        let set = self.ledger.app().validators(next);
-        stored.signers = quorum_signers(set, stored.signers, |signer| signer.address);
-        let block = Block::from(stored.block.clone());
-        let certificate = stored.certificate(block.hash());
+        let certificate = stored.certificate(self.ledger.app().validators(next));
+        let block = stored.block.clone();
         self.blocks.insert(block.hash(), block.clone());
         self.syncing = Some(block);
         self.sync.caught_up = true;
@@ -135,8 +157,8 @@ impl Host {
         let Some(block) = self.syncing.clone() else {
             return;
         };
-        let good = self.is_valid_successor(&block);
-        if !good {
+        let valid = self.is_valid_successor(&block);
+        if !valid {
             tracing::error!(
                 height = %response.certificate.height,
                 hash = %block.hash(),
@@ -150,7 +172,7 @@ impl Host {
             valid_round: Round::Nil,
             proposer,
             value: block,
-            validity: Validity::from_bool(good),
+            validity: Validity::from_bool(valid),
         };
         self.queue.push_back(Input::ProposedValue(value, ValueOrigin::Sync));
     }
@@ -180,8 +202,9 @@ fn core_peer() -> PeerId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
     #[test]
-    pub(super) fn placeholder_peer_id_is_valid() {
+    fn placeholder_peer_id_is_valid() {
         let _peer = core_peer();
     }
 }

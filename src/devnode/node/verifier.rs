@@ -10,35 +10,39 @@ use arc_malachitebft_core_consensus::ConsensusMsg;
 use arc_malachitebft_core_types as core;
 use arc_malachitebft_signing_ed25519::{PublicKey, Signature};
 
-use crate::types::{Ctx, Hash, ValidatorSet, Vote, hash_parts, proposal_sign_bytes, vote_sign_bytes};
+use crate::context::Ctx;
+use crate::types::{Hash, Signable, ValidatorSet, Vote, sha256};
 
 /// Verifies signatures and caches the valid ones of the current height, so that certificates need no further
 /// verification.
-#[derive(Default)]
 pub(super) struct Verifier {
-    pub(super) chain_id: String,
+    chain_id: String,
     pub(super) valid: HashSet<Hash>,
 }
 
 impl Verifier {
-    pub(super) fn is_valid(&mut self, bytes: &Hash, signature: &Signature, key: &PublicKey) -> bool {
-        let id = hash_parts("", &[&bytes.0, &signature.to_bytes(), key.as_bytes()]);
-        if self.valid.contains(&id) {
-            return true;
+    pub(super) fn new(chain_id: &str) -> Self {
+        Self {
+            chain_id: chain_id.to_owned(),
+            valid: HashSet::new(),
         }
-        let good = key.verify(&bytes.0, signature).is_ok();
-        if good && self.valid.len() < 10_000 {
-            self.valid.insert(id);
-        }
-        good
     }
 
-    pub(super) fn verify_message(&mut self, message: &SignedMessage<Ctx, ConsensusMsg<Ctx>>, key: &PublicKey) -> bool {
-        let bytes = match &message.message {
-            ConsensusMsg::Vote(vote) => vote_sign_bytes(&self.chain_id, vote),
-            ConsensusMsg::Proposal(proposal) => proposal_sign_bytes(&self.chain_id, proposal),
-        };
-        self.is_valid(&bytes, &message.signature, key)
+    pub(super) fn verify(&mut self, message: &impl Signable, signature: &Signature, key: &PublicKey) -> bool {
+        let bytes = message.sign_bytes(&self.chain_id);
+        let id = sha256(&[bytes.0.as_slice(), &signature.to_bytes(), key.as_bytes()].concat());
+        let valid = self.valid.contains(&id) || key.verify(&bytes.0, signature).is_ok();
+        if valid && self.valid.len() < 10_000 {
+            self.valid.insert(id);
+        }
+        valid
+    }
+
+    pub(super) fn verify_message(&mut self, signed: &SignedMessage<Ctx, ConsensusMsg<Ctx>>, key: &PublicKey) -> bool {
+        match &signed.message {
+            ConsensusMsg::Vote(vote) => self.verify(vote, &signed.signature, key),
+            ConsensusMsg::Proposal(proposal) => self.verify(proposal, &signed.signature, key),
+        }
     }
 
     /// Checks that all votes are valid, come from distinct validators and have enough power.
@@ -56,14 +60,13 @@ impl Verifier {
             if !voters.insert(voter) {
                 return Err(CertificateError::DuplicateVote(voter));
             }
-            let bytes = vote_sign_bytes(&self.chain_id, &vote);
-            if !self.is_valid(&bytes, &signature, &validator.key) {
+            if !self.verify(&vote, &signature, &validator.key) {
                 let bad = CommitSignature::new(voter, signature);
                 return Err(CertificateError::InvalidCommitSignature(bad));
             }
             signed += validator.power;
         }
-        let total = core::ValidatorSet::<Ctx>::total_voting_power(set);
+        let total = set.total_power();
         if threshold.is_met(signed, total) {
             Ok(())
         } else {
@@ -134,18 +137,19 @@ mod tests {
 
     use super::core::Round;
     use super::*;
-    use crate::types::{Height, Hex, Validator, address_of};
+    use crate::encoding::Hex;
+    use crate::types::{Height, Validator, address_of};
 
-    pub(super) fn key(seed: u8) -> PrivateKey {
+    fn key(seed: u8) -> PrivateKey {
         PrivateKey::from([seed; 32])
     }
 
-    pub(super) fn set(count: u8) -> ValidatorSet {
+    fn set(count: u8) -> ValidatorSet {
         let validators = (1..=count).map(|n| Validator::new("v", key(n).public_key(), 10));
         ValidatorSet::new(validators.collect())
     }
 
-    pub(super) fn commit(signers: &[u8]) -> CommitCertificate<Ctx> {
+    fn commit(signers: &[u8]) -> CommitCertificate<Ctx> {
         let value_id = Hex([5; 32]);
         let signature = |seed: &u8| {
             let vote = Vote {
@@ -155,7 +159,7 @@ mod tests {
                 value: NilOrVal::Val(value_id),
                 voter: address_of(&key(*seed).public_key()),
             };
-            let signature = key(*seed).sign(&vote_sign_bytes("c", &vote).0);
+            let signature = key(*seed).sign(&vote.sign_bytes("c").0);
             CommitSignature::new(vote.voter, signature)
         };
         CommitCertificate {
@@ -166,17 +170,10 @@ mod tests {
         }
     }
 
-    pub(super) fn new_verifier() -> Verifier {
-        Verifier {
-            chain_id: "c".into(),
-            valid: HashSet::new(),
-        }
-    }
-
     #[test]
-    pub(super) fn certificates_need_more_than_two_thirds_of_different_validators() {
+    fn certificates_need_more_than_two_thirds_of_different_validators() {
         let thresholds = ThresholdParams::default();
-        let mut checked = new_verifier();
+        let mut checked = Verifier::new("c");
         assert!(checked.verify_commit(&commit(&[1, 2, 3]), &set(4), thresholds).is_ok());
         assert!(matches!(
             checked.verify_commit(&commit(&[1, 2]), &set(4), thresholds),
@@ -196,10 +193,7 @@ mod tests {
             checked.verify_commit(&forged, &set(4), thresholds),
             Err(CertificateError::InvalidCommitSignature(_))
         ));
-        let elsewhere = &mut Verifier {
-            chain_id: "d".into(),
-            valid: HashSet::new(),
-        };
+        let elsewhere = &mut Verifier::new("d");
         assert!(
             elsewhere
                 .verify_commit(&commit(&[1, 2, 3]), &set(4), thresholds)

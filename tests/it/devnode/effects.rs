@@ -25,7 +25,7 @@ fn has_received(node: &Node, kind: &str, sender: &Node) -> bool {
     let signer = if kind == "Vote" { "voter" } else { "proposer" };
     let wal = std::fs::read_to_string(node.home.join("data/wal.jsonl")).unwrap_or_default();
     let mut records = wal.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    records.any(|record| record["entry"][kind][signer] == status["validator_info"]["address"])
+    records.any(|record| record["entry"]["Message"][kind]["message"][signer] == status["validator_info"]["address"])
 }
 
 fn wait_for_peer(node: &Node) {
