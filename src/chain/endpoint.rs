@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use trialnet_model::error::BoxError;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
@@ -16,7 +17,7 @@ pub struct Endpoint {
     /// The address on the host.
     pub address: SocketAddr,
     /// The status of the port-forward to the node, if there is one.
-    pub tunnel: Option<Tunnel>,
+    pub port_forward: Option<PortForwardStatus>,
     /// Replaces the chain's client, for a backend whose nodes cannot be reached at `address`.
     pub client: Option<ClientFactory>,
 }
@@ -25,7 +26,7 @@ impl From<SocketAddr> for Endpoint {
     fn from(address: SocketAddr) -> Self {
         Self {
             address,
-            tunnel: None,
+            port_forward: None,
             client: None,
         }
     }
@@ -34,11 +35,11 @@ impl From<SocketAddr> for Endpoint {
 /// The status of a port-forward, used to attribute a broken connection to either the node or the port-forward. Clones
 /// share the status.
 #[derive(Clone, Debug, Default)]
-pub struct Tunnel(Arc<Mutex<Option<(RpcFailure, String)>>>);
+pub struct PortForwardStatus(Arc<Mutex<Option<(RpcFailure, String)>>>);
 
-impl Tunnel {
+impl PortForwardStatus {
     /// Records that a connection failed or was lost: [`RpcFailure::Refused`] if nothing listens on the port,
-    /// [`RpcFailure::Tunnel`] if the port-forward is broken.
+    /// [`RpcFailure::PortForward`] if the port-forward is broken.
     pub fn record_failure(&self, cause: RpcFailure, detail: impl Into<String>) {
         *lock(&self.0) = Some((cause, detail.into()));
     }
@@ -60,5 +61,5 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// A function that connects to a remote trialnet process. The error is the reason for the failure.
-pub type Dialer = Arc<dyn Fn() -> BoxFuture<'static, Result<Box<dyn ByteStream>, String>> + Send + Sync>;
+/// A function that connects to a remote trialnet process.
+pub type Dialer = Arc<dyn Fn() -> BoxFuture<'static, Result<Box<dyn ByteStream>, BoxError>> + Send + Sync>;

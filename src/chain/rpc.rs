@@ -24,7 +24,7 @@ use trialnet_model::Ms;
 use trialnet_model::record::{Header, RpcFailure};
 
 use super::{Chain, Dialect, RpcFuture};
-use crate::endpoint::{Endpoint, Tunnel};
+use crate::endpoint::{Endpoint, PortForwardStatus};
 
 /// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
@@ -148,7 +148,7 @@ pub struct Connection {
     status: reqwest::Url,
     timeout: Duration,
     /// The port-forward to the node, if the node does not run on the host.
-    tunnel: Option<Tunnel>,
+    port_forward: Option<PortForwardStatus>,
 }
 
 /// The failure of an RPC request.
@@ -268,7 +268,7 @@ impl Client {
     pub fn node(&self, endpoint: impl Into<Endpoint>, factory: impl Into<ClientFactory>, timeout: Ms) -> Rpc {
         let Endpoint {
             address,
-            tunnel,
+            port_forward,
             client,
         } = endpoint.into();
         let base: reqwest::Url = format!("http://{address}/")
@@ -283,7 +283,7 @@ impl Client {
             base,
             status,
             timeout: timeout.duration(),
-            tunnel,
+            port_forward,
         };
         Rpc::new(connection, client.unwrap_or_else(|| factory.into()))
     }
@@ -301,7 +301,7 @@ fn http_client(idle: usize) -> Result<reqwest::Client, RpcError> {
         .pool_idle_timeout(Duration::from_secs(8))
         .build()
         .map_err(|error| RpcError::Failed {
-            cause: RpcFailure::Tunnel,
+            cause: RpcFailure::PortForward,
             detail: format!("cannot create an HTTP client: {error}"),
         })
 }
@@ -443,7 +443,7 @@ impl Connection {
         else {
             return error;
         };
-        let known = self.tunnel.as_ref().and_then(Tunnel::last_failure);
+        let known = self.port_forward.as_ref().and_then(PortForwardStatus::last_failure);
         known.map_or(error, |(cause, detail)| RpcError::Failed {
             cause,
             detail: truncate(detail),

@@ -132,7 +132,7 @@ impl Judge {
         }
         // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
         let forward_failure =
-            |cause| Some(cause).filter(|cause| matches!(cause, RpcFailure::Tunnel | RpcFailure::Opening));
+            |cause| Some(cause).filter(|cause| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening));
         let streak = match &mut node.rpc_failure {
             Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
             other => other.insert(FailureStreak {
@@ -159,7 +159,7 @@ impl Judge {
         };
         let timeout = match streak.cause {
             RpcFailure::Opening => FORWARD_OPEN_TIMEOUT,
-            RpcFailure::Tunnel => FORWARD_LOST_TIMEOUT,
+            RpcFailure::PortForward => FORWARD_LOST_TIMEOUT,
             RpcFailure::Timeout | RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
                 RPC_FAILURE_TIMEOUT
             }
@@ -185,7 +185,7 @@ impl Judge {
             format_duration(duration)
         );
         let (code, class, expected) = match streak.cause {
-            RpcFailure::Tunnel | RpcFailure::Opening => (
+            RpcFailure::PortForward | RpcFailure::Opening => (
                 "infra/port-forward",
                 Class::Infrastructure,
                 "a connection from trialnet to the node",

@@ -161,7 +161,7 @@ impl NodeTrack {
     pub(super) fn is_disconnected(&self) -> bool {
         self.rpc_failure
             .as_ref()
-            .is_some_and(|streak| matches!(streak.cause, RpcFailure::Tunnel | RpcFailure::Opening))
+            .is_some_and(|streak| matches!(streak.cause, RpcFailure::PortForward | RpcFailure::Opening))
     }
 
     /// Describes the node's state briefly.
@@ -184,7 +184,7 @@ pub(super) const fn describe_cause(cause: RpcFailure) -> &'static str {
         RpcFailure::Timeout => "request timed out",
         RpcFailure::Broken => "connection broken",
         RpcFailure::InvalidResponse => "invalid responses",
-        RpcFailure::Tunnel => "trialnet's port-forward is down",
+        RpcFailure::PortForward => "trialnet's port-forward is down",
         RpcFailure::Opening => "trialnet's port-forward is not open yet",
     }
 }

@@ -324,7 +324,7 @@ impl Sim {
         // A node keeps following the chain while its port-forward is down.
         let disconnected = matches!(
             self.mode[i],
-            Mode::Unreachable(RpcFailure::Tunnel | RpcFailure::Opening)
+            Mode::Unreachable(RpcFailure::PortForward | RpcFailure::Opening)
         );
         if disconnected || self.mode[i] == Mode::Follows {
             self.height[i] = self.tip.min(before + 10).max(before);

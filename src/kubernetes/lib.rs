@@ -1656,7 +1656,7 @@ impl Deployer for Kubernetes {
                 let opened = port_forward::connect(client, &namespace, &pod, objects::observer::PORT).await;
                 opened
                     .map(|bytes| Box::new(bytes) as Box<dyn ByteStream>)
-                    .map_err(|(_, reason)| reason)
+                    .map_err(|(_, reason)| reason.into())
             })
         }))
     }

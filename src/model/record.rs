@@ -480,7 +480,8 @@ pub enum RpcFailure {
     /// The response is invalid for the chain's RPC dialect.
     InvalidResponse,
     /// Trialnet's port-forward to the node is down; the node may be healthy.
-    Tunnel,
+    #[serde(alias = "tunnel")]
+    PortForward,
     /// Trialnet's port-forward to the node is still opening because the cluster is busy; the node may be healthy.
     Opening,
 }

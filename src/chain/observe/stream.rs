@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
+use trialnet_model::error::with_causes;
 use trialnet_model::record::{Record, json_line};
 
 use super::pod::{ObserverMessage, ObserverRequest, PROTOCOL};
@@ -95,7 +96,7 @@ impl ObserverStream {
         loop {
             let ended = match timeout(DIAL_TIMEOUT, dial()).await {
                 Ok(Ok(bytes)) => Box::pin(self.run_connection(bytes)).await,
-                Ok(Err(reason)) => Disconnect::Broken(reason),
+                Ok(Err(error)) => Disconnect::Broken(with_causes(&*error)),
                 Err(_) => Disconnect::Broken(format!("no connection within {}", Ms::from(DIAL_TIMEOUT))),
             };
             let send_result = match ended {
@@ -416,7 +417,7 @@ mod tests {
                 Box::pin(async move {
                     remote.dials.fetch_add(1, Ordering::Relaxed);
                     if remote.down.load(Ordering::Relaxed) {
-                        return Err("the API server is down".to_owned());
+                        return Err("the API server is down".into());
                     }
                     // A small buffer, so that the connection breaks in the middle of a line.
                     let (near, other) = tokio::io::duplex(256);

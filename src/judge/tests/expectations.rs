@@ -1173,7 +1173,7 @@ fn a_lost_port_forward_is_not_a_chain_failure() {
         (&height(None), vec![0, 1, 2, 3], 0),
         (&height(Some(&[2])), vec![2], 2),
     ] {
-        let (outcome, report) = run_with_rpc_failures(plan, &silent, RpcFailure::Tunnel, true);
+        let (outcome, report) = run_with_rpc_failures(plan, &silent, RpcFailure::PortForward, true);
         assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
         assert_only_finding(&report, "infra/port-forward", Class::Infrastructure, Some(node));
         let (outcome, report) = run_with_rpc_failures(plan, &silent, RpcFailure::Refused, true);
@@ -1191,7 +1191,7 @@ fn a_lost_port_forward_is_not_a_chain_failure() {
 #[test]
 fn a_lost_port_forward_hides_no_failure_on_other_nodes() {
     let progress = plan_expecting(Condition::Progress { blocks: 3 }, None, Window::Within(Ms(3000)));
-    let (outcome, report) = run_with_rpc_failures(&progress, &[3], RpcFailure::Tunnel, false);
+    let (outcome, report) = run_with_rpc_failures(&progress, &[3], RpcFailure::PortForward, false);
     assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&report, "expect/progress", Class::LivenessFailed, None);
     let height = plan_expecting(
@@ -1199,7 +1199,7 @@ fn a_lost_port_forward_hides_no_failure_on_other_nodes() {
         Some(&[1, 2]),
         Window::Within(Ms(3000)),
     );
-    let (outcome, report) = run_with_rpc_failures(&height, &[2], RpcFailure::Tunnel, true);
+    let (outcome, report) = run_with_rpc_failures(&height, &[2], RpcFailure::PortForward, true);
     assert!(matches!(outcome, StepOutcome::Failed(_)), "{outcome:?}");
     assert_finding(&report, "expect/height", Class::ExpectationFailed, Some(1));
 }
@@ -1207,7 +1207,7 @@ fn a_lost_port_forward_hides_no_failure_on_other_nodes() {
 #[test]
 fn an_unobservable_recovery_does_not_fail() {
     for (cause, code, class) in [
-        (RpcFailure::Tunnel, "infra/port-forward", Class::Infrastructure),
+        (RpcFailure::PortForward, "infra/port-forward", Class::Infrastructure),
         (RpcFailure::Refused, "expect/recovery", Class::LivenessFailed),
     ] {
         let mut plan = plan(4);
@@ -1225,7 +1225,7 @@ fn an_unobservable_recovery_does_not_fail() {
         let outcome = sim.expect(recovery, 2600);
         assert_eq!(
             matches!(outcome, StepOutcome::Inconclusive(_)),
-            cause == RpcFailure::Tunnel,
+            cause == RpcFailure::PortForward,
             "{outcome:?}"
         );
         assert_finding(&sim.tear_down(), code, class, Some(0));

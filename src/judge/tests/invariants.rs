@@ -666,18 +666,18 @@ fn an_rpc_failure_is_classified_by_its_cause() {
             Class::LivenessFailed,
         ),
         (RpcFailure::Timeout, "liveness/hang", Class::LivenessFailed),
-        (RpcFailure::Tunnel, "infra/port-forward", Class::Infrastructure),
+        (RpcFailure::PortForward, "infra/port-forward", Class::Infrastructure),
     ] {
         let mut sim = Sim::up(&plan(4));
         sim.run(1000);
         sim.mode[2] = Mode::Unreachable(cause);
-        sim.run(if cause == RpcFailure::Tunnel { 17_000 } else { 6000 });
+        sim.run(if cause == RpcFailure::PortForward { 17_000 } else { 6000 });
         sim.mode[2] = Mode::Follows;
         sim.run(1000);
         let report = sim.finish();
         let finding = assert_only_finding(&report, code, class, Some(2));
         assert!(
-            cause == RpcFailure::Tunnel || finding.observed.contains("while its process is running"),
+            cause == RpcFailure::PortForward || finding.observed.contains("while its process is running"),
             "{}",
             finding.observed
         );
@@ -695,7 +695,7 @@ fn an_rpc_failure_is_classified_by_its_cause() {
 fn port_forward_failures_are_timed_separately_from_node_failures() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode = vec![Mode::Unreachable(RpcFailure::Tunnel); 4];
+    sim.mode = vec![Mode::Unreachable(RpcFailure::PortForward); 4];
     sim.run(3000);
     sim.mode = vec![Mode::Follows; 4];
     sim.run(1000);
@@ -703,7 +703,7 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
     // One port-forward may be down for longer while the other nodes show the chain's state.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode[2] = Mode::Unreachable(RpcFailure::Tunnel);
+    sim.mode[2] = Mode::Unreachable(RpcFailure::PortForward);
     sim.run(12_000);
     sim.mode[2] = Mode::Follows;
     sim.run(1000);
@@ -711,7 +711,7 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
     // Two seconds without a port-forward, then two of refused connections: neither lasts long enough.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    for cause in [RpcFailure::Tunnel, RpcFailure::Refused] {
+    for cause in [RpcFailure::PortForward, RpcFailure::Refused] {
         sim.mode[2] = Mode::Unreachable(cause);
         sim.run(2000);
     }
@@ -736,7 +736,7 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
     // All port-forwards are down. The chain may be healthy, so nothing else is reported.
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    sim.mode = vec![Mode::Unreachable(RpcFailure::Tunnel); 4];
+    sim.mode = vec![Mode::Unreachable(RpcFailure::PortForward); 4];
     sim.run(17_000);
     let report = sim.tear_down();
     assert!(

@@ -30,7 +30,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::endpoint::{Endpoint, Tunnel};
+use trialnet_chain::endpoint::{Endpoint, PortForwardStatus};
 use trialnet_model::error::{InfraError, infra_error};
 use trialnet_model::record::RpcFailure;
 
@@ -103,7 +103,7 @@ pub fn open_dynamic(
         let expected = format!("a free loopback port for the port-forward to {node}:{port}");
         infra_error("infra/address", expected, error.to_string())
     })?;
-    let tunnel = Tunnel::default();
+    let tunnel = PortForwardStatus::default();
     let pods = Api::namespaced(client, namespace);
     let target = move || Target {
         pods: pods.clone(),
@@ -114,7 +114,7 @@ pub fn open_dynamic(
     Ok(PortForward {
         endpoint: Endpoint {
             address,
-            tunnel: Some(tunnel),
+            port_forward: Some(tunnel),
             client: None,
         },
         _accepting: AbortOnDropHandle::new(accepting),
@@ -127,7 +127,7 @@ pub fn open_dynamic(
 /// # Errors
 /// A message with one of these causes: [`RpcFailure::Refused`] if the pod does not exist or is not running;
 /// [`RpcFailure::Opening`] if a busy cluster did not open the port-forward, so a retry may succeed;
-/// [`RpcFailure::Tunnel`] if the API server does not respond or denies the request.
+/// [`RpcFailure::PortForward`] if the API server does not respond or denies the request.
 pub async fn connect(client: Client, namespace: &str, pod: &str, port: u16) -> OpenResult {
     let target = Target {
         pods: Api::namespaced(client, namespace),
@@ -174,7 +174,7 @@ impl Target {
                 let (cause, reason) = self.classify_by_pod_state(&error_message(&error)).await;
                 // Retrying does not fix missing RBAC permissions.
                 let permanent = cause == RpcFailure::Opening && is_denied(&error);
-                Err((if permanent { RpcFailure::Tunnel } else { cause }, reason))
+                Err((if permanent { RpcFailure::PortForward } else { cause }, reason))
             }
             Err(_) => Err(self
                 .classify_by_pod_state(&format!("not open within {} s", OPEN_TIMEOUT.as_secs()))
@@ -200,7 +200,7 @@ impl Target {
                 let reason = format!(
                     "port-forward to {pod}:{port}: {reason}, and the API server did not return the pod's status"
                 );
-                return (RpcFailure::Tunnel, reason);
+                return (RpcFailure::PortForward, reason);
             }
         };
         match found.as_ref().map(not_running_reason) {
@@ -261,7 +261,7 @@ fn error_message(error: &Error) -> String {
     }
 }
 
-async fn accept(listener: TcpListener, target: impl Fn() -> Target, tunnel: Tunnel) {
+async fn accept(listener: TcpListener, target: impl Fn() -> Target, tunnel: PortForwardStatus) {
     let (mut open, mut openings) = (JoinSet::new(), JoinSet::new());
     // Waiting clients, the most recent last.
     let mut waiting = Vec::new();
@@ -274,7 +274,7 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, tunnel: Tunn
                     open.spawn(forward_connection(local, opened, target(), tunnel.clone()));
                 }
                 Err(error) => {
-                    tunnel.record_failure(RpcFailure::Tunnel, format!("could not accept a local connection: {error}"));
+                    tunnel.record_failure(RpcFailure::PortForward, format!("could not accept a local connection: {error}"));
                     sleep(RETRY_DELAY).await;
                 }
             },
@@ -307,7 +307,7 @@ async fn forward_connection(
     mut local: TcpStream,
     opened: oneshot::Receiver<OpenResult>,
     target: Target,
-    tunnel: Tunnel,
+    tunnel: PortForwardStatus,
 ) {
     // A failure only makes requests slower.
     drop(local.set_nodelay(true));
@@ -323,7 +323,11 @@ async fn forward_connection(
 }
 
 /// Waits for a port-forward. Records a slow open early, so that a client that times out finds the reason.
-async fn wait_for_open(mut opened: oneshot::Receiver<OpenResult>, target: &Target, tunnel: &Tunnel) -> OpenResult {
+async fn wait_for_open(
+    mut opened: oneshot::Receiver<OpenResult>,
+    target: &Target,
+    tunnel: &PortForwardStatus,
+) -> OpenResult {
     let (pod, port) = (&target.pod, target.port);
     let late = |after: Duration| format!("not open after {} ms", after.as_millis());
     let never = || {
@@ -361,7 +365,7 @@ async fn relay(
     local: &mut TcpStream,
     connection: Connection,
     target: &Target,
-    tunnel: &Tunnel,
+    tunnel: &PortForwardStatus,
 ) -> Result<(), (RpcFailure, String)> {
     let (mut from_pod, mut to_pod) = tokio::io::split(connection);
     let (mut from_local, mut to_local) = local.split();
@@ -593,11 +597,11 @@ mod tests {
                 "a-0:7",
             ),
             (hangs, running_pod, RpcFailure::Opening, "not open within"),
-            (forbidden, running_pod, RpcFailure::Tunnel, "cannot create"),
+            (forbidden, running_pod, RpcFailure::PortForward, "cannot create"),
             (
                 connection_reset,
                 connection_reset,
-                RpcFailure::Tunnel,
+                RpcFailure::PortForward,
                 "did not return the pod's status",
             ),
             (not_found, not_found, RpcFailure::Refused, "pod a-0 does not exist"),

@@ -97,7 +97,7 @@ impl Deployer for ObserverBackend {
             let (backend, observer) = (backend.clone(), observer.clone());
             Box::pin(async move {
                 if backend.connection.down.load(Ordering::Relaxed) {
-                    return Err("the API server is unavailable".to_owned());
+                    return Err("the API server is unavailable".into());
                 }
                 let pod = backend.pod(&observer);
                 let (near, far) = tokio::io::duplex(4096);

@@ -343,14 +343,14 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         let pods = PodWatcher::spawn(&api::Api::new(namespace.client.clone()), &namespace.name, None);
         let forward = port_forward::open(namespace.client.clone(), &namespace.name, "echo", 7000).unwrap();
         let at = forward.endpoint();
-        let tunnel_status = at.tunnel.clone().unwrap();
+        let forward_status = at.port_forward.clone().unwrap();
         assert!(echo(at.address, "x").await.is_err());
-        let (cause, reason) = tunnel_status.last_failure().unwrap();
+        let (cause, reason) = forward_status.last_failure().unwrap();
         assert_eq!(cause, RpcFailure::Refused, "{reason}");
         assert!(reason.contains("pod echo does not exist"), "{reason}");
         namespace.create_pod("echo", &echo_server(), json!({})).await;
         assert_eq!(eventually("a response", || echo(at.address, "hello")).await, "hello");
-        assert_eq!(tunnel_status.last_failure(), None);
+        assert_eq!(forward_status.last_failure(), None);
 
         // A closed port of the same pod.
         let closed = port_forward::open(namespace.client.clone(), &namespace.name, "echo", 7009)
@@ -359,7 +359,7 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         let mut stream = TcpStream::connect(closed.1.address).await.unwrap();
         let read = timeout(WAIT_TIMEOUT, stream.read(&mut [0; 8])).await.unwrap();
         assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
-        let (cause, reason) = closed.1.tunnel.unwrap().last_failure().unwrap();
+        let (cause, reason) = closed.1.port_forward.unwrap().last_failure().unwrap();
         assert_eq!(cause, RpcFailure::Refused, "{reason}");
         assert!(reason.contains("refused"), "{reason}");
 
@@ -374,7 +374,7 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
             .unwrap()
             .unwrap();
         assert_eq!(text, "bye\n");
-        assert_eq!(other.1.tunnel.unwrap().last_failure(), None);
+        assert_eq!(other.1.port_forward.unwrap().last_failure(), None);
 
         // A client can still read after a half-close.
         let mut stream = TcpStream::connect(at.address).await.unwrap();
@@ -398,14 +398,14 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         .await
         .unwrap();
         assert!(echo(at.address, "x").await.is_err());
-        assert_eq!(tunnel_status.last_failure().unwrap().0, RpcFailure::Refused);
+        assert_eq!(forward_status.last_failure().unwrap().0, RpcFailure::Refused);
         namespace.create_pod("echo", &echo_server(), json!({})).await;
         assert_eq!(
             eventually("a response from the new pod", || echo(at.address, "again")).await,
             "again"
         );
         assert_ne!(pods.get("echo").unwrap().uid, uid);
-        assert_eq!(tunnel_status.last_failure(), None);
+        assert_eq!(forward_status.last_failure(), None);
 
         drop((closed.0, other.0));
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
@@ -492,47 +492,47 @@ async fn a_broken_port_forward_is_not_blamed_on_the_node() {
         let (client, relay) = namespace.client_via_relay().await;
         let forward = port_forward::open(client, &namespace.name, "echo", 7000).unwrap();
         let at = forward.endpoint();
-        let tunnel_status = at.tunnel.clone().unwrap();
+        let forward_status = at.port_forward.clone().unwrap();
         eventually("a response", || echo(at.address, "hello")).await;
         let mut open = TcpStream::connect(at.address).await.unwrap();
         open.write_all(b"x").await.unwrap();
         open.read_exact(&mut [0]).await.unwrap();
-        assert_eq!(tunnel_status.last_failure(), None);
+        assert_eq!(forward_status.last_failure(), None);
 
         relay.set(Mode::Cut);
         let read = timeout(DETECTION_TIMEOUT, open.read(&mut [0; 8])).await.unwrap();
         assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
         assert_eq!(
-            tunnel_status.last_failure().unwrap().0,
-            RpcFailure::Tunnel,
+            forward_status.last_failure().unwrap().0,
+            RpcFailure::PortForward,
             "{:?}",
-            tunnel_status.last_failure()
+            forward_status.last_failure()
         );
         assert!(echo(at.address, "x").await.is_err());
         assert_eq!(
-            tunnel_status.last_failure().unwrap().0,
-            RpcFailure::Tunnel,
+            forward_status.last_failure().unwrap().0,
+            RpcFailure::PortForward,
             "{:?}",
-            tunnel_status.last_failure()
+            forward_status.last_failure()
         );
 
         relay.set(Mode::Open);
         eventually("a response", || echo(at.address, "hello")).await;
-        assert_eq!(tunnel_status.last_failure(), None);
+        assert_eq!(forward_status.last_failure(), None);
 
         relay.set(Mode::Stalled);
         // At first, a stalled relay is indistinguishable from a busy cluster.
         eventually("a port-forward failure", || async {
             assert!(echo(at.address, "x").await.is_err());
-            match tunnel_status.last_failure() {
-                Some((RpcFailure::Tunnel, _)) => Ok(()),
+            match forward_status.last_failure() {
+                Some((RpcFailure::PortForward, _)) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
         .await;
         relay.set(Mode::Open);
         eventually("a response", || echo(at.address, "hello")).await;
-        assert_eq!(tunnel_status.last_failure(), None);
+        assert_eq!(forward_status.last_failure(), None);
     })
     .await;
 }
@@ -837,7 +837,7 @@ fn assert_objects_dumped(dir: &Path) {
     );
 }
 
-/// Measures port-forward latency without asserting on it: `cargo test --test it kubernetes::tunnel::cost -- --ignored
+/// Measures port-forward latency without asserting on it: `cargo test --test it kubernetes::port_forward::cost -- --ignored
 /// --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster; measurement"]

@@ -277,16 +277,16 @@ async fn port_forward_failure_overrides_connection_error() {
         (mute, Ms(50), RpcFailure::Timeout),
         (invalid, HANG_GUARD, RpcFailure::InvalidResponse),
     ] {
-        let tunnel = Tunnel::default();
+        let port_forward = PortForwardStatus::default();
         let endpoint = Endpoint {
             address,
-            tunnel: Some(tunnel.clone()),
+            port_forward: Some(port_forward.clone()),
             client: None,
         };
         let rpc = Client::new().unwrap().node(endpoint, Dialect::Comet, limit);
         assert_eq!(cause(rpc.status().await), own);
-        for known in [RpcFailure::Refused, RpcFailure::Tunnel] {
-            tunnel.record_failure(known, "the pod is gone");
+        for known in [RpcFailure::Refused, RpcFailure::PortForward] {
+            port_forward.record_failure(known, "the pod is gone");
             let (observed, detail) = rpc.status().await.unwrap_err().to_failure();
             // An invalid response came from the node itself, so earlier port-forward failures do not matter.
             let expected = if own == RpcFailure::InvalidResponse { own } else { known };
@@ -297,7 +297,7 @@ async fn port_forward_failure_overrides_connection_error() {
                 "{detail}"
             );
         }
-        tunnel.record_success();
+        port_forward.record_success();
         assert_eq!(cause(rpc.status().await), own);
     }
 }
