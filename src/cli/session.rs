@@ -749,7 +749,7 @@ async fn node_status(manual: &SessionClient, state: &SessionState, name: &str) -
         rpc: manual.address(name).map(|address| format!("http://{address}")),
         reason: None,
     };
-    match manual.ops().state(name).await {
+    match manual.ops().nodes.state(name).await {
         Ok(node) => {
             let any = |run| node.components.iter().any(|component| component.run == run);
             observed.state = if !state.present.contains(name) {

@@ -29,7 +29,11 @@ impl Network {
     }
 
     async fn corrupt_node(&self, node: &str, Corrupt { id, file, bytes, .. }: &Corrupt) -> Result<(), String> {
-        let read_digests = || async { self.ops.digests(node, file).await.map_err(|error| error.to_string()) };
+        let read_digests = || async {
+            async { self.ops.volumes()?.digests(node, file).await }
+                .await
+                .map_err(|error| error.to_string())
+        };
         let before = read_digests().await?;
         let seed = |digest: &Digest| format!("{} {id} {node} {}", self.plan.seed, digest.file);
         let targets = before.iter().filter(|digest| digest.size > 0);
@@ -46,7 +50,7 @@ impl Network {
                 None => "no such file".to_owned(),
             });
         }
-        let done = self.ops.corrupt(node, &damages).await;
+        let done = async { self.ops.volumes()?.corrupt(node, &damages).await }.await;
         done.map_err(|error| error.to_string())?;
         let after = read_digests().await?;
         for Damage { file, sha256, offsets } in damages {

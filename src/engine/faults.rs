@@ -40,7 +40,7 @@ use self::routes::RouteCheck;
 use super::probe::{ActiveRules, DelayedLink, ExpectedFlow, ProbeFailure, Prober, SampleSize, poll_until};
 use super::upgrade::{BatchError, NodeUpgrade, replace};
 use super::{EngineHandle, internal_error, lock, sleep_until_opt};
-use crate::backend::{KubeNodeDisruption, NodeOps};
+use crate::backend::{KubeNodeDisruption, LinkState, NodeOps, ProcessOp};
 
 /// The timeout for verifying a fault's effect, and for verifying reverts that depend only on trialnet (links, paused
 /// processes).
@@ -270,7 +270,7 @@ enum DesiredRunState {
 /// The owner of the active faults.
 pub(super) struct FaultController {
     plan: Arc<Plan>,
-    ops: Arc<dyn NodeOps>,
+    ops: NodeOps,
     prober: Prober,
     engine: EngineHandle,
     active: Vec<ActiveFault>,
@@ -306,7 +306,7 @@ impl FaultController {
             ..ActiveFault::of(&plan, held)
         };
         let on = on.into_iter().map(known).collect();
-        let ops = Arc::clone(&prober.ops);
+        let ops = prober.ops.clone();
         let (jobs, changes) = (JoinSet::new(), Changes::default());
         let mut controller = Self {
             plan,
@@ -557,11 +557,15 @@ impl FaultController {
 
     /// Spawns a task that reports when a target's pod or container is replaced.
     fn watch_replacements(&self, ActiveFault { fault, targets, .. }: &ActiveFault) -> AbortOnDropHandle<()> {
-        let (ops, requests) = (Arc::clone(&self.ops), self.requests.clone());
+        let (ops, requests) = (self.ops.clone(), self.requests.clone());
         let (id, targets) = (fault.id.clone(), targets.clone());
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let watch_node = async |node: &NodeName| match ops.wait_for_replacement(node).await {
-                Ok(observed) => notify(&requests, Request::Dropped(id.clone(), node.clone(), observed)),
+            let watch_node = async |node: &NodeName| match async { ops.pods()?.wait_for_replacement(node).await }.await
+            {
+                Ok(observed) => notify(
+                    &requests,
+                    Request::Dropped(id.clone(), node.clone(), format!("{node}: {observed}")),
+                ),
                 Err(error) => tracing::debug!("cannot watch {node} for a replacement: {error}"),
             };
             join_all(targets.iter().map(watch_node)).await;
@@ -949,10 +953,10 @@ impl FaultController {
             desired_run_state(&self.active, &self.present, &node),
             DesiredRunState::Running | DesiredRunState::Restarting
         ) {
-            let ops = Arc::clone(&self.ops);
+            let ops = self.ops.clone();
             self.jobs.spawn(async move {
                 // The caller's probe checks whether it runs.
-                if let Err(error) = ops.start(&node).await {
+                if let Err(error) = ops.nodes.control(&node, ProcessOp::Start).await {
                     tracing::debug!("{error}");
                 }
             });
@@ -1110,7 +1114,13 @@ impl FaultController {
                 engine.record(fault_record(&fault.id, FaultState::Reverted, targets, String::new()));
             }
             // On Kubernetes each gets a new pod, which other changes need not wait for.
-            if let Err(error) = try_join_all(new_specs.iter().map(|spec| prober.ops.replace(spec))).await {
+            if let Err(error) = try_join_all(
+                new_specs
+                    .iter()
+                    .map(|spec| prober.ops.nodes.control(&spec.name, ProcessOp::Replace(spec))),
+            )
+            .await
+            {
                 engine.record(error.clone().into());
                 drop(reply.send(Err(error.to_string())));
                 return;
@@ -1161,19 +1171,29 @@ impl FaultController {
         let done = match &active.fault.kind {
             FaultKind::Pause => {
                 let paused = self.paused_nodes(&active.targets);
-                try_join_all(paused.iter().map(|node| self.ops.resume(node)))
-                    .await
-                    .map(drop)
+                try_join_all(
+                    paused
+                        .iter()
+                        .map(|node| self.ops.nodes.control(node, ProcessOp::Resume)),
+                )
+                .await
+                .map(drop)
             }
-            kind if kind.loses_packets() => self.ops.filter(&[]).await,
-            kind if kind.is_link_fault() => self.ops.shape(&[]).await,
+            kind if kind.is_link_fault() => self.ops.links.set_links(&LinkState::default()).await,
             kind if kind.stressor().is_some() => {
                 let none = BTreeMap::new();
-                try_join_all(active.targets.iter().map(|node| self.ops.stress(node, &none)))
-                    .await
-                    .map(drop)
+                try_join_all(
+                    active
+                        .targets
+                        .iter()
+                        .map(|node| async { self.ops.stressors()?.set_stressors(node, &none).await }),
+                )
+                .await
+                .map(drop)
             }
-            kind if kind.is_kube_node_fault() => self.ops.restore_kube_nodes(&active.fault.id).await,
+            kind if kind.is_kube_node_fault() => {
+                async { self.ops.cluster()?.restore_kube_nodes(&active.fault.id).await }.await
+            }
             _ => return Ok(false),
         };
         done.map(|()| true)
@@ -1640,7 +1660,7 @@ async fn ensure_core_exits(
     let Err(observed) = ended.await else {
         return Ok(String::new());
     };
-    prober.ops.kill(node, Some(App::CORE)).await?;
+    prober.ops.nodes.control(node, ProcessOp::Kill(Some(App::CORE))).await?;
     // The fault may have been healed manually in the meantime.
     notify(requests, Request::StartComponents(node.to_owned()));
     Ok(format!("{observed}, and was killed"))
@@ -1656,7 +1676,12 @@ async fn wipe(
         return Ok(());
     }
     if !matches!(fault.kind, FaultKind::Remove(_) | FaultKind::Drain) {
-        try_join_all(targets.iter().map(|node| prober.ops.wipe(node))).await?;
+        try_join_all(
+            targets
+                .iter()
+                .map(|node| async { prober.ops.volumes()?.wipe(node).await }),
+        )
+        .await?;
         try_join_all(targets.iter().map(|node| verify_wiped(prober, node))).await?;
     }
     for node in targets {
@@ -1671,7 +1696,7 @@ async fn wipe(
 /// Verifies, independently of the wipe, that the node has no files left.
 async fn verify_wiped(prober: &Prober, node: &str) -> Result<(), InfraError> {
     for pattern in LEFTOVER_PATTERNS {
-        if let Some(left) = prober.ops.digests(node, pattern).await?.first() {
+        if let Some(left) = prober.ops.volumes()?.digests(node, pattern).await?.first() {
             return Err(InfraError {
                 code: "infra/fault-no-effect".to_owned(),
                 node: Some(node.to_owned()),
@@ -1688,34 +1713,68 @@ async fn inject_node_fault(prober: &Prober, active: &ActiveFault, paused: &[Node
     let ActiveFault { fault, targets, .. } = active;
     let (ops, component) = (&prober.ops, fault.component.as_deref());
     match &fault.kind {
-        FaultKind::Kill if active.auto_restarts => try_join_all(targets.iter().map(|node| ops.crash(node, component)))
-            .await
-            .map(drop),
-        FaultKind::Kill => try_join_all(targets.iter().map(|node| ops.kill(node, component)))
-            .await
-            .map(drop),
-        FaultKind::Remove(mode) => try_join_all(targets.iter().map(|node| ops.remove_pod(node, *mode)))
-            .await
-            .map(drop),
+        FaultKind::Kill if active.auto_restarts => try_join_all(
+            targets
+                .iter()
+                .map(|node| ops.nodes.control(node, ProcessOp::Crash(component))),
+        )
+        .await
+        .map(drop),
+        FaultKind::Kill => try_join_all(
+            targets
+                .iter()
+                .map(|node| ops.nodes.control(node, ProcessOp::Kill(component))),
+        )
+        .await
+        .map(drop),
+        FaultKind::Remove(mode) => try_join_all(
+            targets
+                .iter()
+                .map(|node| async { ops.pods()?.remove_pod(node, *mode).await }),
+        )
+        .await
+        .map(drop),
         FaultKind::Drain => {
-            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Drain(DRAIN_TIMEOUT))
-                .await
+            async {
+                ops.cluster()?
+                    .disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Drain(DRAIN_TIMEOUT))
+                    .await
+            }
+            .await
         }
         FaultKind::Cordon => {
-            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Cordon)
-                .await
+            async {
+                ops.cluster()?
+                    .disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Cordon)
+                    .await
+            }
+            .await
         }
         FaultKind::NodeFailure(mode) => {
-            ops.disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Fail(*mode))
-                .await
+            async {
+                ops.cluster()?
+                    .disrupt_kube_nodes(&fault.id, targets, KubeNodeDisruption::Fail(*mode))
+                    .await
+            }
+            .await
         }
-        FaultKind::Pause => try_join_all(paused.iter().map(|node| ops.pause(node))).await.map(drop),
-        FaultKind::DiskReadOnly => try_join_all(targets.iter().map(|node| ops.lock_volume(node, true)))
+        FaultKind::Pause => try_join_all(paused.iter().map(|node| ops.nodes.control(node, ProcessOp::Pause)))
             .await
             .map(drop),
-        FaultKind::Stop => try_join_all(targets.iter().map(|node| ops.stop(node, STOP_GRACE)))
-            .await
-            .map(drop),
+        FaultKind::DiskReadOnly => try_join_all(
+            targets
+                .iter()
+                .map(|node| async { ops.mounts()?.set_read_only(node, true).await }),
+        )
+        .await
+        .map(drop),
+        FaultKind::Stop => try_join_all(
+            targets
+                .iter()
+                .map(|node| ops.nodes.control(node, ProcessOp::Stop(STOP_GRACE))),
+        )
+        .await
+        .map(drop),
         FaultKind::Misbehave { behavior: mode, .. } => {
             try_join_all(targets.iter().map(|node| set_misbehavior(prober, node, Some(mode))))
                 .await
@@ -1762,11 +1821,21 @@ async fn restart(
     };
     let old = try_join_all(targets.iter().map(|node| prober.generation(node))).await;
     let old = old.map_err(|observed| record_probe_error(engine, active, observed, is_chaos))?;
-    try_join_all(targets.iter().map(|node| prober.ops.stop(node, STOP_GRACE)))
-        .await
-        .map_err(broken)?;
+    try_join_all(
+        targets
+            .iter()
+            .map(|node| prober.ops.nodes.control(node, ProcessOp::Stop(STOP_GRACE))),
+    )
+    .await
+    .map_err(broken)?;
     record(FaultState::Injected, String::new());
-    let start = || try_join_all(targets.iter().map(|node| prober.ops.start(node)));
+    let start = || {
+        try_join_all(
+            targets
+                .iter()
+                .map(|node| prober.ops.nodes.control(node, ProcessOp::Start)),
+        )
+    };
     let gone = match check_all(
         targets
             .iter()

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +25,7 @@ pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 /// The search of all logs of a run.
 pub(super) struct Logs {
     reader: Reader,
-    ops: Arc<dyn NodeOps>,
+    ops: NodeOps,
     engine: EngineHandle,
     /// The nodes whose logs an expectation or a fatal log pattern applies to.
     nodes: BTreeSet<NodeName>,
@@ -51,7 +50,7 @@ impl Logs {
     pub(super) fn start(
         (plan, adapter): (&Plan, &dyn Chain),
         specs: &[NodeSpec],
-        ops: Arc<dyn NodeOps>,
+        ops: NodeOps,
         (engine, clock): (EngineHandle, Clock),
         over: &CancellationToken,
     ) -> Self {
@@ -66,7 +65,7 @@ impl Logs {
             sources.extend(spec.components.iter().map(|component| Source {
                 node: spec.name.clone(),
                 component: component.name.clone(),
-                path: ops.log(&spec.name, &component.name),
+                path: ops.nodes.log(&spec.name, &component.name),
                 patterns: patterns.iter().map(|text| (*text).to_owned()).collect(),
             }));
         }
@@ -95,10 +94,10 @@ impl Logs {
     /// Searches everything that the nodes have written so far, and records the result for `step`, or for the whole run.
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
         let reading = async {
-            let synced = join_all(self.nodes.iter().map(|node| self.ops.sync_logs(node))).await;
+            let synced = join_all(self.nodes.iter().map(|node| self.ops.nodes.sync_logs(node))).await;
             let mut gaps = self.reader.read_to_end().await?;
             let failed = self.nodes.iter().zip(synced);
-            gaps.extend(failed.filter_map(|(node, synced)| Some((node.clone(), synced.err()?))));
+            gaps.extend(failed.filter_map(|(node, synced)| Some((node.clone(), synced.err()?.to_string()))));
             Some(gaps)
         };
         let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 use trialnet_chain::Handshakes;
 use trialnet_chain::rpc::Rpc;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{
     DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, PROBER, PacketEvidence, PacketShape, ProbeBurst,
     TYPICAL_MTU, rate_burst, rate_queue,
@@ -19,7 +19,7 @@ use trialnet_model::volume::{VolumeEvidence, Writable};
 use trialnet_model::{Ms, NodeName, Stress, format_rate, format_size};
 
 use super::lock;
-use crate::backend::{KUBE_NODE_MISMATCH, NodeOps};
+use crate::backend::NodeOps;
 
 /// The interval between attempts.
 const POLL_INTERVAL: Ms = Ms(20);
@@ -373,7 +373,7 @@ pub(super) enum StartFailure {
 /// Probes the nodes and links of a run.
 #[derive(Clone)]
 pub(super) struct Prober {
-    pub(super) ops: std::sync::Arc<dyn NodeOps>,
+    pub(super) ops: NodeOps,
     pub(super) rpc: BTreeMap<NodeName, Rpc>,
     /// The handshake bytes that a probe sends to each node's P2P port to get a response.
     pub(super) handshakes: Handshakes,
@@ -389,7 +389,7 @@ impl Prober {
         timeout: Ms,
     ) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
-            let mut state = self.ops.state(node).await?;
+            let mut state = self.ops.nodes.state(node).await?;
             select_component(&mut state, node, component)?;
             if let Some(alive) = state
                 .components
@@ -424,7 +424,7 @@ impl Prober {
     ) -> Result<String, ProbeFailure> {
         let (removed, component) = method;
         poll_probe(timeout, || async {
-            let mut state = self.ops.state(node).await?;
+            let mut state = self.ops.nodes.state(node).await?;
             select_component(&mut state, node, component)?;
             let mut observed = Vec::new();
             for now in &state.components {
@@ -450,9 +450,10 @@ impl Prober {
     /// Verifies the state of a fault's cluster nodes.
     pub(super) async fn verify_kube_nodes(&self, fault: &str, timeout: Ms) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
-            let observed = self.ops.probe_kube_nodes(fault).await;
+            let observed = async { self.ops.cluster()?.probe_kube_nodes(fault).await }.await;
+            let observed = observed.map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
             observed.map_err(|error| {
-                if KUBE_NODE_MISMATCH.contains(&error.code.as_str()) {
+                if matches!(error.code(), InfraCode::KubeNodeState | InfraCode::KubeNodeMissing) {
                     error.to_string().into()
                 } else {
                     error.into()
@@ -476,7 +477,7 @@ impl Prober {
     /// Verifies that a node's processes are paused and its RPC does not respond.
     pub(super) async fn verify_paused(&self, node: &str, timeout: Ms) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
-            let state = self.ops.state(node).await?;
+            let state = self.ops.nodes.state(node).await?;
             if let Some(other) = state
                 .components
                 .iter()
@@ -512,7 +513,7 @@ impl Prober {
         let (most, more) = (Mutex::new(None), AtomicBool::new(false));
         loop {
             let pending = poll_probe(timeout, || async {
-                let observed = self.ops.probe_stress(node, fault).await?;
+                let observed = self.ops.stressors()?.probe_stress(node, fault).await?;
                 let (now, mut most) = (stress_progress(&observed, requested), lock(&most));
                 more.fetch_or(most.is_some_and(|most| now > most), Ordering::Relaxed);
                 *most = Some(now).max(*most);
@@ -530,7 +531,7 @@ impl Prober {
     /// file.
     pub(super) async fn verify_read_only(&self, node: &str, locked: bool, timeout: Ms) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
-            let observed = self.ops.probe_volume(node).await?;
+            let observed = self.ops.mounts()?.probe_volume(node).await?;
             let text = observed
                 .iter()
                 .map(|VolumeEvidence { component, observed }| match observed {
@@ -566,7 +567,7 @@ impl Prober {
         timeout: Ms,
     ) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
-            let observed = self.ops.probe_stress(node, fault).await?;
+            let observed = self.ops.stressors()?.probe_stress(node, fault).await?;
             match observed.iter().find(|evidence| evidence.observed.is_some()) {
                 Some(StressEvidence { component, .. }) => {
                     Err(format!("the stressor is still running in {component} of {node}").into())
@@ -580,7 +581,7 @@ impl Prober {
     /// Verifies that no process of a node is paused.
     pub(super) async fn verify_resumed(&self, node: &str, timeout: Ms) -> Result<String, ProbeFailure> {
         poll_probe(timeout, || async {
-            let state = self.ops.state(node).await?;
+            let state = self.ops.nodes.state(node).await?;
             match (state.components.iter()).find(|component| component.run == RunState::Paused) {
                 Some(paused) => Err(format!("{} of {node} is still paused, pid {:?}", paused.name, paused.pid).into()),
                 None => Ok(format!("{} not paused", pids(&state))),
@@ -773,7 +774,7 @@ impl Prober {
                 (Some(time), Some(below)) => time >= below && below >= MIN_MEASURABLE_DELAY,
                 (Some(_), None) => false,
             };
-            let observed = self.ops.probe_links(&requested, attempt).await?;
+            let observed = self.ops.links.probe_links(&requested, attempt).await?;
             let left: Vec<LinkEvidence> = observed.into_iter().filter(slow).collect();
             *lock(&missing) = left.iter().map(|evidence| evidence.link.clone()).collect();
             *lock(&late) = left.iter().any(|evidence| evidence.first_byte.is_some());
@@ -886,7 +887,7 @@ impl Prober {
                 baseline: true,
                 ..self.link_probe(&links, byte_timeout)
             };
-            let now = match self.ops.probe_links(&links, attempt).await {
+            let now = match self.ops.links.probe_links(&links, attempt).await {
                 Err(_) if quick_sample => return Ok(Ok(())),
                 now => now?,
             };
@@ -920,7 +921,7 @@ impl Prober {
     ) -> Result<Vec<(FlowRange, PacketEvidence)>, InfraError> {
         let names: Vec<_> = pairs.iter().map(|pair| (pair.from.clone(), pair.to.clone())).collect();
         let mut states = rules.candidates();
-        let observed = self.ops.probe_packets(&names, burst).await;
+        let observed = self.ops.links.probe_packets(&names, burst).await;
         states.extend(rules.candidates());
         let ranges = pairs.iter().map(|pair| flow_range(&states, pair));
         Ok(ranges.zip(observed?).collect())
@@ -1085,6 +1086,7 @@ impl Prober {
 
     async fn probe_links(&self, links: &[LinkId]) -> Result<Vec<LinkEvidence>, InfraError> {
         self.ops
+            .links
             .probe_links(links, self.link_probe(links, FIRST_BYTE_TIMEOUT))
             .await
     }
@@ -1102,7 +1104,7 @@ impl Prober {
 
     /// Returns the state of a node's processes, as the backend reports it.
     pub(super) async fn state(&self, node: &str) -> Result<NodeState, String> {
-        self.ops.state(node).await.map_err(|error| error.to_string())
+        self.ops.nodes.state(node).await.map_err(|error| error.to_string())
     }
 
     /// Checks whether a node responds over a new RPC connection.

@@ -90,7 +90,7 @@ impl SessionClient {
         plan: Arc<Plan>,
         (inputs, rendered): (&RenderInputs, &Rendered),
         adapter: &'static dyn Chain,
-        ops: Arc<dyn NodeOps>,
+        ops: NodeOps,
         fault_set: FaultSet,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
@@ -101,13 +101,13 @@ impl SessionClient {
         let mut rpc = BTreeMap::new();
         let mut addresses = BTreeMap::new();
         for spec in &rendered.nodes {
-            let endpoint = rpc_endpoint(ops.as_ref(), spec)?;
+            let endpoint = rpc_endpoint(&ops, spec)?;
             addresses.insert(spec.name.clone(), endpoint.address);
             let factory = ClientFactory::for_chain(adapter, plan.network.custom_dialect());
             rpc.insert(spec.name.clone(), client.node(endpoint, factory, RPC_TIMEOUT));
         }
         let prober = Prober {
-            ops: Arc::clone(&ops),
+            ops: ops.clone(),
             rpc: rpc.clone(),
             handshakes: rendered.handshakes.clone(),
         };
@@ -203,7 +203,7 @@ impl SessionClient {
 
     /// Returns the node operations.
     #[must_use]
-    pub fn ops(&self) -> &dyn NodeOps {
-        self.network.ops.as_ref()
+    pub fn ops(&self) -> &NodeOps {
+        &self.network.ops
     }
 }

@@ -15,9 +15,9 @@ impl Network {
         let signed = self.adapter.info().signing_state_files.unwrap_or_default();
         for node in &snapshot.nodes {
             let done = if snapshot.restore {
-                restore((&*self.ops, &self.engine), node, &snapshot.id, signed).await
+                restore((&self.ops, &self.engine), node, &snapshot.id, signed).await
             } else {
-                save(&*self.ops, node, &snapshot.id).await
+                save(&self.ops, node, &snapshot.id).await
             };
             done.map_err(|observed| StepFailure::Step {
                 code: "infra/fault-failed",
@@ -31,15 +31,15 @@ impl Network {
 }
 
 /// Saves a snapshot of a node that is down, replacing any older one of the same name.
-pub(super) async fn save(ops: &dyn NodeOps, node: &str, name: &str) -> Result<(), String> {
+pub(super) async fn save(ops: &NodeOps, node: &str, name: &str) -> Result<(), String> {
     let operation = SnapshotOp::Save { name: name.to_owned() };
-    let done = ops.copy(node, &operation).await;
+    let done = async { ops.volumes()?.copy(node, &operation).await }.await;
     done.map_err(|error| error.to_string())
 }
 
 /// Restores a snapshot, and verifies independently that the signing state in the `signed` files is unchanged.
 pub(super) async fn restore(
-    (ops, engine): (&dyn NodeOps, &EngineHandle),
+    (ops, engine): (&NodeOps, &EngineHandle),
     node: &NodeName,
     name: &str,
     signed: &[&str],
@@ -49,7 +49,7 @@ pub(super) async fn restore(
         name: name.to_owned(),
         signed: signed.iter().map(|file| (*file).to_owned()).collect(),
     };
-    let done = ops.copy(node, &operation).await;
+    let done = async { ops.volumes()?.copy(node, &operation).await }.await;
     done.map_err(|error| error.to_string())?;
     let after = read_digests(ops, node, signed).await?;
     if !before.is_empty() && before != after {
@@ -62,10 +62,10 @@ pub(super) async fn restore(
     Ok(())
 }
 
-async fn read_digests(ops: &dyn NodeOps, node: &str, files: &[&str]) -> Result<Vec<Digest>, String> {
+async fn read_digests(ops: &NodeOps, node: &str, files: &[&str]) -> Result<Vec<Digest>, String> {
     let mut all = Vec::new();
     for file in files {
-        let found = ops.digests(node, file).await;
+        let found = async { ops.volumes()?.digests(node, file).await }.await;
         all.extend(found.map_err(|error| error.to_string())?);
     }
     Ok(all)

@@ -94,7 +94,7 @@ pub(super) struct Network {
     pub(super) rpc: BTreeMap<NodeName, Rpc>,
     /// The consensus keys that are not derived from the seed.
     pub(super) keys: Mutex<ExternalKeys>,
-    pub(super) ops: Arc<dyn NodeOps>,
+    pub(super) ops: NodeOps,
     pub(super) faults: FaultsHandle,
     /// The search of the nodes' logs; `None` in a session, which judges nothing.
     pub(super) logs: Option<Logs>,
@@ -243,7 +243,7 @@ impl RunDriver {
             // A session is observed only until it is ready; nothing would fetch later records.
             let concurrent = observer(&self.plan, self.adapter, &rendered).filter(|_| !self.detach);
             let dial = concurrent
-                .map(|concurrent| self.deployer.with_observer(&concurrent))
+                .map(|concurrent| self.deployer.ops().observer()?.add_observer(&concurrent))
                 .transpose()?;
             self.deployer.apply(&rendered.nodes).await?;
             let network = self.connect(&rendered, dial)?;
@@ -440,7 +440,7 @@ impl RunDriver {
         let mut targets = Vec::new();
         let factory = ClientFactory::for_chain(self.adapter, self.plan.network.custom_dialect());
         for spec in specs {
-            let endpoint = rpc_endpoint(ops.as_ref(), spec)?;
+            let endpoint = rpc_endpoint(&ops, spec)?;
             rpc.insert(
                 spec.name.clone(),
                 client.node(endpoint.clone(), factory.clone(), RPC_TIMEOUT),
@@ -452,7 +452,7 @@ impl RunDriver {
             });
         }
         let recording = (self.engine.clone(), self.clock);
-        let logs = Logs::start((&self.plan, self.adapter), specs, Arc::clone(&ops), recording, &over);
+        let logs = Logs::start((&self.plan, self.adapter), specs, ops.clone(), recording, &over);
         if let Some(dial) = dial {
             drop(stream::follow(
                 dial,
@@ -464,9 +464,9 @@ impl RunDriver {
             let config = observer_config(&self.plan, &keys, targets);
             drop(observe::observe(config, self.clock, self.samples.clone(), over.clone()));
         }
-        tokio::spawn(renew(Arc::clone(&ops), self.engine.clone(), over.clone()));
+        tokio::spawn(renew(ops.clone(), self.engine.clone(), over.clone()));
         let prober = Prober {
-            ops: Arc::clone(&ops),
+            ops: ops.clone(),
             rpc: rpc.clone(),
             handshakes: rendered.handshakes.clone(),
         };
@@ -556,15 +556,8 @@ pub(super) fn http_client() -> Result<Client, InfraError> {
 }
 
 /// Returns the RPC endpoint of a node.
-pub(super) fn rpc_endpoint(ops: &dyn NodeOps, spec: &NodeSpec) -> Result<Endpoint, InfraError> {
-    let serves = |component: &&Component| component.ports.iter().any(|port| port == RPC);
-    let component = spec.components.iter().find(serves).ok_or_else(|| InfraError {
-        code: "infra/render".to_owned(),
-        node: Some(spec.name.clone()),
-        expected: "a component of the node serves RPC".to_owned(),
-        observed: "none does".to_owned(),
-    })?;
-    ops.endpoint(&spec.name, &component.name, RPC)
+pub(super) fn rpc_endpoint(ops: &NodeOps, spec: &NodeSpec) -> Result<Endpoint, InfraError> {
+    ops.nodes.endpoint(&spec.name, RPC)
 }
 
 /// Returns the ports and volumes to reserve for each node.
@@ -588,10 +581,10 @@ fn start_timeout(timeout: Ms, observed: String) -> InfraError {
 }
 
 /// Renews the leases until teardown.
-async fn renew(ops: Arc<dyn NodeOps>, engine: EngineHandle, over: CancellationToken) {
+async fn renew(ops: NodeOps, engine: EngineHandle, over: CancellationToken) {
     let renewing = async {
         loop {
-            if let Err(error) = ops.renew().await {
+            if let Err(error) = ops.nodes.renew_leases().await {
                 engine.record(error.into());
                 return;
             }
@@ -806,12 +799,14 @@ impl Network {
             Action::Evict { nodes, drain: true } => self.expect_blocked_drain(step, nodes).await,
             Action::CorruptFiles(corrupt) => self.corrupt(corrupt).await,
             Action::Snapshot(snapshot) => self.snapshot(snapshot).await,
-            Action::ApiOutage(time) => self.ops.api_outage(*time).await.map_err(|error| StepFailure::Step {
-                code: "infra/fault-failed",
-                class: Class::Infrastructure,
-                expected: format!("the API server is unavailable for {time} and then recovers"),
-                observed: error.to_string(),
-            }),
+            Action::ApiOutage(time) => async { self.ops.cluster()?.pause_api_server(*time).await }
+                .await
+                .map_err(|error| StepFailure::Step {
+                    code: "infra/fault-failed",
+                    class: Class::Infrastructure,
+                    expected: format!("the API server is unavailable for {time} and then recovers"),
+                    observed: error.to_string(),
+                }),
             Action::Upgrade(upgrade) => self.upgrade(upgrade).await,
             Action::Membership(membership) => self.change_membership(membership).await,
             Action::Expect(expect) => {
@@ -838,7 +833,7 @@ impl Network {
     async fn evict(&self, nodes: &[NodeName]) -> Result<(), StepFailure> {
         for node in nodes {
             let expected = format!("the disruption budget blocks the eviction of {node}");
-            match self.ops.remove_pod(node, Removal::Evict).await {
+            match async { self.ops.pods()?.remove_pod(node, Removal::Evict).await }.await {
                 Err(error) if error.code == "infra/eviction-refused" => {}
                 Err(error) => {
                     return Err(StepFailure::Step {
@@ -867,15 +862,18 @@ impl Network {
         let id = format!("refused-{}", step.index + 1);
         for node in nodes {
             let expected = format!("the disruption budget blocks the drain of {node} for {BLOCKED_DRAIN_TIME}");
-            let drained = self
-                .ops
-                .disrupt_kube_nodes(
-                    &id,
-                    std::slice::from_ref(node),
-                    KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME),
-                )
-                .await;
-            let restored = self.ops.restore_kube_nodes(&id).await;
+            let drained = async {
+                self.ops
+                    .cluster()?
+                    .disrupt_kube_nodes(
+                        &id,
+                        std::slice::from_ref(node),
+                        KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME),
+                    )
+                    .await
+            }
+            .await;
+            let restored = async { self.ops.cluster()?.restore_kube_nodes(&id).await }.await;
             let (code, class, observed) = match (drained, restored) {
                 (Ok(()), _) => (
                     "expect/not-blocked",

@@ -17,6 +17,7 @@ use super::faults::Request;
 use super::probe::{Prober, StartFailure, poll_until};
 use super::steps::{Network, StepFailure};
 use super::{EngineHandle, Message, lock, snapshots};
+use crate::backend::ProcessOp;
 
 /// How long to wait for the judge to receive an exit that a probe has already seen.
 const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
@@ -527,9 +528,13 @@ pub(super) async fn replace(
     }
     let before = try_join_all(nodes.iter().map(|node| prober.state(node)));
     let before = before.await.map_err(BatchError::Infrastructure)?;
-    try_join_all(nodes.iter().map(|node| prober.ops.stop(node, STOP_GRACE)))
-        .await
-        .map_err(broken)?;
+    try_join_all(
+        nodes
+            .iter()
+            .map(|node| prober.ops.nodes.control(node, ProcessOp::Stop(STOP_GRACE))),
+    )
+    .await
+    .map_err(broken)?;
     record(FaultState::Injected, String::new());
     let gone = try_join_all(
         nodes
@@ -546,18 +551,22 @@ pub(super) async fn replace(
     for one in moves {
         let Some(signed) = one.snapshot else { continue };
         let copied = if one.rollback {
-            snapshots::restore((&*prober.ops, engine), &one.node, &one.id, signed).await
+            snapshots::restore((&prober.ops, engine), &one.node, &one.id, signed).await
         } else {
-            snapshots::save(&*prober.ops, &one.node, &one.id).await
+            snapshots::save(&prober.ops, &one.node, &one.id).await
         };
         copied.map_err(BatchError::Infrastructure)?;
     }
     match moves {
         [from, to] if from.key_files.is_some() => swap_keys(prober, from, to).await.map_err(broken)?,
         _ => drop(
-            try_join_all(moves.iter().map(|one| prober.ops.replace(&one.spec)))
-                .await
-                .map_err(broken)?,
+            try_join_all(
+                moves
+                    .iter()
+                    .map(|one| prober.ops.nodes.control(&one.spec.name, ProcessOp::Replace(&one.spec))),
+            )
+            .await
+            .map_err(broken)?,
         ),
     }
     record(FaultState::Reverted, String::new());
@@ -606,17 +615,19 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
     let generation = || async { prober.generation(&from.node).await.map_err(refused) };
     let before = generation().await?;
     for file in from.key_files.unwrap_or_default() {
-        let text = ops.read(&from.node, file).await?;
+        let text = ops.volumes()?.read(&from.node, file).await?;
         let write = SnapshotOp::Write {
             file: (*file).to_owned(),
             text: text.clone(),
         };
-        ops.copy(&to.node, &write).await?;
-        if ops.read(&to.node, file).await? != text {
+        ops.volumes()?.copy(&to.node, &write).await?;
+        if ops.volumes()?.read(&to.node, file).await? != text {
             return Err(refused(format!("{file} differs on {}", to.node)));
         }
     }
-    ops.replace(&from.spec).await?;
+    ops.nodes
+        .control(&from.spec.name, ProcessOp::Replace(&from.spec))
+        .await?;
     let started = poll_until(super::faults::VERIFY_TIMEOUT, || async {
         let now = prober.generation(&from.node).await?;
         if now > before {
@@ -626,7 +637,7 @@ async fn swap_keys(prober: &Prober, from: &NodeUpgrade, to: &NodeUpgrade) -> Res
         }
     });
     match started.await.map_err(refused)? {
-        now if now == before + 1 => ops.replace(&to.spec).await,
+        now if now == before + 1 => ops.nodes.control(&to.spec.name, ProcessOp::Replace(&to.spec)).await,
         now => Err(refused(format!(
             "it has started {} times since it was stopped",
             now - before

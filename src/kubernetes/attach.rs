@@ -15,22 +15,20 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1;
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, Reply};
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
-use trialnet_model::labels::Selector;
-use trialnet_model::link::{
-    LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
+use trialnet_engine::backend::{
+    Deployer, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, Teardown, async_trait,
 };
-use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, RunState, StressEvidence};
+use trialnet_model::error::{InfraCode, InfraError, infra_error, node_infra_error};
+use trialnet_model::labels::Selector;
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, Replacement, RunState, StressEvidence};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::{Attach, AttachGroup, Ms, NodeName, Persistence, Removal, Stress, labels};
 
 use crate::api::access;
@@ -44,8 +42,7 @@ use crate::faults::agents::{NodeAgents, unexpected_reply};
 use crate::faults::packet_links::{AgentProbe, PacketRules};
 use crate::faults::udp_probe::{self, UdpProber};
 use crate::{
-    API_LOST_AFTER, FINAL_LOGS_TIMEOUT, Kubernetes, KubernetesOptions, RENEW_TIMEOUT, REQUEST_TIMEOUT, capabilities,
-    lock, provider,
+    API_LOST_AFTER, FINAL_LOGS_TIMEOUT, Kubernetes, KubernetesOptions, RENEW_TIMEOUT, REQUEST_TIMEOUT, lock, provider,
 };
 
 /// Timeout for the initial pod listing.
@@ -505,16 +502,6 @@ impl Attached {
             .collect())
     }
 
-    async fn do_shape(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
-        self.shared.rules.set_shapes(shapes);
-        self.apply_packet_rules().await
-    }
-
-    async fn do_filter(&self, shapes: &[PacketShape]) -> Result<(), InfraError> {
-        self.shared.rules.set_filters(shapes);
-        self.apply_packet_rules().await
-    }
-
     /// Sends the merged link and packet rules to the node agents.
     async fn apply_packet_rules(&self) -> Result<(), InfraError> {
         let (shapes, slow) = self.shared.rules.merged();
@@ -553,16 +540,14 @@ impl Attached {
         Ok(state)
     }
 
-    async fn do_wait_for_replacement(&self, node: &str) -> Result<String, InfraError> {
+    async fn do_wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
         let mut pods = self.shared.network()?.pods.clone();
         let before = pods.with_view(|view| incarnations(view, node));
         loop {
             let now = pods.with_view(|view| incarnations(view, node));
             let mut both = before.iter().zip(&now);
-            if let Some(observed) =
-                both.find_map(|(before, now)| crate::describe_replacement(before.as_ref(), now.as_ref()))
-            {
-                return Ok(format!("{node}: {observed}"));
+            if let Some(observed) = both.find_map(|(before, now)| crate::replacement(before.as_ref(), now.as_ref())) {
+                return Ok(observed);
             }
             pods.changed().await;
         }
@@ -850,15 +835,6 @@ impl Shared {
             )
         }
     }
-
-    fn fail_unsupported<T: Send + 'static>(
-        &self,
-        node: &str,
-        operation: &str,
-    ) -> BoxFuture<'static, Result<T, InfraError>> {
-        let error = self.unsupported(Some(node), operation);
-        async { Err(error) }.boxed()
-    }
 }
 
 /// Checks that a node's pod is recreated after deletion, and keeps its data unless the scenario declares that it is
@@ -1061,139 +1037,62 @@ fn count_mismatch(
     )
 }
 
+#[async_trait]
 impl Deployer for Attached {
-    fn capabilities(&self) -> &Capabilities {
-        capabilities()
-    }
-
-    fn reserve<'a>(
-        &'a self,
-        requests: &'a [NodeRequest],
-        links: &'a [LinkId],
-    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         // This is called only once.
         drop(self.shared.links.set(links.to_vec()));
-        self.do_reserve(requests).boxed()
+        self.do_reserve(requests).await
     }
 
-    fn run_job<'a>(&'a self, _job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
-        let error = self.shared.unsupported(None, "running a job for");
-        async { Err(error) }.boxed()
+    async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {
+        Err(self.shared.unsupported(None, "running a job for"))
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_apply(specs).boxed()
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        self.do_apply(specs).await
     }
 
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
+    async fn exhausted_resource(&self) -> Option<InfraError> {
         let evicted = (self.shared.network.get()).and_then(|network| network.pods.with_view(NamespaceView::eviction));
         let directories = vec![self.shared.options.run_dir.clone()];
-        async { trialnet_agent::host::check(directories, None).await.or(evicted) }.boxed()
+        trialnet_agent::host::check(directories, None).await.or(evicted)
     }
 
-    fn ops(&self) -> Arc<dyn NodeOps> {
-        Arc::new(self.clone())
+    fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            stressors: Some(this.clone()),
+            pods: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
     }
 
-    fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>> {
-        self.detach(how).boxed()
+    async fn destroy(&self, teardown: Teardown) -> Vec<String> {
+        self.detach(teardown).await
     }
 }
 
-impl NodeOps for Attached {
-    fn kill<'a>(&'a self, node: &'a str, _component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.shared.fail_unsupported(node, "keeping a process down in")
-    }
-
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_crash(node, component).boxed()
-    }
-
-    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_remove(node, how).boxed()
-    }
-
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.shared.fail_unsupported(node, "wiping the volumes of")
-    }
-
-    fn stop<'a>(&'a self, node: &'a str, _grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.shared.fail_unsupported(node, "stopping a process in")
-    }
-
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.shared.fail_unsupported(node, "starting a process in")
-    }
-
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.set_paused(node, true).boxed()
-    }
-
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.set_paused(node, false).boxed()
-    }
-
-    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_stress(node, all).boxed()
-    }
-
-    fn probe_stress<'a>(
-        &'a self,
-        node: &'a str,
-        fault: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
-        self.do_probe_stress(node, fault).boxed()
-    }
-
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_shape(shapes).boxed()
-    }
-
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_filter(shapes).boxed()
-    }
-
-    fn probe_packets<'a>(
-        &'a self,
-        pairs: &'a [(NodeName, NodeName)],
-        burst: ProbeBurst,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
-        udp_probe::probe(self, pairs, burst).boxed()
-    }
-
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
-        self.do_state(node).boxed()
-    }
-
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        self.do_wait_for_replacement(node).boxed()
-    }
-
-    fn probe_links<'a>(
-        &'a self,
-        links: &'a [LinkId],
-        options: LinkProbeOptions,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
-        async move {
-            if links.is_empty() {
-                return Ok(Vec::new());
-            }
-            self.do_probe(links, &options).await
+#[async_trait]
+impl Nodes for Attached {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        let unsupported = |operation| Err(self.shared.unsupported(Some(node), operation));
+        match op {
+            ProcessOp::Start | ProcessOp::Replace(_) => unsupported("starting a process in"),
+            ProcessOp::Stop(_) => unsupported("stopping a process in"),
+            ProcessOp::Kill(_) => unsupported("keeping a process down in"),
+            ProcessOp::Crash(component) => self.do_crash(node, component).await,
+            ProcessOp::Pause => self.set_paused(node, true).await,
+            ProcessOp::Resume => self.set_paused(node, false).await,
         }
-        .boxed()
     }
 
-    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, InfraError> {
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        self.do_state(node).await
+    }
+
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
         self.shared.endpoint(node, port)
-    }
-
-    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        async move {
-            let network = self.shared.network().map_err(|error| error.to_string())?;
-            let syncing = network.logs.lock().await.as_ref().map(|logs| logs.sync(node));
-            syncing.ok_or("the logs are not being streamed")?.await
-        }
-        .boxed()
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
@@ -1208,14 +1107,70 @@ impl NodeOps for Attached {
         logs.join(format!("{node}.{container}.log"))
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
-        async {
-            match self.shared.agents.get() {
-                Some(agents) => agents.renew(RENEW_TIMEOUT).await,
-                None => Ok(()),
-            }
+    async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+        let syncing = self
+            .shared
+            .network()?
+            .logs
+            .lock()
+            .await
+            .as_ref()
+            .map(|logs| logs.sync(node));
+        let syncing = syncing.ok_or_else(|| InfraError::new(InfraCode::Io, "the logs are not being streamed"))?;
+        syncing.await.map_err(|reason| InfraError::new(InfraCode::Io, reason))
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        match self.shared.agents.get() {
+            Some(agents) => agents.renew(RENEW_TIMEOUT).await,
+            None => Ok(()),
         }
-        .boxed()
+    }
+}
+
+#[async_trait]
+impl Links for Attached {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        self.shared.rules.set_shapes(&state.shapes);
+        self.shared.rules.set_filters(&state.packets);
+        self.apply_packet_rules().await
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        if links.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.do_probe(links, &options).await
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        udp_probe::probe(self, pairs, burst).await
+    }
+}
+
+#[async_trait]
+impl Stressors for Attached {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        self.do_stress(node, stressors).await
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        self.do_probe_stress(node, fault).await
+    }
+}
+
+#[async_trait]
+impl Pods for Attached {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        self.do_remove(node, removal).await
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        self.do_wait_for_replacement(node).await
     }
 }
 

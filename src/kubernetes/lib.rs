@@ -29,8 +29,8 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use backon::Retryable as _;
-use futures::future::{BoxFuture, join_all, try_join_all};
-use futures::{FutureExt, TryFutureExt};
+use futures::TryFutureExt;
+use futures::future::{join_all, try_join_all};
 pub use kube::Client;
 use kube::ResourceExt;
 use tokio::sync::{OnceCell, mpsc};
@@ -41,12 +41,18 @@ use trialnet_agent::supervise::protocol::{Reply, SupervisorRequest, token_digest
 use trialnet_agent::tamper;
 use trialnet_agent::tamper::Tamper;
 use trialnet_chain::endpoint::{ByteStream, Dialer, Endpoint};
-use trialnet_engine::backend::{Deployer, KubeNodeDisruption, NodeOps, Observer, Teardown};
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_engine::backend::{
+    ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Observer, ObserverHost,
+    Pods, ProcessOp, Stressors, Teardown, Volumes, async_trait, unsupported,
+};
+use trialnet_model::error::{InfraCode, InfraError, infra_error, node_infra_error};
 use trialnet_model::link::{
     LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
 };
-use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, RunState, StressEvidence};
+use trialnet_model::process::{
+    ComponentState, ContainerIdentity, KubeNodeEvidence, KubeNodeState, NodeState, Replacement, RunState,
+    StressEvidence,
+};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::spec::{Addresses, Capabilities, Component, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
@@ -762,7 +768,7 @@ impl Kubernetes {
         try_join_all(requests).await
     }
 
-    async fn do_wait_for_replacement(&self, name: &str) -> Result<String, InfraError> {
+    async fn do_wait_for_replacement(&self, name: &str) -> Result<Replacement, InfraError> {
         let (network, node) = (self.shared.network()?, self.shared.node(name)?);
         let before = self.shared.incarnations(node);
         let mut pods = network.pods.clone();
@@ -771,9 +777,9 @@ impl Kubernetes {
             if let Some(observed) = before
                 .iter()
                 .zip(&now)
-                .find_map(|(before, now)| describe_replacement(before.as_ref(), now.as_ref()))
+                .find_map(|(before, now)| replacement(before.as_ref(), now.as_ref()))
             {
-                return Ok(format!("{name}: {observed}"));
+                return Ok(observed);
             }
             pods.changed().await;
         }
@@ -802,11 +808,7 @@ impl Kubernetes {
     async fn do_probe(&self, links: &[LinkId], probe: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         let network = self.shared.network()?;
         if self.has_packet_links() {
-            let agents = self
-                .shared
-                .packets
-                .get()
-                .ok_or_else(trialnet_engine::backend::packets_unsupported)?;
+            let agents = self.shared.packets.get().ok_or_else(|| unsupported("drop packets"))?;
             let pods = &network.pods;
             return AgentProbe { agents, pods }.links(links, &probe).await;
         }
@@ -851,7 +853,7 @@ impl Kubernetes {
         match self.shared.packets.get() {
             Some(packets) => packets.set_packet_rules(&filters, &delays, REQUEST_TIMEOUT).await,
             None if filters.is_empty() && delays.is_empty() => Ok(()),
-            None => Err(trialnet_engine::backend::packets_unsupported()),
+            None => Err(unsupported("drop packets")),
         }
     }
 
@@ -975,7 +977,7 @@ impl Kubernetes {
         Ok(())
     }
 
-    async fn verify_kube_node_fault(&self, fault: &str) -> Result<String, InfraError> {
+    async fn verify_kube_node_fault(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError> {
         let handle = self.cluster_handle().await?;
         let network = self.shared.network()?;
         let entry = lock(&self.shared.kube_node_faults).get(fault).cloned();
@@ -996,18 +998,24 @@ impl Kubernetes {
         let known: BTreeSet<&NodeName> = network.nodes.keys().collect();
         let mut observed = Vec::new();
         for kube_node in &kube_nodes {
+            let evidence = |state| KubeNodeEvidence {
+                name: kube_node.clone(),
+                state,
+            };
             if let KubeNodeDisruption::Fail(outage) = how {
-                observed.push(kube_nodes::verify_outage(kube_node, &handle.cluster.name, outage).await?);
+                observed.push(evidence(
+                    kube_nodes::verify_outage(kube_node, &handle.cluster.name, outage).await?,
+                ));
                 continue;
             }
             if restored {
                 kube_nodes::verify_schedulable(&handle.api, kube_node).await?;
-                observed.push(format!("{kube_node} is schedulable again"));
+                observed.push(evidence(KubeNodeState::Schedulable));
                 continue;
             }
             kube_nodes::verify_cordoned(&handle.api, kube_node, &self.shared.namespace).await?;
             if how == KubeNodeDisruption::Cordon {
-                observed.push(format!("{kube_node} is cordoned"));
+                observed.push(evidence(KubeNodeState::Cordoned));
                 continue;
             }
             if let Some(node) =
@@ -1020,9 +1028,9 @@ impl Kubernetes {
                     "the node's pod is still there",
                 ));
             }
-            observed.push(format!("{kube_node} is cordoned and runs no pod of the network"));
+            observed.push(evidence(KubeNodeState::Drained));
         }
-        Ok(observed.join(", "))
+        Ok(observed)
     }
 
     async fn revert_kube_node_fault(&self, fault: &str) -> Result<(), InfraError> {
@@ -1600,45 +1608,68 @@ fn expiry() -> Result<Ms, InfraError> {
     }
 }
 
+#[async_trait]
 impl Deployer for Kubernetes {
-    fn capabilities(&self) -> &Capabilities {
-        capabilities()
+    async fn prepare_environment(&self) -> Result<(), InfraError> {
+        self.cluster_handle().await.map(drop)
     }
 
-    fn prepare_environment(&self) -> BoxFuture<'_, Result<(), InfraError>> {
-        self.cluster_handle().map_ok(drop).boxed()
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        let addresses = objects::addresses(requests, links)?;
+        // Detect cluster problems before rendering anything.
+        self.cluster_handle().await?;
+        drop(self.shared.reserved.set((addresses.clone(), links.to_vec())));
+        Ok(addresses)
     }
 
-    fn reserve<'a>(
-        &'a self,
-        requests: &'a [NodeRequest],
-        links: &'a [LinkId],
-    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
-        async move {
-            let addresses = objects::addresses(requests, links)?;
-            // Detect cluster problems before rendering anything.
-            self.cluster_handle().await?;
-            drop(self.shared.reserved.set((addresses.clone(), links.to_vec())));
-            Ok(addresses)
-        }
-        .boxed()
+    async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
+        self.do_run_job(job).await
     }
 
-    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
-        self.do_run_job(job).boxed()
-    }
-
-    fn prepare_replacements<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
+    async fn prepare_replacements(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
         // Their images are built and loaded together with the others.
-        drop(self.shared.replacement_specs.set(later.to_vec()));
-        async { Ok(()) }.boxed()
+        drop(self.shared.replacement_specs.set(specs.to_vec()));
+        Ok(())
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_apply(specs).boxed()
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        self.do_apply(specs).await
     }
 
-    fn with_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
+    fn pending_reason(&self) -> String {
+        match self.shared.network.get() {
+            Some(network) => network.pods.with_view(watch::describe_pending),
+            None => "images are still being built and loaded".to_owned(),
+        }
+    }
+
+    async fn exhausted_resource(&self) -> Option<InfraError> {
+        let evicted =
+            (self.shared.network.get()).and_then(|network| network.pods.with_view(watch::NamespaceView::eviction));
+        let directories = vec![self.shared.options.run_dir.clone()];
+        trialnet_agent::host::check(directories, None).await.or(evicted)
+    }
+
+    fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            mounts: Some(this.clone()),
+            stressors: Some(this.clone()),
+            pods: Some(this.clone()),
+            cluster: Some(this.clone()),
+            observer: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
+    }
+
+    async fn destroy(&self, teardown: Teardown) -> Vec<String> {
+        self.do_destroy(teardown).await
+    }
+}
+
+impl ObserverHost for Kubernetes {
+    fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
         // Validate the observer before creating any of its objects.
         let none = (Addresses::default(), Vec::new());
         let (addresses, _) = self.shared.reserved.get().unwrap_or(&none);
@@ -1660,252 +1691,221 @@ impl Deployer for Kubernetes {
             })
         }))
     }
-
-    fn pending_reason(&self) -> String {
-        match self.shared.network.get() {
-            Some(network) => network.pods.with_view(watch::describe_pending),
-            None => "images are still being built and loaded".to_owned(),
-        }
-    }
-
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
-        let evicted =
-            (self.shared.network.get()).and_then(|network| network.pods.with_view(watch::NamespaceView::eviction));
-        let directories = vec![self.shared.options.run_dir.clone()];
-        async { trialnet_agent::host::check(directories, None).await.or(evicted) }.boxed()
-    }
-
-    fn ops(&self) -> Arc<dyn NodeOps> {
-        Arc::new(self.clone())
-    }
-
-    fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>> {
-        self.do_destroy(how).boxed()
-    }
 }
 
-impl NodeOps for Kubernetes {
-    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.terminate(node, component, SupervisorRequest::Kill).boxed()
-    }
-
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.shared.expect_restart(node);
-        self.terminate(node, component, SupervisorRequest::Crash).boxed()
-    }
-
-    fn remove_pod<'a>(&'a self, node: &'a str, how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
-        match how {
-            // The budget may briefly refuse an eviction that it normally allows.
-            Removal::Evict => async move { self.evict_all(&[node.to_owned()], BLOCKED_DRAIN_TIME).await }.boxed(),
-            how => self.do_remove(node, how).boxed(),
-        }
-    }
-
-    fn disrupt_kube_nodes<'a>(
-        &'a self,
-        fault: &'a str,
-        nodes: &'a [NodeName],
-        how: KubeNodeDisruption,
-    ) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.inject_kube_node_fault(fault, nodes, how).boxed()
-    }
-
-    fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        self.verify_kube_node_fault(fault).boxed()
-    }
-
-    fn restore_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.revert_kube_node_fault(fault).boxed()
-    }
-
-    fn api_outage(&self, time: Ms) -> BoxFuture<'_, Result<(), InfraError>> {
-        async move {
-            let handle = self.cluster_handle().await?;
-            let run = (self.shared.namespace.as_str(), handle.cluster.name.as_str());
-            api_outage::pause_api_server(&handle.api, &handle.client, run, time).await
-        }
-        .boxed()
-    }
-
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(node, None, SupervisorRequest::Wipe, REQUEST_TIMEOUT)
-            .boxed()
-    }
-
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.request_first(node, SupervisorRequest::Corrupt(damages.to_vec()))
-            .map_ok(drop)
-            .boxed()
-    }
-
-    fn copy<'a>(&'a self, node: &'a str, copying: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.request_first(node, SupervisorRequest::Copy(copying.clone()))
-            .map_ok(drop)
-            .boxed()
-    }
-
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        async move {
-            match self
-                .request_first(node, SupervisorRequest::Read(file.to_owned()))
-                .await?
-            {
-                Reply::Text(text) => Ok(text),
-                other => Err(unexpected_reply(node, &other)),
+#[async_trait]
+impl Nodes for Kubernetes {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        match op {
+            ProcessOp::Start => self.do_start(node).await,
+            ProcessOp::Replace(spec) => self.do_replace(spec).await,
+            ProcessOp::Stop(grace) => {
+                let timeout = grace.duration() + REQUEST_TIMEOUT;
+                self.send_command(node, None, SupervisorRequest::Stop(grace), timeout)
+                    .await
+            }
+            ProcessOp::Kill(component) => self.terminate(node, component, SupervisorRequest::Kill).await,
+            ProcessOp::Crash(component) => {
+                self.shared.expect_restart(node);
+                self.terminate(node, component, SupervisorRequest::Crash).await
+            }
+            ProcessOp::Pause => {
+                self.send_command(node, None, SupervisorRequest::Pause, REQUEST_TIMEOUT)
+                    .await
+            }
+            ProcessOp::Resume => {
+                self.send_command(node, None, SupervisorRequest::Resume, REQUEST_TIMEOUT)
+                    .await
             }
         }
-        .boxed()
     }
 
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
-        async move {
-            match self
-                .request_first(node, SupervisorRequest::Digests(pattern.to_owned()))
-                .await?
-            {
-                Reply::Digests(digests) => Ok(digests),
-                other => Err(unexpected_reply(node, &other)),
-            }
-        }
-        .boxed()
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        self.do_state(node).await
     }
 
-    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(
-            node,
-            None,
-            SupervisorRequest::Stop(grace),
-            grace.duration() + REQUEST_TIMEOUT,
-        )
-        .boxed()
-    }
-
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_start(node).boxed()
-    }
-
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_replace(spec).boxed()
-    }
-
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(node, None, SupervisorRequest::Pause, REQUEST_TIMEOUT)
-            .boxed()
-    }
-
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(node, None, SupervisorRequest::Resume, REQUEST_TIMEOUT)
-            .boxed()
-    }
-
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_shape(shapes).boxed()
-    }
-
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_filter(shapes).boxed()
-    }
-
-    fn probe_packets<'a>(
-        &'a self,
-        pairs: &'a [(NodeName, NodeName)],
-        burst: ProbeBurst,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
-        udp_probe::probe(self, pairs, burst).boxed()
-    }
-
-    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_stress(node, all).boxed()
-    }
-
-    fn probe_stress<'a>(
-        &'a self,
-        node: &'a str,
-        fault: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
-        self.do_probe_stress(node, fault).boxed()
-    }
-
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
-        self.do_state(node).boxed()
-    }
-
-    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_lock_volume(node, on).boxed()
-    }
-
-    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
-        self.do_probe_volume(node).boxed()
-    }
-
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        self.do_wait_for_replacement(node).boxed()
-    }
-
-    fn probe_links<'a>(
-        &'a self,
-        links: &'a [LinkId],
-        probe: LinkProbeOptions,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
-        self.do_probe(links, probe).boxed()
-    }
-
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
-        self.do_traffic(nodes).boxed()
-    }
-
-    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
         self.shared.port_forward(node, port)
-    }
-
-    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        async move {
-            let network = self.shared.network().map_err(|error| error.to_string())?;
-            let syncing = network.logs.lock().await.as_ref().map(|logs| logs.sync(node));
-            syncing.ok_or("the logs are not being streamed")?.await
-        }
-        .boxed()
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {
         self.shared.logs().join(format!("{node}.{component}.log"))
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
-        async {
-            let agents = async {
-                match self.shared.packets.get() {
-                    Some(packets) => packets.renew(RENEW_TIMEOUT).await,
-                    None => Ok(()),
-                }
-            };
-            if let Some(holder) = self.shared.lease_holder.get() {
-                holder.renew().await;
+    async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+        let syncing = self
+            .shared
+            .network()?
+            .logs
+            .lock()
+            .await
+            .as_ref()
+            .map(|logs| logs.sync(node));
+        let syncing = syncing.ok_or_else(|| InfraError::new(InfraCode::Io, "the logs are not being streamed"))?;
+        syncing.await.map_err(|reason| InfraError::new(InfraCode::Io, reason))
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        let agents = async {
+            match self.shared.packets.get() {
+                Some(packets) => packets.renew(RENEW_TIMEOUT).await,
+                None => Ok(()),
             }
-            tokio::join!(agents, self.shared.renew_supervisors()).0
+        };
+        if let Some(holder) = self.shared.lease_holder.get() {
+            holder.renew().await;
         }
-        .boxed()
+        tokio::join!(agents, self.shared.renew_supervisors()).0
     }
 }
 
-/// Describes how a container changed, or returns `None` if it did not. The flags tell whether it is running.
-fn describe_replacement(
+#[async_trait]
+impl Links for Kubernetes {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        // Apply both even if one fails: an unreachable supervisor must not keep packet rules in force.
+        let shaped = self.do_shape(&state.shapes).await;
+        shaped.and(self.do_filter(&state.packets).await)
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        self.do_probe(links, options).await
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        udp_probe::probe(self, pairs, burst).await
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
+        self.do_traffic(nodes).await
+    }
+}
+
+#[async_trait]
+impl Volumes for Kubernetes {
+    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+        self.send_command(node, None, SupervisorRequest::Wipe, REQUEST_TIMEOUT)
+            .await
+    }
+
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        self.request_first(node, SupervisorRequest::Corrupt(damages.to_vec()))
+            .await
+            .map(drop)
+    }
+
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        self.request_first(node, SupervisorRequest::Copy(op.clone()))
+            .await
+            .map(drop)
+    }
+
+    async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {
+        match self
+            .request_first(node, SupervisorRequest::Read(file.to_owned()))
+            .await?
+        {
+            Reply::Text(text) => Ok(text),
+            other => Err(unexpected_reply(node, &other)),
+        }
+    }
+
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        match self
+            .request_first(node, SupervisorRequest::Digests(pattern.to_owned()))
+            .await?
+        {
+            Reply::Digests(digests) => Ok(digests),
+            other => Err(unexpected_reply(node, &other)),
+        }
+    }
+}
+
+#[async_trait]
+impl Mounts for Kubernetes {
+    async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError> {
+        self.do_lock_volume(node, read_only).await
+    }
+
+    async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
+        self.do_probe_volume(node).await
+    }
+}
+
+#[async_trait]
+impl Stressors for Kubernetes {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        self.do_stress(node, stressors).await
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        self.do_probe_stress(node, fault).await
+    }
+}
+
+#[async_trait]
+impl Pods for Kubernetes {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        match removal {
+            // The budget may briefly refuse an eviction that it normally allows.
+            Removal::Evict => self.evict_all(&[node.to_owned()], BLOCKED_DRAIN_TIME).await,
+            removal => self.do_remove(node, removal).await,
+        }
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        self.do_wait_for_replacement(node).await
+    }
+}
+
+#[async_trait]
+impl ClusterFaults for Kubernetes {
+    async fn disrupt_kube_nodes(
+        &self,
+        fault: &str,
+        nodes: &[NodeName],
+        disruption: KubeNodeDisruption,
+    ) -> Result<(), InfraError> {
+        self.inject_kube_node_fault(fault, nodes, disruption).await
+    }
+
+    async fn probe_kube_nodes(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError> {
+        self.verify_kube_node_fault(fault).await
+    }
+
+    async fn restore_kube_nodes(&self, fault: &str) -> Result<(), InfraError> {
+        self.revert_kube_node_fault(fault).await
+    }
+
+    async fn pause_api_server(&self, duration: Ms) -> Result<(), InfraError> {
+        let handle = self.cluster_handle().await?;
+        let run = (self.shared.namespace.as_str(), handle.cluster.name.as_str());
+        api_outage::pause_api_server(&handle.api, &handle.client, run, duration).await
+    }
+}
+
+/// Returns how a container changed, or `None` if it did not. The flags tell whether it is running.
+fn replacement(
     before: Option<&(ContainerIdentity, bool)>,
     now: Option<&(ContainerIdentity, bool)>,
-) -> Option<String> {
-    match (before, now) {
-        (Some((before, _)), None) => Some(format!("pod {} was deleted", before.pod_uid)),
-        (Some((before, _)), Some((now, _))) if before.pod_uid != now.pod_uid => {
-            Some(format!("pod {} replaced {}", now.pod_uid, before.pod_uid))
-        }
+) -> Option<Replacement> {
+    let uid = |identity: &ContainerIdentity| identity.pod_uid.clone();
+    Some(match (before, now) {
+        (Some((before, _)), None) => Replacement::PodDeleted { old: uid(before) },
+        (Some((before, _)), Some((now, _))) if before.pod_uid != now.pod_uid => Replacement::PodReplaced {
+            old: uid(before),
+            new: uid(now),
+        },
         (Some((before, _)), Some((now, _))) if before.container_id != now.container_id => {
-            Some(format!("its container restarted (restart {})", now.restarts))
+            Replacement::ContainerRestarted { restarts: now.restarts }
         }
-        (Some((_, true)), Some((_, false))) => Some("its container exited".to_owned()),
-        (None, Some((now, true))) => Some(format!("pod {} was created", now.pod_uid)),
-        _ => None,
-    }
+        (Some((_, true)), Some((_, false))) => Replacement::ContainerExited,
+        (None, Some((now, true))) => Replacement::PodCreated { new: uid(now) },
+        _ => return None,
+    })
 }
 
 fn container<'a>(pod: &'a watch::Pod, name: &str) -> Option<&'a watch::Container> {

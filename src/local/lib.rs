@@ -16,8 +16,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::host::OomKills;
 use trialnet_agent::process_table::ProcessId;
@@ -26,18 +24,18 @@ pub use trialnet_agent::registry::{RunEntry, RunLiveness, gc, list_runs};
 use trialnet_agent::tamper::Tamper;
 use trialnet_agent::{corrupt, host, process_table, registry, snapshots};
 use trialnet_chain::endpoint::Endpoint;
-use trialnet_engine::backend::{Deployer, NodeOps, Teardown, packets_unsupported};
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
-use trialnet_model::link::{
-    LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
+use trialnet_engine::backend::{
+    Deployer, LinkState, Links, NodeOps, Nodes, ProcessOp, Teardown, Volumes, async_trait, unsupported,
 };
+use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
 use trialnet_model::process::{ComponentState, NodeState, RunState};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::traffic::Traffic;
 use trialnet_model::volume::{Damage, Digest, SnapshotOp};
-use trialnet_model::{Ms, NodeName, Removal};
+use trialnet_model::{Ms, NodeName};
 
 use self::client::Client;
 
@@ -664,32 +662,25 @@ impl Shared {
     }
 }
 
+#[async_trait]
 impl Deployer for Local {
-    fn capabilities(&self) -> &Capabilities {
-        capabilities()
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        self.do_reserve(requests, links).await
     }
 
-    fn reserve<'a>(
-        &'a self,
-        node_requests: &'a [NodeRequest],
-        links: &'a [LinkId],
-    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
-        self.do_reserve(node_requests, links).boxed()
+    async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
+        self.do_run_job(job).await
     }
 
-    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
-        self.do_run_job(job).boxed()
+    async fn prepare_replacements(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        home::resolve_binaries(specs, &self.shared.options.exe).map(drop)
     }
 
-    fn prepare_replacements<'a>(&'a self, later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        async { home::resolve_binaries(later, &self.shared.options.exe).map(drop) }.boxed()
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        self.do_apply(specs).await
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_apply(specs).boxed()
-    }
-
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
+    async fn exhausted_resource(&self) -> Option<InfraError> {
         let Shared {
             options, supervisor, ..
         } = &*self.shared;
@@ -701,130 +692,42 @@ impl Deployer for Local {
         let supervisor = supervisor
             .get()
             .map(|supervisor| (supervisor.pid(), options.run_id.clone()));
-        host::check(directories, supervisor).boxed()
+        host::check(directories, supervisor).await
     }
 
-    fn ops(&self) -> Arc<dyn NodeOps> {
-        Arc::new(self.clone())
+    fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
     }
 
-    fn destroy(&self, how: Teardown) -> BoxFuture<'_, Vec<String>> {
-        self.do_destroy(how).boxed()
+    async fn destroy(&self, teardown: Teardown) -> Vec<String> {
+        self.do_destroy(teardown).await
     }
 }
 
-impl NodeOps for Local {
-    fn kill<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(
-            LocalRequest::Kill(node.to_owned(), component.map(str::to_owned)),
-            REQUEST_TIMEOUT,
-        )
-        .boxed()
-    }
-
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        // Only trialnet restarts local processes, so a crash is the same as a kill.
-        self.kill(node, component)
-    }
-
-    fn remove_pod<'a>(&'a self, node: &'a str, _how: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            Err(node_infra_error(
-                "infra/unsupported",
-                node,
-                "a pod",
-                "the local backend has no pods",
-            ))
-        }
-        .boxed()
-    }
-
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_wipe(node).boxed()
-    }
-
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(
-            LocalRequest::Corrupt(node.to_owned(), damages.to_vec()),
-            REQUEST_TIMEOUT,
-        )
-        .boxed()
-    }
-
-    fn copy<'a>(&'a self, node: &'a str, copying: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(LocalRequest::Copy(node.to_owned(), copying.clone()), START_TIMEOUT)
-            .boxed()
-    }
-
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        self.do_read(node, file).boxed()
-    }
-
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
-        self.do_digests(node, pattern).boxed()
-    }
-
-    fn stop<'a>(&'a self, node: &'a str, grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(
-            LocalRequest::Stop(node.to_owned(), grace),
-            grace.duration() + REQUEST_TIMEOUT,
-        )
-        .boxed()
-    }
-
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_start(node).boxed()
-    }
-
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.do_replace(spec).boxed()
-    }
-
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(LocalRequest::Pause(node.to_owned()), REQUEST_TIMEOUT)
-            .boxed()
-    }
-
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(LocalRequest::Resume(node.to_owned()), REQUEST_TIMEOUT)
-            .boxed()
-    }
-
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.send_command(LocalRequest::Shape(shapes.to_vec()), REQUEST_TIMEOUT)
-            .boxed()
-    }
-
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        // A proxy cannot drop packets, but it can limit the rate.
-        if shapes.iter().any(|shape| shape.loss > 0.0) {
-            return async { Err(packets_unsupported()) }.boxed();
-        }
-        let rate_limit = |PacketShape { from, to, rate, .. }: &PacketShape| {
-            let (from, to) = (from.clone(), to.clone());
-            rate.map(|rate| LinkRateLimit { from, to, rate })
+#[async_trait]
+impl Nodes for Local {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        let name = node.to_owned();
+        let (request, timeout) = match op {
+            ProcessOp::Start => return self.do_start(node).await,
+            ProcessOp::Replace(spec) => return self.do_replace(spec).await,
+            ProcessOp::Stop(grace) => (LocalRequest::Stop(name, grace), grace.duration() + REQUEST_TIMEOUT),
+            // Only trialnet restarts local processes, so a crash is the same as a kill.
+            ProcessOp::Kill(component) | ProcessOp::Crash(component) => {
+                (LocalRequest::Kill(name, component.map(str::to_owned)), REQUEST_TIMEOUT)
+            }
+            ProcessOp::Pause => (LocalRequest::Pause(name), REQUEST_TIMEOUT),
+            ProcessOp::Resume => (LocalRequest::Resume(name), REQUEST_TIMEOUT),
         };
-        self.send_command(
-            LocalRequest::LimitRates(shapes.iter().filter_map(rate_limit).collect()),
-            REQUEST_TIMEOUT,
-        )
-        .boxed()
+        self.send_command(request, timeout).await
     }
 
-    fn probe_packets<'a>(
-        &'a self,
-        pairs: &'a [(NodeName, NodeName)],
-        burst: ProbeBurst,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
-        async move {
-            let none = Addresses::default();
-            throughput::measure_throughput(self.shared.addresses.get().unwrap_or(&none), pairs, burst).await
-        }
-        .boxed()
-    }
-
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
-        let state = self.shared.with_node(node, |view| NodeState {
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
+        self.shared.with_node(node, |view| NodeState {
             components: view
                 .spec
                 .components
@@ -842,23 +745,56 @@ impl NodeOps for Local {
                     }
                 })
                 .collect(),
-        });
-        std::future::ready(state).boxed()
+        })
     }
 
-    fn probe_links<'a>(
-        &'a self,
-        links: &'a [LinkId],
-        options: LinkProbeOptions,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
-        async move {
-            let none = Addresses::default();
-            probe::links(self.shared.addresses.get().unwrap_or(&none), links, options).await
+    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+        let none = Addresses::default();
+        address::port_address(self.shared.addresses.get().unwrap_or(&none), node, port).map(Endpoint::from)
+    }
+
+    fn log(&self, node: &str, component: &str) -> PathBuf {
+        self.shared.log(node, component)
+    }
+
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        self.send_command(LocalRequest::Renew, REQUEST_TIMEOUT).await
+    }
+}
+
+#[async_trait]
+impl Links for Local {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        // A proxy cannot drop packets, but it can limit the rate.
+        if state.packets.iter().any(|shape| shape.loss > 0.0) {
+            return Err(unsupported("drop packets"));
         }
-        .boxed()
+        let rate_limit = |PacketShape { from, to, rate, .. }: &PacketShape| {
+            let (from, to) = (from.clone(), to.clone());
+            rate.map(|rate| LinkRateLimit { from, to, rate })
+        };
+        let limits = state.packets.iter().filter_map(rate_limit).collect();
+        self.send_command(LocalRequest::Shape(state.shapes.clone()), REQUEST_TIMEOUT)
+            .await?;
+        self.send_command(LocalRequest::LimitRates(limits), REQUEST_TIMEOUT)
+            .await
     }
 
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        let none = Addresses::default();
+        probe::links(self.shared.addresses.get().unwrap_or(&none), links, options).await
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        let none = Addresses::default();
+        throughput::measure_throughput(self.shared.addresses.get().unwrap_or(&none), pairs, burst).await
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
         let mut roots = BTreeMap::new();
         for (name, view) in lock(&self.shared.nodes).iter().filter(|(name, _)| nodes.contains(name)) {
             let processes = view.components.values().filter_map(|last| last.process);
@@ -870,20 +806,35 @@ impl NodeOps for Local {
         }
         let addresses = self.shared.addresses.get().cloned().unwrap_or_default();
         let baseline = self.shared.baseline.get().cloned().unwrap_or_default();
-        blocking(move || Ok(traffic::read(&addresses, &roots, &baseline))).boxed()
+        blocking(move || Ok(traffic::read(&addresses, &roots, &baseline))).await
+    }
+}
+
+#[async_trait]
+impl Volumes for Local {
+    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+        self.do_wipe(node).await
     }
 
-    fn endpoint(&self, node: &str, _component: &str, port: &str) -> Result<Endpoint, InfraError> {
-        let none = Addresses::default();
-        address::port_address(self.shared.addresses.get().unwrap_or(&none), node, port).map(Endpoint::from)
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        self.send_command(
+            LocalRequest::Corrupt(node.to_owned(), damages.to_vec()),
+            REQUEST_TIMEOUT,
+        )
+        .await
     }
 
-    fn log(&self, node: &str, component: &str) -> PathBuf {
-        self.shared.log(node, component)
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        self.send_command(LocalRequest::Copy(node.to_owned(), op.clone()), START_TIMEOUT)
+            .await
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
-        self.send_command(LocalRequest::Renew, REQUEST_TIMEOUT).boxed()
+    async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {
+        self.do_read(node, file).await
+    }
+
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        self.do_digests(node, pattern).await
     }
 }
 

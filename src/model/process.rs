@@ -1,5 +1,7 @@
 //! The state of a node's processes and stressors, as the operating system reports it.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::Ms;
@@ -70,4 +72,84 @@ pub struct StressUsage {
     pub memory: u64,
     /// Usage of the file system of its working directory, in percent.
     pub full: u8,
+}
+
+/// A change of a node's pod or container, as the kubelet reports it. Pods are identified by their UID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "change", rename_all = "kebab-case")]
+pub enum Replacement {
+    /// The pod no longer exists.
+    PodDeleted {
+        /// The pod that was deleted.
+        old: String,
+    },
+    /// Another pod took its place.
+    PodReplaced {
+        /// The previous pod.
+        old: String,
+        /// The current pod.
+        new: String,
+    },
+    /// The node had no pod before.
+    PodCreated {
+        /// The current pod.
+        new: String,
+    },
+    /// The kubelet restarted a container in the same pod.
+    ContainerRestarted {
+        /// The container's restart count.
+        restarts: u32,
+    },
+    /// A container exited and has not been restarted yet.
+    ContainerExited,
+}
+
+impl fmt::Display for Replacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::PodDeleted { old } => write!(f, "pod {old} was deleted"),
+            Self::PodReplaced { old, new } => write!(f, "pod {new} replaced {old}"),
+            Self::PodCreated { new } => write!(f, "pod {new} was created"),
+            Self::ContainerRestarted { restarts } => write!(f, "its container restarted (restart {restarts})"),
+            Self::ContainerExited => f.write_str("its container exited"),
+        }
+    }
+}
+
+/// The result of probing a cluster node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KubeNodeEvidence {
+    /// The cluster node's name.
+    pub name: String,
+    /// Its state.
+    pub state: KubeNodeState,
+}
+
+/// The state of a cluster node, as the API server or the container engine reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum KubeNodeState {
+    /// It accepts new pods.
+    Schedulable,
+    /// It accepts no new pods.
+    Cordoned,
+    /// It is cordoned, and runs no pod of the network.
+    Drained,
+    /// Its container has exited.
+    Stopped,
+    /// Its container is paused.
+    Paused,
+}
+
+impl fmt::Display for KubeNodeEvidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = match self.state {
+            KubeNodeState::Schedulable => "schedulable again",
+            KubeNodeState::Cordoned => "cordoned",
+            KubeNodeState::Drained => "cordoned and runs no pod of the network",
+            KubeNodeState::Stopped => "exited",
+            KubeNodeState::Paused => "paused",
+        };
+        write!(f, "{} is {state}", self.name)
+    }
 }

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use trialnet_engine::backend::Deployer as _;
+use trialnet_engine::backend::{Deployer as _, ProcessOp};
 use trialnet_engine::{Cancel, Finished, Keep, Setup};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
@@ -914,7 +914,7 @@ async fn a_transaction_to_a_hung_node_reports_the_hang() {
 async fn the_memory_backend_refuses_to_start_a_running_node() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
-            let start = futures::FutureExt::now_or_never(memory.ops().start("validator-1"));
+            let start = futures::FutureExt::now_or_never(memory.ops().nodes.control("validator-1", ProcessOp::Start));
             assert_eq!(start.unwrap().unwrap_err().code, "infra/node-running");
         }
     })

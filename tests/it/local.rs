@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use tokio::sync::mpsc;
 use trialnet_agent::registry::RunEntry;
 use trialnet_agent::{process_table, registry};
-use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
+use trialnet_engine::backend::{Deployer, LinkState, Links, Nodes, ProcessOp, Teardown};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::Ms;
 use trialnet_model::error::InfraError;
@@ -217,7 +217,12 @@ impl Net {
                 drops: false,
             })
             .collect();
-        self.local.shape(&shapes).await.unwrap();
+        self.set_links(&shapes, &[]).await.unwrap();
+    }
+
+    async fn set_links(&self, shapes: &[LinkShape], packets: &[PacketShape]) -> Result<(), InfraError> {
+        let (shapes, packets) = (shapes.to_vec(), packets.to_vec());
+        self.local.set_links(&LinkState { shapes, packets }).await
     }
 
     fn entry(&self) -> RunEntry {
@@ -277,9 +282,12 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     .await;
     let ops = net.local.ops();
     assert_eq!(net.run_state(0).await, RunState::Running);
-    assert_eq!(ops.start("n-0").await.unwrap_err().code, "infra/node-running");
+    assert_eq!(
+        ops.nodes.control("n-0", ProcessOp::Start).await.unwrap_err().code,
+        "infra/node-running"
+    );
 
-    ops.kill("n-0", None).await.unwrap();
+    ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
     assert_eq!(net.run_state(0).await, RunState::Gone);
     assert_eq!(net.run_state(1).await, RunState::Running);
     let exited = net.wait_for_record("the exit", |record| match record {
@@ -296,35 +304,39 @@ async fn nodes_are_killed_stopped_paused_and_started() {
         _ => None,
     });
     assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
-    ops.kill("n-0", None).await.unwrap();
-    assert_eq!(ops.pause("n-0").await.unwrap_err().code, "infra/node-down");
+    ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
+    assert_eq!(
+        ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap_err().code,
+        "infra/node-down"
+    );
 
     // A restart reuses the address immediately and increments the generation.
-    ops.start("n-0").await.unwrap();
+    ops.nodes.control("n-0", ProcessOp::Start).await.unwrap();
     assert_eq!(
         (net.run_state(0).await, net.generation(0).await),
         (RunState::Running, 2)
     );
-    let address = ops.endpoint("n-0", "node", "p2p").unwrap().address;
+    let address = ops.nodes.endpoint("n-0", "p2p").unwrap().address;
     wait_until("the node accepts connections again", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
 
-    ops.pause("n-0").await.unwrap();
+    ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
     wait_until("the node is paused", async || {
         net.run_state(0).await == RunState::Paused
     })
     .await;
-    ops.resume("n-0").await.unwrap();
+    ops.nodes.control("n-0", ProcessOp::Resume).await.unwrap();
     wait_until("the node is running", async || {
         net.run_state(0).await == RunState::Running
     })
     .await;
 
     // `stop` resumes a paused node, so that it can exit gracefully.
-    ops.pause("n-0").await.unwrap();
-    ops.stop("n-0", Ms(TIMEOUT.as_millis().try_into().unwrap()))
+    ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
+    ops.nodes
+        .control("n-0", ProcessOp::Stop(Ms(TIMEOUT.as_millis().try_into().unwrap())))
         .await
         .unwrap();
     assert_eq!(net.run_state(0).await, RunState::Gone);
@@ -333,7 +345,14 @@ async fn nodes_are_killed_stopped_paused_and_started() {
         log.contains("generation 1 ===") && log.contains("generation 2 ===\nended politely\n"),
         "{log}"
     );
-    assert_eq!(ops.kill("unknown", None).await.unwrap_err().code, "infra/io");
+    assert_eq!(
+        ops.nodes
+            .control("unknown", ProcessOp::Kill(None))
+            .await
+            .unwrap_err()
+            .code,
+        "infra/io"
+    );
     net.down().await;
 }
 
@@ -389,23 +408,36 @@ async fn restarting_one_component_leaves_the_other_running() {
     };
     let socket = dir.path().join("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
-    ops.kill("two", Some("core")).await.unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
     assert_eq!(states().await, [(RunState::Running, 1), (RunState::Gone, 1)]);
-    ops.start("two").await.unwrap();
+    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
     assert_eq!(states().await, [(RunState::Running, 1), (RunState::Running, 2)]);
     assert!(socket.exists(), "the files of a running component must not change");
-    ops.kill("two", Some("app")).await.unwrap();
-    ops.kill("two", Some("app")).await.unwrap();
-    assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-running");
-    ops.start("two").await.unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
+    assert_eq!(
+        ops.volumes().unwrap().wipe("two").await.unwrap_err().code,
+        "infra/node-running"
+    );
+    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
     assert_eq!(states().await, [(RunState::Running, 2), (RunState::Running, 2)]);
     assert!(
         !socket.exists(),
         "stale files of a killed component must be removed before it restarts"
     );
-    assert_eq!(ops.start("two").await.unwrap_err().code, "infra/node-running");
-    assert_eq!(ops.kill("two", Some("none")).await.unwrap_err().code, "infra/io");
-    ops.kill("two", None).await.unwrap();
+    assert_eq!(
+        ops.nodes.control("two", ProcessOp::Start).await.unwrap_err().code,
+        "infra/node-running"
+    );
+    assert_eq!(
+        ops.nodes
+            .control("two", ProcessOp::Kill(Some("none")))
+            .await
+            .unwrap_err()
+            .code,
+        "infra/io"
+    );
+    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
     assert_eq!(states().await, [(RunState::Gone, 2), (RunState::Gone, 2)]);
     net.down().await;
 }
@@ -420,14 +452,17 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
     let data = dir.path().join("run/homes/two/data");
     std::fs::write(data.join("once"), "changed").unwrap();
     std::fs::write(data.join("blocks"), "many").unwrap();
-    assert_eq!(ops.wipe("two").await.unwrap_err().code, "infra/node-running");
-    ops.kill("two", None).await.unwrap();
-    ops.start("two").await.unwrap();
+    assert_eq!(
+        ops.volumes().unwrap().wipe("two").await.unwrap_err().code,
+        "infra/node-running"
+    );
+    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
     assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "changed");
-    ops.kill("two", None).await.unwrap();
-    ops.wipe("two").await.unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+    ops.volumes().unwrap().wipe("two").await.unwrap();
     assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
-    ops.start("two").await.unwrap();
+    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
     assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "fresh");
     assert!(!data.join("blocks").exists());
     net.down().await;
@@ -442,7 +477,7 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
     let ops = net.local.ops();
     let path = dir.path().join("run/homes/two/data/blocks");
     std::fs::write(&path, "one two three").unwrap();
-    let digests = async || ops.digests("two", "bl*").await.unwrap();
+    let digests = async || ops.volumes().unwrap().digests("two", "bl*").await.unwrap();
     let before = digests().await;
     assert_eq!(
         (before.len(), before[0].file.as_str(), before[0].size),
@@ -454,12 +489,12 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
         offsets: vec![4],
     }];
     assert_eq!(
-        ops.corrupt("two", &damages).await.unwrap_err().code,
+        ops.volumes().unwrap().corrupt("two", &damages).await.unwrap_err().code,
         "infra/node-running"
     );
-    ops.kill("two", None).await.unwrap();
-    ops.corrupt("two", &damages).await.unwrap();
-    ops.corrupt("two", &damages).await.unwrap();
+    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+    ops.volumes().unwrap().corrupt("two", &damages).await.unwrap();
+    ops.volumes().unwrap().corrupt("two", &damages).await.unwrap();
     let mut damaged = b"one two three".to_vec();
     damaged[4] = !damaged[4];
     assert_eq!(std::fs::read(&path).unwrap(), damaged, "corruption must be idempotent");
@@ -485,13 +520,13 @@ async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
         process_table::pids_of_run(&net.run).len() == 2
     })
     .await;
-    let address = net.local.endpoint("n-0", "node", "p2p").unwrap().address;
+    let address = net.local.endpoint("n-0", "p2p").unwrap().address;
     wait_until("the node accepts connections", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
     let start = Instant::now();
-    net.local.stop("n-0", Ms(150)).await.unwrap();
+    net.local.control("n-0", ProcessOp::Stop(Ms(150))).await.unwrap();
     assert!(start.elapsed() >= Duration::from_millis(150));
     assert_eq!(net.run_state(0).await, RunState::Gone);
     // This includes the child that left the process group and the session.
@@ -525,10 +560,10 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     net.local.apply(&[spec]).await.unwrap();
     let count = |text: &str| net.log(0).matches(text).count();
     wait_until("the children", async || count("listening") == 2).await;
-    net.local.stop("n-0", Ms::secs(30)).await.unwrap();
+    net.local.control("n-0", ProcessOp::Stop(Ms::secs(30))).await.unwrap();
     assert_eq!(count("closed"), 2, "stop");
 
-    net.local.start("n-0").await.unwrap();
+    net.local.control("n-0", ProcessOp::Start).await.unwrap();
     wait_until("the children", async || count("listening") == 4).await;
     let graceful = Teardown {
         grace: Ms::secs(30),
@@ -687,16 +722,19 @@ async fn a_killed_supervisor_leaves_nothing() {
         process_table::pids_of_run(&net.run).len() == 4
     })
     .await;
-    net.local.pause("n-2").await.unwrap();
+    net.local.control("n-2", ProcessOp::Pause).await.unwrap();
     send_signal(net.entry().supervisor.pid, Signal::SIGKILL);
     let observed = net.wait_for_error("infra/supervisor-exited").await;
     assert!(observed.contains("SIGKILL"), "{observed}");
     assert_gone(&net.run, dir.path()).await;
     assert_eq!(
-        net.local.kill("n-0", None).await.unwrap_err().code,
+        net.local.control("n-0", ProcessOp::Kill(None)).await.unwrap_err().code,
         "infra/supervisor-exited"
     );
-    assert_eq!(net.local.renew().await.unwrap_err().code, "infra/supervisor-exited");
+    assert_eq!(
+        net.local.renew_leases().await.unwrap_err().code,
+        "infra/supervisor-exited"
+    );
     assert_eq!(net.run_state(0).await, RunState::Gone);
     net.down().await;
 }
@@ -717,7 +755,7 @@ async fn the_supervisor_tears_down_on_sigterm() {
     // The local supervisor ignores the signals that a terminal sends to the whole process group.
     send_signal(supervisor_pid, Signal::SIGINT);
     send_signal(supervisor_pid, Signal::SIGHUP);
-    net.local.renew().await.unwrap();
+    net.local.renew_leases().await.unwrap();
     assert_eq!(net.run_state(0).await, RunState::Running);
     send_signal(supervisor_pid, Signal::SIGTERM);
     net.wait_for_error("infra/supervisor-exited").await;
@@ -766,7 +804,7 @@ async fn a_cut_blocks_open_and_new_connections_until_reverted() {
         })
         .await;
     }
-    net.local.shape(&[]).await.unwrap();
+    net.set_links(&[], &[]).await.unwrap();
     net.wait_for_link(0).await;
     let healed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
     if let (Some(cut), Some(healed)) = (&after[0].open, &healed[0].open) {
@@ -787,7 +825,7 @@ async fn a_cut_blocks_open_and_new_connections_until_reverted() {
         jitter: Ms(0),
         drops: false,
     };
-    assert_eq!(net.local.shape(&[unknown]).await.unwrap_err().code, "infra/io");
+    assert_eq!(net.set_links(&[unknown], &[]).await.unwrap_err().code, "infra/io");
     net.down().await;
 }
 
@@ -812,7 +850,7 @@ async fn the_probe_measures_a_delay() {
         jitter: Ms(10),
         drops: false,
     };
-    net.local.shape(&[slow]).await.unwrap();
+    net.set_links(&[slow], &[]).await.unwrap();
     let observed = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
     assert!(
         observed[0].first_byte.unwrap() >= Ms(140),
@@ -869,7 +907,8 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
         rate: Some(RATE),
     };
     // The limit applies regardless of which node dialed.
-    net.local.filter(&[rate_limit(0, 1), rate_limit(2, 1)]).await.unwrap();
+    let limits = [rate_limit(0, 1), rate_limit(2, 1)];
+    net.set_links(&[], &limits).await.unwrap();
     for (pair, throttled) in [((0, 1), true), ((1, 0), false), ((2, 1), true), ((1, 2), false)] {
         if throttled {
             assert_throttled(pair).await
@@ -885,22 +924,25 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
         jitter: Ms(20),
         drops: false,
     };
-    net.local.shape(&[slow]).await.unwrap();
+    net.set_links(&[slow], &limits).await.unwrap();
     assert_throttled((0, 1)).await;
     let observed = net.local.probe_links(&net.links, Ms::secs(60).into()).await.unwrap();
     assert!(observed[0].first_byte.unwrap() >= Ms(160), "{observed:?}");
-    net.local.shape(&[]).await.unwrap();
+    net.set_links(&[], &limits).await.unwrap();
     assert_throttled((0, 1)).await;
-    net.local.filter(&[]).await.unwrap();
+    net.set_links(&[], &[]).await.unwrap();
     assert_unthrottled((0, 1)).await;
 
     let lossy = PacketShape {
         loss: 0.5,
         ..rate_limit(0, 1)
     };
-    assert_eq!(net.local.filter(&[lossy]).await.unwrap_err().code, "infra/unsupported");
     assert_eq!(
-        net.local.filter(&[rate_limit(0, 2)]).await.unwrap_err().code,
+        net.set_links(&[], &[lossy]).await.unwrap_err().code,
+        "infra/unsupported"
+    );
+    assert_eq!(
+        net.set_links(&[], &[rate_limit(0, 2)]).await.unwrap_err().code,
         "infra/io"
     );
     net.down().await;
@@ -917,7 +959,7 @@ async fn concurrent_runs_share_no_address() {
     };
     let (one, two) = tokio::join!(Net::up(one.path(), config()), Net::up(two.path(), config()));
     let all = |net: &Net| {
-        let own = (0..2).map(|index| net.local.endpoint(&name(index), "node", "p2p").unwrap().address);
+        let own = (0..2).map(|index| net.local.endpoint(&name(index), "p2p").unwrap().address);
         own.chain(net.addresses.links.values().copied()).collect::<Vec<_>>()
     };
     assert!(all(&one).iter().all(|address| !all(&two).contains(address)));
@@ -940,12 +982,12 @@ async fn faults_revert_when_the_lease_expires() {
     };
     let mut net = Net::up(dir.path(), config).await;
     net.wait_for_link(0).await;
-    net.local.kill("n-1", None).await.unwrap();
-    net.local.start("n-1").await.unwrap();
-    net.local.kill("n-2", None).await.unwrap();
+    net.local.control("n-1", ProcessOp::Kill(None)).await.unwrap();
+    net.local.control("n-1", ProcessOp::Start).await.unwrap();
+    net.local.control("n-2", ProcessOp::Kill(None)).await.unwrap();
     net.cut(&[0]).await;
     let mut renewed = Instant::now();
-    net.local.pause("n-0").await.unwrap();
+    net.local.control("n-0", ProcessOp::Pause).await.unwrap();
     wait_until("the node is paused", async || {
         net.run_state(0).await == RunState::Paused
     })
@@ -954,7 +996,7 @@ async fn faults_revert_when_the_lease_expires() {
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(5) {
         let renewing = Instant::now();
-        net.local.renew().await.unwrap();
+        net.local.renew_leases().await.unwrap();
         let state = net.run_state(0).await;
         if renewed.elapsed() >= Duration::from_secs(4) {
             // The host starved this test for a whole lease period, so the lease may have expired.
@@ -991,7 +1033,7 @@ async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
     };
     let mut net = Net::up(dir.path(), config).await;
     deploy_two_components(&net).await;
-    net.local.kill("two", Some("core")).await.unwrap();
+    net.local.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
     let app = net.local.state("two").await.unwrap().components[0].pid.unwrap();
     crate::killed::send_signal(u64::from(app), nix::sys::signal::Signal::SIGKILL);
     let observed = net.wait_for_error("infra/lease-lost").await;
@@ -1026,12 +1068,12 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
         ..NetConfig::default()
     };
     let net = Net::up(dir.path(), config).await;
-    let address = net.local.endpoint("n-1", "node", "p2p").unwrap().address;
+    let address = net.local.endpoint("n-1", "p2p").unwrap().address;
     wait_until("the node accepts connections", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
-    net.local.pause("n-1").await.unwrap();
+    net.local.control("n-1", ProcessOp::Pause).await.unwrap();
     let left = net
         .local
         .destroy(Teardown {
@@ -1065,7 +1107,7 @@ async fn a_dropped_backend_is_torn_down_by_its_supervisor() {
         process_table::pids_of_run(&net.run).len() == 3
     })
     .await;
-    net.local.pause("n-1").await.unwrap();
+    net.local.control("n-1", ProcessOp::Pause).await.unwrap();
     let run = net.run.clone();
     drop(net);
     assert_gone(&run, dir.path()).await;

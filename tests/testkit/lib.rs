@@ -19,18 +19,24 @@ use trialnet_chain::rpc::{
     ClientFactory, Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers, RpcError, Status,
     Validator, ValidatorSet,
 };
-use trialnet_engine::backend::{Deployer, KubeNodeDisruption, NodeOps, Teardown};
+use trialnet_engine::backend::{
+    ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Pods, ProcessOp, Stressors,
+    Teardown, Volumes, async_trait, unsupported,
+};
 use trialnet_model::effects::net_of;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::exhaustion::Resource;
 use trialnet_model::link::{
     DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
     rate_burst,
 };
-use trialnet_model::process::{ComponentState, ContainerIdentity, NodeState, RunState, StressEvidence, StressUsage};
+use trialnet_model::process::{
+    ComponentState, ContainerIdentity, KubeNodeEvidence, KubeNodeState, NodeState, Replacement, RunState,
+    StressEvidence, StressUsage,
+};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
 use trialnet_model::record::{Header, NodeEvent, Record, RpcFailure};
-use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::traffic::{Bypass, Traffic, Transport};
 use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence, Writable};
@@ -47,7 +53,6 @@ const GENESIS: &str = r#"{ "app_message": { "auth": {}, "bank": {}, "genutil": {
 pub struct Memory {
     world: Arc<Mutex<World>>,
     events: mpsc::UnboundedSender<Record>,
-    capabilities: Arc<Capabilities>,
     over: CancellationToken,
 }
 
@@ -103,7 +108,7 @@ pub enum Tamper {
     StateFails,
     /// `start` and `resume` take this long.
     RevertSlowly(Ms),
-    /// [`NodeOps::probe_kube_nodes`] fails as if docker were unreachable.
+    /// [`ClusterFaults::probe_kube_nodes`] fails as if docker were unreachable.
     DockerFails,
 }
 
@@ -253,15 +258,10 @@ impl Memory {
             fragile: false,
             destroyed: false,
         };
-        let capabilities = Arc::new(Capabilities {
-            backend: "memory",
-            unsupported: BTreeMap::new(),
-        });
         let records = events.clone();
         let memory = Self {
             world: Arc::new(Mutex::new(world)),
             events,
-            capabilities,
             over: CancellationToken::new(),
         };
         (memory, records, receiver)
@@ -665,11 +665,7 @@ impl MemoryNode {
     /// Pauses or resumes the node.
     fn set_paused(&mut self, paused: bool) -> Result<(), InfraError> {
         if *self.run.borrow() == RunState::Gone {
-            return Err(InfraError {
-                code: "infra/node-down".to_owned(),
-                observed: "it is not running".to_owned(),
-                ..unknown(&self.name)
-            });
+            return Err(InfraError::new(InfraCode::NodeDown, "the node is not running").on_node(&self.name));
         }
         let run = if paused { RunState::Paused } else { RunState::Running };
         self.run.send_replace(run);
@@ -699,16 +695,9 @@ impl MemoryNode {
     }
 }
 
+#[async_trait]
 impl Deployer for Memory {
-    fn capabilities(&self) -> &Capabilities {
-        &self.capabilities
-    }
-
-    fn reserve<'a>(
-        &'a self,
-        requested: &'a [NodeRequest],
-        links: &'a [LinkId],
-    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let node = |requested: &NodeRequest| {
             let ports = requested
@@ -723,78 +712,75 @@ impl Deployer for Memory {
                 .collect();
             (requested.node.clone(), NodeAddresses { ip, ports, volumes })
         };
-        let nodes = requested.iter().map(node).collect();
+        let nodes = requests.iter().map(node).collect();
         let links = links
             .iter()
             .map(|link| (link.clone(), SocketAddr::new(ip, 1)))
             .collect();
-        async move { Ok(Addresses { nodes, links }) }.boxed()
+        Ok(Addresses { nodes, links })
     }
 
-    fn run_job<'a>(&'a self, _job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
+    async fn run_job(&self, _job: &Job) -> Result<JobOutput, InfraError> {
         // Only the genesis job's output is used for rendering.
         let stdout = GENESIS.as_bytes().to_vec();
-        async { Ok(JobOutput { stdout }) }.boxed()
+        Ok(JobOutput { stdout })
     }
 
-    fn prepare_replacements<'a>(&'a self, _later: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        async { Ok(()) }.boxed()
-    }
-
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            for spec in specs {
-                let (run, _) = watch::channel(RunState::Gone);
-                let node = MemoryNode {
-                    name: spec.name.clone(),
-                    version: version(spec),
-                    generation: 0,
-                    height: 0,
-                    last: last_height(spec),
-                    run,
-                    listens: false,
-                    pods: 1,
-                    restarts: 0,
-                    file: vec![0; 64],
-                    signed: spec.name.clone(),
-                    stress: BTreeMap::new(),
-                    stress_probes: 0,
-                    locked: false,
-                    misbehaviors: Vec::new(),
-                    snapshots: BTreeMap::new(),
-                };
-                self.lock().nodes.push(node);
-            }
-            for (index, spec) in specs.iter().enumerate() {
-                if spec.started {
-                    self.run(index);
-                }
-            }
-            let growing = self.clone().grow();
-            let over = self.over.clone();
-            tokio::spawn(async move { over.run_until_cancelled(growing).await });
-            Ok(())
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        for spec in specs {
+            let (run, _) = watch::channel(RunState::Gone);
+            let node = MemoryNode {
+                name: spec.name.clone(),
+                version: version(spec),
+                generation: 0,
+                height: 0,
+                last: last_height(spec),
+                run,
+                listens: false,
+                pods: 1,
+                restarts: 0,
+                file: vec![0; 64],
+                signed: spec.name.clone(),
+                stress: BTreeMap::new(),
+                stress_probes: 0,
+                locked: false,
+                misbehaviors: Vec::new(),
+                snapshots: BTreeMap::new(),
+            };
+            self.lock().nodes.push(node);
         }
-        .boxed()
+        for (index, spec) in specs.iter().enumerate() {
+            if spec.started {
+                self.run(index);
+            }
+        }
+        let growing = self.clone().grow();
+        let over = self.over.clone();
+        tokio::spawn(async move { over.run_until_cancelled(growing).await });
+        Ok(())
     }
 
-    fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
-        let exhausted = self.lock().exhausted.map(|resource| InfraError {
-            code: resource.code().to_owned(),
-            node: None,
-            expected: format!("enough {}", resource.name()),
-            observed: format!("the host is out of {}", resource.name()),
-        });
-        std::future::ready(exhausted).boxed()
+    async fn exhausted_resource(&self) -> Option<InfraError> {
+        let resource = self.lock().exhausted?;
+        let code = serde_json::from_value(resource.code().to_string().into()).ok()?;
+        Some(InfraError::new(code, format!("the host is out of {}", resource.name())))
     }
 
-    fn ops(&self) -> Arc<dyn NodeOps> {
-        Arc::new(self.clone())
+    fn ops(&self) -> NodeOps {
+        let this = Arc::new(self.clone());
+        NodeOps {
+            volumes: Some(this.clone()),
+            mounts: Some(this.clone()),
+            stressors: Some(this.clone()),
+            pods: Some(this.clone()),
+            cluster: Some(this.clone()),
+            ..NodeOps::new(this)
+        }
     }
 
-    fn destroy(&self, method: Teardown) -> BoxFuture<'_, Vec<String>> {
-        if method.grace > Ms(0) && self.lock().tamper == Tamper::IgnoreSigterm {
-            return std::future::pending().boxed();
+    async fn destroy(&self, teardown: Teardown) -> Vec<String> {
+        if teardown.grace > Ms(0) && self.lock().tamper == Tamper::IgnoreSigterm {
+            return std::future::pending().await;
         }
         let panics = self.lock().tamper == Tamper::PanicAtEnd;
         if panics {
@@ -808,15 +794,14 @@ impl Deployer for Memory {
         }
         world.destroyed = true;
         let something = world.tamper == Tamper::LeaveSomething;
-        let left = Vec::from_iter(something.then(|| "something".to_owned()));
-        std::future::ready(left).boxed()
+        Vec::from_iter(something.then(|| "something".to_owned()))
     }
 }
 
-impl NodeOps for Memory {
-    fn kill<'a>(&'a self, node: &'a str, _component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
+impl Memory {
+    fn kill(&self, node: &str) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
-        let done = match tamper {
+        match tamper {
             Tamper::KillNothing => Ok(()),
             Tamper::KillMore => {
                 let mut world = self.lock();
@@ -831,280 +816,73 @@ impl NodeOps for Memory {
                 self.with(node, |node| node.exit(&self.events, None, true))
             }
             _ => self.with(node, |node| node.exit(&self.events, None, true)),
-        };
-        async { done }.boxed()
-    }
-
-    fn crash<'a>(&'a self, node: &'a str, component: Option<&'a str>) -> BoxFuture<'a, Result<(), InfraError>> {
-        if self.has_pods() {
-            let done = self.exit_and_restart(node, |node| node.restarts += 1);
-            return async { done }.boxed();
         }
-        // Only trialnet restarts a local process.
-        self.kill(node, component)
     }
 
-    fn remove_pod<'a>(&'a self, node: &'a str, method: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
-        let (tamper, persistence) = {
+    async fn start(&self, node: &str) -> Result<(), InfraError> {
+        self.delay_revert().await;
+        let index = {
             let world = self.lock();
-            (world.tamper, world.plan.network.persistence)
+            if world.tamper == Tamper::StartNothing {
+                return Err(unknown("the binary"));
+            }
+            let index = world.nodes.iter().position(|known| known.name == node);
+            let index = index.ok_or_else(|| unknown(node))?;
+            if *world.nodes[index].run.borrow() != RunState::Gone {
+                return Err(InfraError::new(InfraCode::NodeRunning, "the node is already running").on_node(node));
+            }
+            index
         };
-        let done = if method == Removal::Evict && tamper == Tamper::RefuseEvictions {
-            Err(InfraError {
-                code: "infra/eviction-refused".to_owned(),
-                ..unknown(node)
-            })
-        } else {
-            self.exit_and_restart(node, |node| {
-                node.pods += 1;
-                node.restarts = 0;
-                if persistence.is_lost(true) {
-                    node.height = 0;
-                }
-            })
-        };
-        async { done }.boxed()
+        self.run(index);
+        Ok(())
     }
 
-    fn disrupt_kube_nodes<'a>(
-        &'a self,
-        fault: &'a str,
-        nodes: &'a [NodeName],
-        method: KubeNodeDisruption,
-    ) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            if self.lock().tamper == Tamper::RemoveNothing {
-                return Ok(());
-            }
-            self.lock()
-                .kube_nodes
-                .insert(fault.to_owned(), (method, nodes.to_vec()));
-            for node in nodes {
-                match method {
-                    // Each pod is rescheduled on another cluster node.
-                    KubeNodeDisruption::Drain(_) => self.remove_pod(node, Removal::Evict).await?,
-                    KubeNodeDisruption::Cordon => {}
-                    KubeNodeDisruption::Fail(_) => self.with(node, |node| node.exit(&self.events, None, false))?,
-                }
-            }
-            Ok(())
+    async fn replace(&self, spec: &NodeSpec) -> Result<(), InfraError> {
+        if self.lock().tamper == Tamper::StartMore {
+            self.with(&spec.name, |node| node.generation += 1)?;
         }
-        .boxed()
-    }
-
-    fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        let disrupted = self.lock().kube_nodes.contains_key(fault);
-        let result = if self.lock().tamper == Tamper::DockerFails {
-            Err(InfraError {
-                code: "infra/kube-node-docker".to_owned(),
-                ..unknown(fault)
-            })
-        } else if disrupted {
-            Ok("disrupted".to_owned())
-        } else {
-            Err(InfraError {
-                code: "infra/kube-node-missing".to_owned(),
-                ..unknown(fault)
-            })
-        };
-        async { result }.boxed()
-    }
-
-    fn restore_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            let disrupted = {
-                let kube_nodes = &mut self.lock().kube_nodes;
-                match kube_nodes.get(fault) {
-                    // Keep cordons, because the revert check probes whether they are schedulable again.
-                    Some((KubeNodeDisruption::Cordon, _)) => None,
-                    _ => kube_nodes.remove(fault),
-                }
-            };
-            let Some((KubeNodeDisruption::Fail(_), nodes)) = disrupted else {
-                return Ok(());
-            };
-            for node in nodes {
-                self.start(&node).await?;
-            }
-            Ok(())
+        if self.lock().tamper != Tamper::ReplaceNothing {
+            self.with(&spec.name, |node| node.version = version(spec))?;
+            self.with(&spec.name, |node| node.last = last_height(spec))?;
         }
-        .boxed()
+        self.start(&spec.name).await
     }
 
-    fn wipe<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        if self.lock().tamper == Tamper::WipeNothing {
-            return after_data_change(Ok(()));
-        }
-        let done = self.with(node, |node| node.height = 0);
-        after_data_change(done)
-    }
-
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
-        let nothing = self.lock().tamper == Tamper::CorruptNothing;
-        let offsets = damages.iter().flat_map(|damage| &damage.offsets);
-        let offsets: Vec<usize> = offsets.filter_map(|offset| usize::try_from(*offset).ok()).collect();
-        let done = self.with(node, |node| {
-            for offset in offsets.into_iter().filter(|_| !nothing) {
-                node.file[offset] = !node.file[offset];
-            }
-        });
-        after_data_change(done)
-    }
-
-    fn read<'a>(&'a self, node: &'a str, _file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        let signed = self.with(node, |node| node.signed.clone());
-        async { signed }.boxed()
-    }
-
-    fn copy<'a>(&'a self, node: &'a str, operation: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
-        let done = self.with(node, |node| match operation {
-            SnapshotOp::Save { name } => {
-                node.snapshots.insert(name.clone(), node.height);
-            }
-            SnapshotOp::Restore { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
-            SnapshotOp::Write { text, .. } => node.signed.clone_from(text),
-        });
-        after_data_change(done)
-    }
-
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
-        let digest = self.with(node, |node| Digest {
-            file: "blocks".to_owned(),
-            size: 64,
-            // The content serves as the digest.
-            sha256: format!("{:?}", node.file),
-        });
-        let there = pattern == "blocks" || self.with(node, |node| pattern == "*" && node.height > 0) == Ok(true);
-        async move { Ok(if there { vec![digest?] } else { Vec::new() }) }.boxed()
-    }
-
-    fn stop<'a>(&'a self, node: &'a str, _grace: Ms) -> BoxFuture<'a, Result<(), InfraError>> {
-        let done = self.with(node, |node| node.exit(&self.events, Some(0), true));
-        async { done }.boxed()
-    }
-
-    fn start<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            self.delay_revert().await;
-            let index = {
-                let world = self.lock();
-                if world.tamper == Tamper::StartNothing {
-                    return Err(unknown("the binary"));
-                }
-                let index = world.nodes.iter().position(|known| known.name == node);
-                let index = index.ok_or_else(|| unknown(node))?;
-                if *world.nodes[index].run.borrow() != RunState::Gone {
-                    return Err(InfraError {
-                        code: "infra/node-running".to_owned(),
-                        expected: "a node that is down".to_owned(),
-                        observed: "it is already running".to_owned(),
-                        ..unknown(node)
-                    });
-                }
-                index
-            };
-            self.run(index);
-            Ok(())
-        }
-        .boxed()
-    }
-
-    fn replace<'a>(&'a self, spec: &'a NodeSpec) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            if self.lock().tamper == Tamper::StartMore {
-                self.with(&spec.name, |node| node.generation += 1)?;
-            }
-            if self.lock().tamper != Tamper::ReplaceNothing {
-                self.with(&spec.name, |node| node.version = version(spec))?;
-                self.with(&spec.name, |node| node.last = last_height(spec))?;
-            }
-            self.start(&spec.name).await
-        }
-        .boxed()
-    }
-
-    fn pause<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
-        let tamper = self.lock().tamper;
-        assert!(tamper != Tamper::PanicAtPause, "simulated panic in pause");
-        let done = self.with(node, |node| node.set_paused(true)).and_then(|done| done);
-        async { done }.boxed()
-    }
-
-    fn resume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    async fn resume(&self, node: &str) -> Result<(), InfraError> {
         if let Tamper::ResumeFails(times @ 1..) = &mut self.lock().tamper {
             *times -= 1;
-            return async { Err(unknown("the process")) }.boxed();
+            return Err(unknown("the process"));
         }
-        async move {
-            self.delay_revert().await;
-            self.with(node, |node| node.set_paused(false))?
-        }
-        .boxed()
+        self.delay_revert().await;
+        self.with(node, |node| node.set_paused(false))?
     }
+}
 
-    fn shape<'a>(&'a self, shapes: &'a [LinkShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        let mut world = self.lock();
-        let mut requested = shapes.to_vec();
-        match world.tamper {
-            Tamper::CutNothing => return async { Ok(()) }.boxed(),
-            Tamper::DelayMore => (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
-            Tamper::CutMore | Tamper::DelayOthers => {
-                if let Some(first) = shapes.first() {
-                    requested = world.every_link(first);
-                }
+#[async_trait]
+impl Nodes for Memory {
+    async fn control(&self, node: &str, op: ProcessOp<'_>) -> Result<(), InfraError> {
+        match op {
+            ProcessOp::Start => self.start(node).await,
+            ProcessOp::Replace(spec) => self.replace(spec).await,
+            ProcessOp::Stop(_) => self.with(node, |node| node.exit(&self.events, Some(0), true)),
+            ProcessOp::Crash(_) if self.has_pods() => self.exit_and_restart(node, |node| node.restarts += 1),
+            // Only trialnet restarts a local process.
+            ProcessOp::Kill(_) | ProcessOp::Crash(_) => self.kill(node),
+            ProcessOp::Pause => {
+                let tamper = self.lock().tamper;
+                assert!(tamper != Tamper::PanicAtPause, "simulated panic in pause");
+                self.with(node, |node| node.set_paused(true))?
             }
-            _ => {}
+            ProcessOp::Resume => self.resume(node).await,
         }
-        world.shapes = requested;
-        async { Ok(()) }.boxed()
     }
 
-    fn filter<'a>(&'a self, shapes: &'a [PacketShape]) -> BoxFuture<'a, Result<(), InfraError>> {
-        let mut world = self.lock();
-        if world.tamper != Tamper::CutNothing {
-            world.filters = shapes.to_vec();
-        }
-        async { Ok(()) }.boxed()
-    }
-
-    fn probe_packets<'a>(
-        &'a self,
-        pairs: &'a [(NodeName, NodeName)],
-        burst: ProbeBurst,
-    ) -> BoxFuture<'a, Result<Vec<PacketEvidence>, InfraError>> {
-        let took = burst.spread.unwrap_or(Ms(100));
-        let world = self.lock();
-        let evidence = |(from, to): &(NodeName, NodeName)| {
-            let (lost, rate) = world.filter(from, to);
-            let most = rate.map(|rate| rate_burst(rate) + rate / 8 * took.0 / 1000);
-            let most = most.map(|bytes| bytes / u64::from(burst.size + DATAGRAM_HEADERS));
-            let most = most.map_or(u32::MAX, |count| u32::try_from(count).unwrap_or(u32::MAX));
-            PacketEvidence {
-                from: from.clone(),
-                to: to.clone(),
-                sent: burst.count,
-                received: arrived(burst.count, lost).min(most),
-                took,
-                counted: took,
-            }
-        };
-        let evidence = pairs.iter().map(evidence).collect();
-        drop(world);
-        async { Ok(evidence) }.boxed()
-    }
-
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    async fn state(&self, node: &str) -> Result<NodeState, InfraError> {
         if self.lock().tamper == Tamper::StateFails {
-            let error = InfraError {
-                code: "infra/io".to_owned(),
-                node: Some(node.to_owned()),
-                expected: format!("the state of {node}"),
-                observed: "the state is unavailable".to_owned(),
-            };
-            return std::future::ready(Err(error)).boxed();
+            return Err(InfraError::new(InfraCode::Io, "the state is unavailable").on_node(node));
         }
         let has_pods = self.has_pods();
-        let state = self.with(node, |node| NodeState {
+        self.with(node, |node| NodeState {
             components: vec![ComponentState {
                 name: "node".to_owned(),
                 pid: Some(node.pid(0)),
@@ -1116,147 +894,10 @@ impl NodeOps for Memory {
                     restarts: node.restarts,
                 }),
             }],
-        });
-        async { state }.boxed()
+        })
     }
 
-    fn lock_volume<'a>(&'a self, node: &'a str, on: bool) -> BoxFuture<'a, Result<(), InfraError>> {
-        let nothing = self.lock().tamper == Tamper::StressNothing;
-        let done = self.with(node, |node| {
-            if on && !nothing {
-                // The process is terminated, and cannot start on a read-only volume.
-                node.exit(&self.events, None, true);
-            }
-            node.locked = on && !nothing;
-        });
-        async { done }.boxed()
-    }
-
-    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
-        let locked = self.with(node, |node| node.locked);
-        async move {
-            let read_only = locked?;
-            let refused = read_only.then(|| "Read-only file system".to_owned());
-            let (component, observed) = (
-                "node".to_owned(),
-                Writable {
-                    read_only,
-                    write_error: refused,
-                },
-            );
-            Ok(vec![VolumeEvidence { component, observed }])
-        }
-        .boxed()
-    }
-
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
-        async move {
-            let read_counts = || self.with(node, |node| (node.pods, node.restarts));
-            let (before, mut run) = (read_counts()?, self.with(node, |node| node.run.subscribe())?);
-            loop {
-                let now = read_counts()?;
-                if now != before {
-                    return Ok(format!("{node}: pod {} instead of {}", now.0, before.0));
-                }
-                if run.changed().await.is_err() {
-                    return futures::future::pending().await;
-                }
-            }
-        }
-        .boxed()
-    }
-
-    fn probe_links<'a>(
-        &'a self,
-        links: &'a [LinkId],
-        probe: LinkProbeOptions,
-    ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
-        async move {
-            // Advance virtual time; otherwise a polling caller would spin forever.
-            tokio::time::sleep(LINK_PROBE_TIME.duration()).await;
-            let collect_evidence = || {
-                let world = self.lock();
-                let evidence = |link: &LinkId| {
-                    let shape = world.shapes.iter().find(|shape| shape.link == *link);
-                    let LinkId { from, to, .. } = link;
-                    let blocked = world.is_blocked(from, to) || world.is_blocked(to, from);
-                    let cut = blocked || shape.is_some_and(|shape| shape.cut);
-                    // A round trip.
-                    let latency = shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
-                    let bytes = if cut { 0 } else { world.height };
-                    let mut nodes = world.nodes.iter();
-                    let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
-                    let first_byte = (responds && !cut && latency < probe.timeout).then_some(latency);
-                    LinkEvidence {
-                        link: link.clone(),
-                        first_byte,
-                        baseline: (responds && probe.baseline).then_some(Ms(0)),
-                        open: Some(BTreeMap::from([(1, bytes)])),
-                        accepted: Some(BTreeMap::from([(1, bytes)])),
-                    }
-                };
-                links.iter().map(evidence).collect()
-            };
-            Ok(collect_evidence())
-        }
-        .boxed()
-    }
-
-    fn traffic<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<Traffic>, InfraError>> {
-        async move { Ok(Some(self.lock().traffic(nodes))) }.boxed()
-    }
-
-    fn stress<'a>(&'a self, node: &'a str, all: &'a BTreeMap<String, Stress>) -> BoxFuture<'a, Result<(), InfraError>> {
-        async move {
-            let tamper = self.lock().tamper;
-            let events = self.events.clone();
-            self.with(node, |node| {
-                if all.values().any(|stress| stress.fill.is_some()) {
-                    // It cannot write.
-                    node.exit(&events, Some(1), false);
-                }
-                if tamper == Tamper::StressForEver {
-                    node.stress.extend(all.clone());
-                } else if tamper != Tamper::StressNothing {
-                    node.stress.clone_from(all);
-                }
-            })
-        }
-        .boxed()
-    }
-
-    fn probe_stress<'a>(
-        &'a self,
-        node: &'a str,
-        fault: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
-        async move {
-            let (stress, probes) = self.with(node, |node| {
-                node.stress_probes += 1;
-                (node.stress.get(fault).copied(), node.stress_probes)
-            })?;
-            let held = match self.lock().tamper {
-                Tamper::StressSlowly(most) => most.min(probes << 16),
-                _ => u64::MAX,
-            };
-            let took = Ms(100);
-            let usage = stress.map(|Stress { cpu, memory, fill, .. }| StressUsage {
-                busy: cpu,
-                used: Ms(took.0 * u64::from(cpu)),
-                took,
-                memory: memory.min(held),
-                full: fill.map_or(0, |fill| fill.percent),
-            });
-            let component = "node".to_owned();
-            Ok(vec![StressEvidence {
-                component,
-                observed: usage,
-            }])
-        }
-        .boxed()
-    }
-
-    fn endpoint(&self, node: &str, _component: &str, _port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &str, _port: &str) -> Result<Endpoint, InfraError> {
         let world = self.lock();
         let index = (world.nodes.iter()).position(|known| known.name == node);
         let index = index.ok_or_else(|| unknown(node))?;
@@ -1278,8 +919,320 @@ impl NodeOps for Memory {
         PathBuf::from(format!("/nonexistent/{node}.{component}.log"))
     }
 
-    fn renew(&self) -> BoxFuture<'_, Result<(), InfraError>> {
-        async { Ok(()) }.boxed()
+    async fn renew_leases(&self) -> Result<(), InfraError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Links for Memory {
+    async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
+        let mut world = self.lock();
+        let mut requested = state.shapes.clone();
+        match world.tamper {
+            Tamper::CutNothing => return Ok(()),
+            Tamper::DelayMore => (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
+            Tamper::CutMore | Tamper::DelayOthers => {
+                if let Some(first) = state.shapes.first() {
+                    requested = world.every_link(first);
+                }
+            }
+            _ => {}
+        }
+        world.shapes = requested;
+        world.filters.clone_from(&state.packets);
+        Ok(())
+    }
+
+    async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
+        // Advance virtual time; otherwise a polling caller would spin forever.
+        tokio::time::sleep(LINK_PROBE_TIME.duration()).await;
+        let collect_evidence = || {
+            let world = self.lock();
+            let evidence = |link: &LinkId| {
+                let shape = world.shapes.iter().find(|shape| shape.link == *link);
+                let LinkId { from, to, .. } = link;
+                let blocked = world.is_blocked(from, to) || world.is_blocked(to, from);
+                let cut = blocked || shape.is_some_and(|shape| shape.cut);
+                // A round trip.
+                let latency = shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
+                let bytes = if cut { 0 } else { world.height };
+                let mut nodes = world.nodes.iter();
+                let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
+                let first_byte = (responds && !cut && latency < options.timeout).then_some(latency);
+                LinkEvidence {
+                    link: link.clone(),
+                    first_byte,
+                    baseline: (responds && options.baseline).then_some(Ms(0)),
+                    open: Some(BTreeMap::from([(1, bytes)])),
+                    accepted: Some(BTreeMap::from([(1, bytes)])),
+                }
+            };
+            links.iter().map(evidence).collect()
+        };
+        Ok(collect_evidence())
+    }
+
+    async fn probe_packets(
+        &self,
+        pairs: &[(NodeName, NodeName)],
+        burst: ProbeBurst,
+    ) -> Result<Vec<PacketEvidence>, InfraError> {
+        let took = burst.spread.unwrap_or(Ms(100));
+        let world = self.lock();
+        let evidence = |(from, to): &(NodeName, NodeName)| {
+            let (lost, rate) = world.filter(from, to);
+            let most = rate.map(|rate| rate_burst(rate) + rate / 8 * took.0 / 1000);
+            let most = most.map(|bytes| bytes / u64::from(burst.size + DATAGRAM_HEADERS));
+            let most = most.map_or(u32::MAX, |count| u32::try_from(count).unwrap_or(u32::MAX));
+            PacketEvidence {
+                from: from.clone(),
+                to: to.clone(),
+                sent: burst.count,
+                received: arrived(burst.count, lost).min(most),
+                took,
+                counted: took,
+            }
+        };
+        let evidence = pairs.iter().map(evidence).collect();
+        drop(world);
+        Ok(evidence)
+    }
+
+    async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
+        Ok(Some(self.lock().traffic(nodes)))
+    }
+}
+
+#[async_trait]
+impl Volumes for Memory {
+    async fn wipe(&self, node: &str) -> Result<(), InfraError> {
+        if self.lock().tamper == Tamper::WipeNothing {
+            return after_data_change(Ok(())).await;
+        }
+        let done = self.with(node, |node| node.height = 0);
+        after_data_change(done).await
+    }
+
+    async fn corrupt(&self, node: &str, damages: &[Damage]) -> Result<(), InfraError> {
+        let nothing = self.lock().tamper == Tamper::CorruptNothing;
+        let offsets = damages.iter().flat_map(|damage| &damage.offsets);
+        let offsets: Vec<usize> = offsets.filter_map(|offset| usize::try_from(*offset).ok()).collect();
+        let done = self.with(node, |node| {
+            for offset in offsets.into_iter().filter(|_| !nothing) {
+                node.file[offset] = !node.file[offset];
+            }
+        });
+        after_data_change(done).await
+    }
+
+    async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
+        let done = self.with(node, |node| match op {
+            SnapshotOp::Save { name } => {
+                node.snapshots.insert(name.clone(), node.height);
+            }
+            SnapshotOp::Restore { name, .. } => node.height = node.snapshots.get(name).copied().unwrap_or(0),
+            SnapshotOp::Write { text, .. } => node.signed.clone_from(text),
+        });
+        after_data_change(done).await
+    }
+
+    async fn read(&self, node: &str, _file: &str) -> Result<String, InfraError> {
+        self.with(node, |node| node.signed.clone())
+    }
+
+    async fn digests(&self, node: &str, pattern: &str) -> Result<Vec<Digest>, InfraError> {
+        let digest = self.with(node, |node| Digest {
+            file: "blocks".to_owned(),
+            size: 64,
+            // The content serves as the digest.
+            sha256: format!("{:?}", node.file),
+        });
+        let there = pattern == "blocks"
+            || self
+                .with(node, |node| pattern == "*" && node.height > 0)
+                .unwrap_or(false);
+        Ok(if there { vec![digest?] } else { Vec::new() })
+    }
+}
+
+#[async_trait]
+impl Mounts for Memory {
+    async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError> {
+        let nothing = self.lock().tamper == Tamper::StressNothing;
+        self.with(node, |node| {
+            if read_only && !nothing {
+                // The process is terminated, and cannot start on a read-only volume.
+                node.exit(&self.events, None, true);
+            }
+            node.locked = read_only && !nothing;
+        })
+    }
+
+    async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
+        let locked = self.with(node, |node| node.locked);
+
+        let read_only = locked?;
+        let refused = read_only.then(|| "Read-only file system".to_owned());
+        let (component, observed) = (
+            "node".to_owned(),
+            Writable {
+                read_only,
+                write_error: refused,
+            },
+        );
+        Ok(vec![VolumeEvidence { component, observed }])
+    }
+}
+
+#[async_trait]
+impl Stressors for Memory {
+    async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+        let tamper = self.lock().tamper;
+        let events = self.events.clone();
+        self.with(node, |node| {
+            if stressors.values().any(|stress| stress.fill.is_some()) {
+                // It cannot write.
+                node.exit(&events, Some(1), false);
+            }
+            if tamper == Tamper::StressForEver {
+                node.stress.extend(stressors.clone());
+            } else if tamper != Tamper::StressNothing {
+                node.stress.clone_from(stressors);
+            }
+        })
+    }
+
+    async fn probe_stress(&self, node: &str, fault: &str) -> Result<Vec<StressEvidence>, InfraError> {
+        let (stress, probes) = self.with(node, |node| {
+            node.stress_probes += 1;
+            (node.stress.get(fault).copied(), node.stress_probes)
+        })?;
+        let held = match self.lock().tamper {
+            Tamper::StressSlowly(most) => most.min(probes << 16),
+            _ => u64::MAX,
+        };
+        let took = Ms(100);
+        let usage = stress.map(|Stress { cpu, memory, fill, .. }| StressUsage {
+            busy: cpu,
+            used: Ms(took.0 * u64::from(cpu)),
+            took,
+            memory: memory.min(held),
+            full: fill.map_or(0, |fill| fill.percent),
+        });
+        let component = "node".to_owned();
+        Ok(vec![StressEvidence {
+            component,
+            observed: usage,
+        }])
+    }
+}
+
+#[async_trait]
+impl Pods for Memory {
+    async fn remove_pod(&self, node: &str, removal: Removal) -> Result<(), InfraError> {
+        let (tamper, persistence) = {
+            let world = self.lock();
+            (world.tamper, world.plan.network.persistence)
+        };
+        if removal == Removal::Evict && tamper == Tamper::RefuseEvictions {
+            Err(InfraError::new(
+                InfraCode::EvictionRefused,
+                "the disruption budget blocks the eviction",
+            ))
+        } else {
+            self.exit_and_restart(node, |node| {
+                node.pods += 1;
+                node.restarts = 0;
+                if persistence.is_lost(true) {
+                    node.height = 0;
+                }
+            })
+        }
+    }
+
+    async fn wait_for_replacement(&self, node: &str) -> Result<Replacement, InfraError> {
+        let read_counts = || self.with(node, |node| (node.pods, node.restarts));
+        let (before, mut run) = (read_counts()?, self.with(node, |node| node.run.subscribe())?);
+        loop {
+            let now = read_counts()?;
+            if now != before {
+                let (old, new) = (format!("{node}-{}", before.0), format!("{node}-{}", now.0));
+                return Ok(if old == new {
+                    Replacement::ContainerRestarted { restarts: now.1 }
+                } else {
+                    Replacement::PodReplaced { old, new }
+                });
+            }
+            if run.changed().await.is_err() {
+                return futures::future::pending().await;
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl ClusterFaults for Memory {
+    async fn disrupt_kube_nodes(
+        &self,
+        fault: &str,
+        nodes: &[NodeName],
+        disruption: KubeNodeDisruption,
+    ) -> Result<(), InfraError> {
+        if self.lock().tamper == Tamper::RemoveNothing {
+            return Ok(());
+        }
+        self.lock()
+            .kube_nodes
+            .insert(fault.to_owned(), (disruption, nodes.to_vec()));
+        for node in nodes {
+            match disruption {
+                // Each pod is rescheduled on another cluster node.
+                KubeNodeDisruption::Drain(_) => self.remove_pod(node, Removal::Evict).await?,
+                KubeNodeDisruption::Cordon => {}
+                KubeNodeDisruption::Fail(_) => self.with(node, |node| node.exit(&self.events, None, false))?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn probe_kube_nodes(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError> {
+        let disrupted = self.lock().kube_nodes.contains_key(fault);
+        if self.lock().tamper == Tamper::DockerFails {
+            Err(InfraError::new(InfraCode::KubeNodeDocker, "docker is unreachable"))
+        } else if disrupted {
+            Ok(vec![KubeNodeEvidence {
+                name: "worker".to_owned(),
+                state: KubeNodeState::Cordoned,
+            }])
+        } else {
+            Err(InfraError::new(
+                InfraCode::KubeNodeMissing,
+                "the fault targeted no cluster node",
+            ))
+        }
+    }
+
+    async fn restore_kube_nodes(&self, fault: &str) -> Result<(), InfraError> {
+        let disrupted = {
+            let kube_nodes = &mut self.lock().kube_nodes;
+            match kube_nodes.get(fault) {
+                // Keep cordons, because the revert check probes whether they are schedulable again.
+                Some((KubeNodeDisruption::Cordon, _)) => None,
+                _ => kube_nodes.remove(fault),
+            }
+        };
+        let Some((KubeNodeDisruption::Fail(_), nodes)) = disrupted else {
+            return Ok(());
+        };
+        for node in nodes {
+            self.start(&node).await?;
+        }
+        Ok(())
+    }
+
+    async fn pause_api_server(&self, _duration: Ms) -> Result<(), InfraError> {
+        Err(unsupported("pause the API server"))
     }
 }
 
@@ -1308,12 +1261,7 @@ fn last_height(spec: &NodeSpec) -> Option<u64> {
 }
 
 fn unknown(node: &str) -> InfraError {
-    InfraError {
-        code: "infra/io".to_owned(),
-        node: Some(node.to_owned()),
-        expected: format!("{node} can be acted on"),
-        observed: "there is no such node".to_owned(),
-    }
+    InfraError::new(InfraCode::Io, format!("there is no such node: {node}")).on_node(node)
 }
 
 /// The RPC of one node.
@@ -1324,12 +1272,9 @@ struct Rpc {
 }
 
 /// Returns the result of a data change after its simulated duration.
-fn after_data_change<'a>(done: Result<(), InfraError>) -> BoxFuture<'a, Result<(), InfraError>> {
-    async {
-        tokio::time::sleep(DATA_CHANGE_TIME.duration()).await;
-        done
-    }
-    .boxed()
+async fn after_data_change(done: Result<(), InfraError>) -> Result<(), InfraError> {
+    tokio::time::sleep(DATA_CHANGE_TIME.duration()).await;
+    done
 }
 
 fn rpc_failure(cause: RpcFailure, detail: &str) -> RpcError {

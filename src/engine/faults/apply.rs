@@ -12,6 +12,7 @@ use super::super::probe::{ActiveRules, Prober};
 use super::{
     ActiveFault, DesiredRunState, desired_run_state, filters, is_read_only, set_misbehavior, shapes, stressors,
 };
+use crate::backend::{LinkState, ProcessOp};
 
 /// The faults that were active when a change was queued. Changes to a resource are applied in the order of their
 /// snapshots, so the last one leaves it in the current state.
@@ -39,9 +40,11 @@ impl DesiredState {
     pub(super) async fn drop_target(&self, kind: &FaultKind, node: &NodeName) -> Result<(), InfraError> {
         let ops = &self.prober.ops;
         match kind {
-            FaultKind::DiskReadOnly if !is_read_only(&self.active, node) => ops.lock_volume(node, false).await,
+            FaultKind::DiskReadOnly if !is_read_only(&self.active, node) => {
+                async { ops.mounts()?.set_read_only(node, false).await }.await
+            }
             FaultKind::Pause if desired_run_state(&self.active, &self.present, node) != DesiredRunState::Paused => {
-                ops.resume(node).await
+                ops.nodes.control(node, ProcessOp::Resume).await
             }
             _ => self.apply_shared(kind, std::slice::from_ref(node)).await,
         }
@@ -49,10 +52,12 @@ impl DesiredState {
 
     /// Applies the link shapes and packet rules of the active faults.
     async fn shape(&self) -> Result<(), InfraError> {
-        self.prober.ops.shape(&shapes(&self.plan, &self.active)).await?;
-        let filters = filters(&self.plan, &self.active);
-        self.rules.begin_update(filters.clone());
-        self.prober.ops.filter(&filters).await?;
+        let state = LinkState {
+            shapes: shapes(&self.plan, &self.active),
+            packets: filters(&self.plan, &self.active),
+        };
+        self.rules.begin_update(state.packets.clone());
+        self.prober.ops.links.set_links(&state).await?;
         self.rules.commit_update();
         Ok(())
     }
@@ -61,7 +66,7 @@ impl DesiredState {
     async fn stress(&self, nodes: &[NodeName]) -> Result<(), InfraError> {
         let set = nodes.iter().map(|node| async move {
             let all = stressors(&self.active, node);
-            self.prober.ops.stress(node, &all).await
+            async { self.prober.ops.stressors()?.set_stressors(node, &all).await }.await
         });
         try_join_all(set).await.map(drop)
     }
@@ -77,12 +82,12 @@ impl DesiredState {
             FaultKind::Stress(_) | FaultKind::DiskFill(_) => self.stress(&active.targets).await,
             FaultKind::DiskReadOnly => {
                 let free = active.targets.iter().filter(|node| !is_read_only(&self.active, node));
-                let open = free.map(|node| self.prober.ops.lock_volume(node, false));
+                let open = free.map(|node| async { self.prober.ops.mounts()?.set_read_only(node, false).await });
                 try_join_all(open).await.map(drop)
             }
             _ if active.auto_restarts => Ok(()),
             FaultKind::Drain | FaultKind::Cordon | FaultKind::NodeFailure(_) => {
-                self.prober.ops.restore_kube_nodes(&active.fault.id).await
+                async { self.prober.ops.cluster()?.restore_kube_nodes(&active.fault.id).await }.await
             }
             FaultKind::Kill | FaultKind::Stop | FaultKind::Remove(_) => {
                 let up = |node: &&NodeName| {
@@ -104,7 +109,7 @@ impl DesiredState {
                         .targets
                         .iter()
                         .filter(awake)
-                        .map(|node| self.prober.ops.resume(node)),
+                        .map(|node| self.prober.ops.nodes.control(node, ProcessOp::Resume)),
                 )
                 .await
                 .map(drop)
@@ -133,11 +138,11 @@ impl DesiredState {
             let mut components = state.components.iter();
             components.all(|component| component.run != RunState::Gone)
         };
-        if !self.prober.ops.state(node).await.is_ok_and(there) {
-            self.prober.ops.start(node).await?;
+        if !self.prober.ops.nodes.state(node).await.is_ok_and(there) {
+            self.prober.ops.nodes.control(node, ProcessOp::Start).await?;
         }
         if desired_run_state(&self.active, &self.present, node) == DesiredRunState::Paused {
-            self.prober.ops.pause(node).await?;
+            self.prober.ops.nodes.control(node, ProcessOp::Pause).await?;
         }
         Ok(())
     }
@@ -147,7 +152,7 @@ impl DesiredState {
         if set_misbehavior(&self.prober, node, None).await.is_ok() {
             return Ok(());
         }
-        self.prober.ops.stop(node, Ms(500)).await?;
-        self.prober.ops.start(node).await
+        self.prober.ops.nodes.control(node, ProcessOp::Stop(Ms(500))).await?;
+        self.prober.ops.nodes.control(node, ProcessOp::Start).await
     }
 }

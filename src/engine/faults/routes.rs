@@ -101,7 +101,7 @@ impl RouteCheck {
     pub(super) async fn wait_for_use(&self, prober: &Prober) -> Result<(), ProbeFailure> {
         let deadline = Instant::now() + DIAL_TIMEOUT.duration();
         loop {
-            let failure = match prober.ops.traffic(&self.nodes).await {
+            let failure = match prober.ops.links.probe_traffic(&self.nodes).await {
                 Ok(Some(traffic)) => {
                     self.reject_bypass(&traffic)?;
                     let Some(links) = self.unused_links(&traffic) else {
@@ -132,7 +132,7 @@ impl RouteCheck {
     /// # Errors
     /// The nodes bypass a link. Sockets that cannot be read are no evidence of that.
     pub(super) async fn recheck(&self, prober: &Prober) -> Result<(), ProbeFailure> {
-        match prober.ops.traffic(&self.nodes).await {
+        match prober.ops.links.probe_traffic(&self.nodes).await {
             Ok(Some(traffic)) => self.reject_bypass(&traffic),
             Ok(None) | Err(_) => Ok(()),
         }

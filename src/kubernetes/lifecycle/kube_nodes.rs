@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_agent::registry::GcReport;
 use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_model::process::KubeNodeState;
 use trialnet_model::{NodeName, Outage, Provider, env};
 
 use crate::api::watch::NamespaceView;
@@ -224,15 +225,13 @@ async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Res
 ///
 /// # Errors
 /// `infra/kube-node-state` if it is not; `infra/kube-node-docker` if docker fails.
-pub async fn verify_outage(kube_node: &str, cluster: &str, outage: Outage) -> Result<String, InfraError> {
-    let expected = match outage {
-        Outage::Stop => "exited",
-        Outage::Pause => PAUSED,
+pub async fn verify_outage(kube_node: &str, cluster: &str, outage: Outage) -> Result<KubeNodeState, InfraError> {
+    let (expected, evidence) = match outage {
+        Outage::Stop => ("exited", KubeNodeState::Stopped),
+        Outage::Pause => (PAUSED, KubeNodeState::Paused),
     };
     match inspect_container(kube_node).await? {
-        Some((state, of)) if state == expected && of == cluster => {
-            Ok(format!("{} reports that {kube_node} is {state}", env::kind_provider()))
-        }
+        Some((state, of)) if state == expected && of == cluster => Ok(evidence),
         observed => Err(infra_error(
             "infra/kube-node-state",
             format!("the container {kube_node} is {expected}"),

@@ -3,15 +3,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::endpoint::{ByteStream, Dialer};
 use trialnet_chain::observe::pod::{PodObserver, Settings};
 use trialnet_chain::observe::{Config, Target};
-use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown};
+use trialnet_engine::backend::{Deployer, LinkState, NodeOps, Observer, ObserverHost, Teardown, async_trait};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Capabilities, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 
 use super::*;
 
@@ -51,7 +50,7 @@ impl ObserverBackend {
             let ops = self.memory.ops();
             let target = |(node, port): &(String, String)| Target {
                 node: node.clone(),
-                endpoint: ops.endpoint(node, "devnode", port).unwrap(),
+                endpoint: ops.nodes.endpoint(node, port).unwrap(),
                 client: settings.client_factory().unwrap(),
             };
             let config = Config {
@@ -70,28 +69,34 @@ impl ObserverBackend {
     }
 }
 
+#[async_trait]
 impl Deployer for ObserverBackend {
-    fn capabilities(&self) -> &Capabilities {
-        self.memory.capabilities()
+    async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+        self.memory.reserve(requests, links).await
     }
 
-    fn reserve<'a>(
-        &'a self,
-        requests: &'a [NodeRequest],
-        links: &'a [LinkId],
-    ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
-        self.memory.reserve(requests, links)
+    async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
+        self.memory.run_job(job).await
     }
 
-    fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
-        self.memory.run_job(job)
+    async fn apply(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
+        self.memory.apply(specs).await
     }
 
-    fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {
-        self.memory.apply(specs)
+    fn ops(&self) -> NodeOps {
+        NodeOps {
+            observer: Some(Arc::new(self.clone())),
+            ..self.memory.ops()
+        }
     }
 
-    fn with_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
+    async fn destroy(&self, teardown: Teardown) -> Vec<String> {
+        self.memory.destroy(teardown).await
+    }
+}
+
+impl ObserverHost for ObserverBackend {
+    fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
         let (backend, observer) = (self.clone(), observer.clone());
         Ok(Arc::new(move || {
             let (backend, observer) = (backend.clone(), observer.clone());
@@ -107,14 +112,6 @@ impl Deployer for ObserverBackend {
                 Ok(Box::new(near) as Box<dyn ByteStream>)
             })
         }))
-    }
-
-    fn ops(&self) -> Arc<dyn NodeOps> {
-        self.memory.ops()
-    }
-
-    fn destroy(&self, teardown: Teardown) -> BoxFuture<'_, Vec<String>> {
-        self.memory.destroy(teardown)
     }
 }
 
@@ -241,7 +238,16 @@ async fn a_stall_during_a_connection_outage_is_detected() {
                 drops: false,
             })
             .collect();
-        backend.memory.ops().shape(&cut).await.unwrap();
+        backend
+            .memory
+            .ops()
+            .links
+            .set_links(&LinkState {
+                shapes: cut.to_vec(),
+                packets: Vec::new(),
+            })
+            .await
+            .unwrap();
         tokio::time::sleep(GAP).await;
         backend.connection.restore();
     })

@@ -1,7 +1,7 @@
 //! Tests of probing active faults. An effect that is removed externally is an infrastructure error, never a failure of
 //! the chain. A node's state depends only on the set of active faults, not on the order of injections and reverts.
 
-use trialnet_engine::backend::Deployer as _;
+use trialnet_engine::backend::{Deployer as _, ProcessOp};
 
 use super::*;
 
@@ -68,7 +68,7 @@ async fn a_timed_fault_that_loses_its_effect_is_detected() {
         let ended = run_then(plan(steps), |memory| {
             let ops = memory.ops();
             if restarted {
-                tokio::spawn(async move { ops.start("validator-1").await.unwrap() });
+                tokio::spawn(async move { ops.nodes.control("validator-1", ProcessOp::Start).await.unwrap() });
             }
         })
         .await;

@@ -51,7 +51,12 @@ async fn stressors_combine_and_are_reverted_independently() {
         {
             let ops = memory.ops();
             let on = |fault: &str| {
-                let observed = ops.probe_stress("validator-0", fault).now_or_never().unwrap();
+                let observed = ops
+                    .stressors()
+                    .unwrap()
+                    .probe_stress("validator-0", fault)
+                    .now_or_never()
+                    .unwrap();
                 observed.unwrap()[0].observed.is_some()
             };
             left.lock().unwrap().push((id.clone(), on("busy"), on("full")));
@@ -122,7 +127,12 @@ async fn a_stressor_that_exits_early_is_an_infra_error() {
         {
             let none = BTreeMap::new();
             let ops = memory.ops();
-            ops.stress("validator-0", &none).now_or_never().unwrap().unwrap();
+            ops.stressors()
+                .unwrap()
+                .set_stressors("validator-0", &none)
+                .now_or_never()
+                .unwrap()
+                .unwrap();
         }
     })
     .await;

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use trialnet_engine::backend::{Deployer, NodeOps, Teardown};
+use trialnet_engine::backend::{Deployer, NodeOps, ProcessOp, Teardown};
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
 use trialnet_model::error::InfraError;
@@ -82,13 +82,13 @@ fn component(index: usize, peer: Option<String>) -> Component {
     }
 }
 
-async fn components(ops: &dyn NodeOps, node: &str) -> Vec<ComponentState> {
-    ops.state(node).await.unwrap().components
+async fn components(ops: &NodeOps, node: &str) -> Vec<ComponentState> {
+    ops.nodes.state(node).await.unwrap().components
 }
 
 /// Returns whether the service sends a greeting on its port.
-async fn responds(ops: &dyn NodeOps, node: &str, service: &str) -> bool {
-    let endpoint = ops.endpoint(node, service, service).unwrap();
+async fn responds(ops: &NodeOps, node: &str, service: &str) -> bool {
+    let endpoint = ops.nodes.endpoint(node, service).unwrap();
     let greeting = async {
         let mut stream = TcpStream::connect(endpoint.address).await?;
         stream.read_u8().await
@@ -137,32 +137,35 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
         assert_eq!(pods.len(), 2, "the six components must share one pod");
         let ops = backend.ops();
         for (service, _) in SERVICES {
-            wait_until(service, async || responds(&*ops, "node-0", service).await).await;
+            wait_until(service, async || responds(&ops, "node-0", service).await).await;
         }
-        let before = components(&*ops, "node-0").await;
+        let before = components(&ops, "node-0").await;
         assert_eq!(before.len(), 6);
 
-        ops.kill("node-0", Some("executor")).await.unwrap();
+        ops.nodes
+            .control("node-0", ProcessOp::Kill(Some("executor")))
+            .await
+            .unwrap();
         wait_until("the executor has exited", async || {
-            components(&*ops, "node-0").await[2].run == RunState::Gone
+            components(&ops, "node-0").await[2].run == RunState::Gone
         })
         .await;
-        assert!(!responds(&*ops, "node-0", "executor").await);
+        assert!(!responds(&ops, "node-0", "executor").await);
         for (service, _) in SERVICES.iter().filter(|(service, _)| *service != "executor") {
             // The other components are unaffected.
-            wait_until(service, async || responds(&*ops, "node-0", service).await).await;
+            wait_until(service, async || responds(&ops, "node-0", service).await).await;
         }
         wait_until("the other node's executor responds", async || {
-            responds(&*ops, "node-1", "executor").await
+            responds(&ops, "node-1", "executor").await
         })
         .await;
 
-        ops.start("node-0").await.unwrap();
+        ops.nodes.control("node-0", ProcessOp::Start).await.unwrap();
         wait_until("the executor is running again", async || {
-            responds(&*ops, "node-0", "executor").await
+            responds(&ops, "node-0", "executor").await
         })
         .await;
-        let after = components(&*ops, "node-0").await;
+        let after = components(&ops, "node-0").await;
         for (before, after) in before.iter().zip(&after) {
             let restarts = u32::from(before.name == "executor");
             assert_eq!(after.generation, before.generation + restarts, "{after:?}");
@@ -176,19 +179,22 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
 
         // A component that exits while another is kept down restarts together with it when the lease expires.
         let storage = component_in(&pod_of(&api, backend.namespace(), "node-1").await, "storage");
-        ops.kill("node-1", Some("executor")).await.unwrap();
+        ops.nodes
+            .control("node-1", ProcessOp::Kill(Some("executor")))
+            .await
+            .unwrap();
         assert!(storage.signal(Signal::SIGKILL));
         wait_until("both components have exited", async || {
-            let runs = components(&*ops, "node-1").await;
+            let runs = components(&ops, "node-1").await;
             runs[2].run == RunState::Gone && runs[3].run == RunState::Gone
         })
         .await;
         wait_until("both components are running again", async || {
-            let runs = components(&*ops, "node-1").await;
+            let runs = components(&ops, "node-1").await;
             runs.iter().all(|component| component.run == RunState::Running)
         })
         .await;
-        let generations: Vec<_> = components(&*ops, "node-1")
+        let generations: Vec<_> = components(&ops, "node-1")
             .await
             .iter()
             .map(|component| component.generation)
