@@ -3,12 +3,11 @@
 //! It takes hours on two CPUs, so each part can run alone, and a part that fails does not stop the others.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::process::Command;
 use std::time::Instant;
 
 use crate::command::{self, cargo, run};
 use crate::nextest::{self, Nextest};
-use crate::{bench, tiers};
+use crate::{agent, bench, tiers};
 
 /// A part of the suite.
 struct Part {
@@ -94,9 +93,9 @@ const PARTS: &[Part] = &[
         run: |_| bench::run(&[]).map(|()| String::new()),
     },
     Part {
-        name: "portable",
-        description: "type-check for a system other than Linux",
-        run: |_| check_portable().map(|()| String::new()),
+        name: "agent",
+        description: "build the static agents for x86-64 and arm64",
+        run: |_| agent::build(&[]).map(|()| String::new()),
     },
 ];
 
@@ -175,13 +174,4 @@ fn run_tests(tests: Nextest) -> Result<String, String> {
     let results = tests.run()?;
     nextest::require_success(&results)?;
     Ok(format!("{} tests", results.len()))
-}
-
-/// Type-checks for FreeBSD. Nothing is linked, so the host's C compiler can replace a cross compiler.
-fn check_portable() -> Result<(), String> {
-    let target = "x86_64-unknown-freebsd";
-    run(Command::new("rustup").args(["target", "add", target]))?;
-    run(cargo(&["check", "--bin", "trialnet", "--target", target])
-        .env("CC_x86_64_unknown_freebsd", "cc")
-        .env("AR_x86_64_unknown_freebsd", "ar"))
 }

@@ -1,10 +1,11 @@
-//! Development tasks, run as `cargo xtask TASK`: the test tiers, recordings and benchmarks.
+//! Development tasks, run as `cargo xtask TASK`: the test tiers, the static agents, recordings and benchmarks.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
     reason = "a task reports to the terminal"
 )]
 
+mod agent;
 mod bench;
 mod command;
 mod full;
@@ -20,13 +21,14 @@ const USAGE: &str = "\
 Usage: cargo xtask TASK
 
 Test tiers (see CONTRIBUTING.md). FILTER is a part of a test's name.
-  static                 formatting, lints, documentation and licences
+  static                 formatting, lints, documentation, licences, and a type check for macOS and arm64
   unit [FILTER…]         the tests that need only Rust
   process [FILTER…]      the gate's tests on real processes
   cluster [FILTER…]      the gate's tests on the kind cluster that TRIALNET_TEST_CONTEXT names
   full [PART…]           everything else
 
 Other tasks:
+  agent [DIR…]           build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
   record [FILTER…]       run the real-chain scenarios and replace their recordings
   liars                  print the finding for each misbehavior of a devnode
   bench [--quick] [--write] [NAME…]
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
         ["process", filters @ ..] => tiers::run_process(filters),
         ["cluster", filters @ ..] => tiers::run_cluster(filters),
         ["full", parts @ ..] => full::run_parts(parts),
+        ["agent", dirs @ ..] => agent::build(dirs),
         ["record", filters @ ..] => record(filters),
         ["liars"] => print_liars(),
         ["bench", rest @ ..] => bench::run(rest),

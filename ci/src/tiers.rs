@@ -8,7 +8,7 @@ use crate::nextest::{self, Nextest};
 /// Names the kubeconfig context that tests may use. Without it, nothing here contacts a cluster.
 pub(crate) const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 
-/// Checks formatting, lints, documentation and licences.
+/// Checks formatting, lints, documentation, licences, and that other platforms compile.
 pub(crate) fn run_static() -> Result<(), String> {
     command::require_subcommand("deny")?;
     run(&mut cargo(&["fmt", "--all", "--check"]))?;
@@ -17,6 +17,7 @@ pub(crate) fn run_static() -> Result<(), String> {
         run(cargo(&["clippy", "--workspace", targets, "--quiet"]).args(["--", "-D", "warnings"]))?;
     }
     run(cargo(&["doc", "--no-deps", "--workspace", "--quiet"]).env("RUSTDOCFLAGS", "-D warnings"))?;
+    crate::agent::check_other_platforms()?;
     // Advisories are left out: they need the network and change without a commit.
     run(cargo(&["deny", "--all-features", "check"]).args(["bans", "licenses", "sources"]))
 }

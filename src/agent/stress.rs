@@ -76,17 +76,22 @@ fn keep_full(Fill { percent, size }: Fill) -> io::Result<()> {
     loop {
         let stats = statvfs(".")?;
         let unit = stats.fragment_size();
-        let total = stats.blocks() * unit;
+        let total = widen(stats.blocks()) * unit;
         // Allow for page rounding and file system overhead.
         if total > size + size / 8 {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        let used = total - stats.blocks_available() * unit;
+        let used = total - widen(stats.blocks_available()) * unit;
         let missing = (total * u64::from(percent)).div_ceil(100).saturating_sub(used);
         write(&mut file, missing)?;
         // Repeat, to also take any space that the node frees.
         thread::sleep(REFILL_INTERVAL);
     }
+}
+
+/// Converts a block count, which has 32 bits on macOS.
+fn widen(blocks: impl Into<u64>) -> u64 {
+    blocks.into()
 }
 
 /// Writes `bytes` bytes, or until the file system is full.

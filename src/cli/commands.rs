@@ -410,13 +410,17 @@ pub struct RbacArgs {
 /// `trialnet image`.
 #[derive(Clone, Debug, Args)]
 pub struct ImageArgs {
-    /// The binary to package with its shared libraries: a path, or a name on PATH [default: trialnet itself].
+    /// The binary to package with its shared libraries: a path, or a name on PATH [default: trialnet's agent].
     #[arg(value_hint = ValueHint::AnyPath)]
     pub binary: Option<PathBuf>,
 
     /// The binary's name in the image [default: its file name].
     #[arg(long = "as", value_name = "NAME", requires = "binary")]
     pub called: Option<String>,
+
+    /// The architecture of the agent [default: the host's].
+    #[arg(long, value_parser = ["amd64", "arm64"], conflicts_with = "binary")]
+    pub arch: Option<String>,
 
     /// The image name [default: trialnet.local/BINARY, tagged with a content hash].
     #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = image::parse_image_name)]

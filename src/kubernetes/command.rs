@@ -1,134 +1,121 @@
 //! Runs external commands on the host (kind, docker, minikube). Each command has a timeout and is killed when its
-//! future is dropped. Errors include its stderr.
+//! future is dropped.
 
 use std::fs::File;
 use std::io;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use trialnet_agent::RUN_VARIABLE;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::Ms;
 
 /// How many trailing characters of stderr an error includes.
 const STDERR_TAIL: usize = 2000;
 
-/// An invocation of an external command.
-#[derive(Clone, Debug)]
-pub(super) struct Invocation<'a> {
-    /// The error code to report if the command fails.
-    pub code: &'static str,
-    /// The binary's name on PATH.
-    pub binary: &'a str,
-    /// The arguments.
-    pub args: Vec<String>,
-    /// The timeout.
-    pub timeout: Duration,
-    /// The ID of the run that owns the process, used to find it if trialnet dies.
-    pub run: Option<&'a str>,
+/// An external command that failed.
+#[derive(Debug, thiserror::Error)]
+#[error("`{line}` failed ({reason}){}{stderr}", if stderr.is_empty() { "" } else { ": " })]
+pub(crate) struct CommandError {
+    line: String,
+    reason: Reason,
+    /// The end of the command's standard error.
+    pub stderr: String,
 }
 
-impl<'a> Invocation<'a> {
-    pub(super) fn new(code: &'static str, binary: &'a str, args: &[&str], timeout: Duration) -> Self {
+#[derive(Debug, thiserror::Error)]
+enum Reason {
+    #[error("{0} is not on PATH; install it")]
+    NotFound(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("timed out after {0}")]
+    TimedOut(Ms),
+    #[error("{0}")]
+    Exited(ExitStatus),
+    #[error("cannot write its stdin: {0}")]
+    Stdin(io::Error),
+}
+
+type StdinWriter = Box<dyn FnOnce(File) -> io::Result<()> + Send>;
+
+/// An invocation of an external command.
+pub(crate) struct Invocation {
+    command: Command,
+    timeout: Duration,
+    stdin: Option<StdinWriter>,
+}
+
+impl Invocation {
+    /// Prepares to run `binary`, which is looked up on PATH.
+    pub(crate) fn new(binary: &str, args: &[&str], timeout: Duration) -> Self {
+        let mut command = Command::new(binary);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        // A separate process group, so that only trialnet receives Ctrl-C.
+        command.args(args).process_group(0).kill_on_drop(true);
         Self {
-            code,
-            binary,
-            args: args.iter().map(|arg| (*arg).to_owned()).collect(),
+            command,
             timeout,
-            run: None,
+            stdin: None,
         }
     }
 
     /// Marks the process as part of a run, so that the run's cleanup kills it and its children.
-    pub(super) fn for_run(self, run: &'a str) -> Self {
-        Self { run: Some(run), ..self }
+    pub(crate) fn for_run(mut self, run: &str) -> Self {
+        self.command.env(RUN_VARIABLE, run);
+        self
+    }
+
+    /// Lets `write` supply the command's stdin, on the blocking thread pool.
+    pub(crate) fn with_stdin(mut self, write: impl FnOnce(File) -> io::Result<()> + Send + 'static) -> Self {
+        self.command.stdin(Stdio::piped());
+        self.stdin = Some(Box::new(write));
+        self
     }
 
     /// Runs the command and returns its stdout.
-    pub(super) async fn output(self) -> Result<String, InfraError> {
-        self.run(Stdio::null(), |_| None).await
-    }
-
-    /// Runs the command with `write` supplying its stdin, and returns its stdout.
-    pub(super) async fn output_with_stdin(
-        self,
-        write: impl FnOnce(File) -> io::Result<()> + Send + 'static,
-    ) -> Result<String, InfraError> {
-        self.run(Stdio::piped(), |child| {
-            let stdin = child.stdin.take()?.into_owned_fd();
-            Some(tokio::task::spawn_blocking(move || write(File::from(stdin?))))
-        })
-        .await
-    }
-
-    async fn run(
-        self,
-        stdin: Stdio,
-        feeder: impl FnOnce(&mut Child) -> Option<tokio::task::JoinHandle<io::Result<()>>>,
-    ) -> Result<String, InfraError> {
-        let Self {
-            code,
-            binary,
-            args,
-            timeout,
-            run,
-        } = self;
-        let expected = format!("`{binary} {}` succeeds", args.join(" "));
-        let failed = |observed: String| infra_error(code, expected.clone(), observed);
-        let mut child = Command::new(binary)
-            .args(&args)
-            .envs(run.map(|run| (RUN_VARIABLE, run)))
-            .stdin(stdin)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            // A separate process group, so that only trialnet receives Ctrl-C.
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => failed(format!("{binary} is not on PATH; install it")),
-                _ => failed(error.to_string()),
-            })?;
-        let feeder = feeder(&mut child);
-        let (mut out, mut err) = (Vec::new(), Vec::new());
-        let (mut stdout, mut stderr) = (child.stdout.take(), child.stderr.take());
-        let ended = tokio::time::timeout(timeout, async {
-            let read_out = async {
-                if let Some(stdout) = &mut stdout {
-                    stdout.read_to_end(&mut out).await.ok();
-                }
-            };
-            let read_err = async {
-                if let Some(stderr) = &mut stderr {
-                    stderr.read_to_end(&mut err).await.ok();
-                }
-            };
-            let ((), (), status) = futures::join!(read_out, read_err, child.wait());
-            let fed = match feeder {
-                Some(feeder) => feeder.await.unwrap_or_else(|panic| Err(io::Error::other(panic))),
-                None => Ok(()),
-            };
-            (status, fed)
-        })
-        .await;
-        let with_stderr = |prefix: String| {
-            let text = String::from_utf8_lossy(&err);
-            let text = text.trim();
-            let cut = text.char_indices().rev().nth(STDERR_TAIL).map_or(0, |(at, _)| at);
-            if text.is_empty() {
-                prefix
-            } else {
-                format!("{prefix}: {}", &text[cut..])
-            }
+    pub(crate) async fn output(mut self) -> Result<String, CommandError> {
+        let (timeout, mut stderr) = (self.timeout, Vec::new());
+        let reason = match tokio::time::timeout(timeout, self.run(&mut stderr)).await {
+            Ok(Ok(stdout)) => return Ok(stdout),
+            Ok(Err(reason)) => reason,
+            Err(_) => Reason::TimedOut(timeout.into()),
         };
-        match ended {
-            Err(_) => Err(failed(with_stderr(format!("timed out after {}s", timeout.as_secs())))),
-            Ok((Err(error), _)) => Err(failed(error.to_string())),
-            Ok((Ok(status), _)) if !status.success() => Err(failed(with_stderr(status.to_string()))),
-            Ok((_, Err(error))) => Err(failed(with_stderr(format!("could not write its stdin: {error}")))),
-            Ok(_) => Ok(String::from_utf8_lossy(&out).into_owned()),
+        let command = self.command.as_std();
+        let words = std::iter::once(command.get_program()).chain(command.get_args());
+        let stderr = String::from_utf8_lossy(&stderr);
+        let tail = stderr.char_indices().rev().nth(STDERR_TAIL).map_or(0, |(at, _)| at);
+        Err(CommandError {
+            line: words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" "),
+            reason,
+            stderr: stderr[tail..].trim().to_owned(),
+        })
+    }
+
+    /// Collects stderr in the caller's buffer, so that it is also available after a timeout.
+    async fn run(&mut self, stderr: &mut Vec<u8>) -> Result<String, Reason> {
+        let mut child = self.command.spawn().map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => Reason::NotFound(self.command.as_std().get_program().display().to_string()),
+            _ => Reason::Io(error),
+        })?;
+        let writer = self.stdin.take().zip(child.stdin.take());
+        let writer = writer.map(|(write, pipe)| (write, pipe.into_owned_fd()));
+        let writer = writer.map(|(write, pipe)| tokio::task::spawn_blocking(move || write(pipe?.into())));
+        let mut pipe = child.stderr.take().expect("stderr is piped");
+        let (output, _) = futures::join!(child.wait_with_output(), pipe.read_to_end(stderr));
+        let output = output?;
+        // A command that fails also breaks the pipe, so its status is the better explanation.
+        if !output.status.success() {
+            return Err(Reason::Exited(output.status));
         }
+        if let Some(writer) = writer {
+            writer.await.map_err(io::Error::other)?.map_err(Reason::Stdin)?;
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 
@@ -138,8 +125,8 @@ mod tests {
 
     use super::*;
 
-    fn sh(script: &str, timeout: Duration) -> Invocation<'static> {
-        Invocation::new("infra/image-load", "sh", &["-c", script], timeout)
+    fn sh(script: &str, timeout: Duration) -> Invocation {
+        Invocation::new("sh", &["-c", script], timeout)
     }
 
     const LONG: Duration = HANG_GUARD.duration();
@@ -148,16 +135,20 @@ mod tests {
     async fn output_and_stderr_are_captured() {
         assert_eq!(sh("echo here; echo aside >&2", LONG).output().await.unwrap(), "here\n");
         let error = sh("echo why >&2; exit 3", LONG).output().await.unwrap_err();
-        assert_eq!(error.code, "infra/image-load");
-        assert_eq!(error.observed, "exit status: 3: why");
-        assert!(error.expected.starts_with("`sh -c echo why"), "{error}");
+        assert_eq!(
+            error.to_string(),
+            "`sh -c echo why >&2; exit 3` failed (exit status: 3): why"
+        );
     }
 
     #[tokio::test]
     async fn missing_binary_is_named() {
-        let call = Invocation::new("infra/image-load", "no-such-program-anywhere", &[], LONG);
+        let call = Invocation::new("no-such-program-anywhere", &[], LONG);
         let error = call.output().await.unwrap_err();
-        assert_eq!(error.observed, "no-such-program-anywhere is not on PATH; install it");
+        assert_eq!(
+            error.reason.to_string(),
+            "no-such-program-anywhere is not on PATH; install it"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -176,7 +167,7 @@ mod tests {
             }
         });
         let error = sh(&script, Duration::from_secs(1)).output().await.unwrap_err();
-        assert_eq!(error.observed, "timed out after 1s: waiting");
+        assert!(error.to_string().ends_with("(timed out after 1s): waiting"), "{error}");
         started.await.unwrap();
         tokio::time::resume();
         let process = std::path::Path::new("/proc").join(std::fs::read_to_string(pid).unwrap().trim());
@@ -194,21 +185,24 @@ mod tests {
     async fn stdin_is_written() {
         use std::io::Write as _;
         let counted = sh("wc -c", LONG)
-            .output_with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
+            .with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
+            .output()
             .await
             .unwrap();
         assert_eq!(counted.trim(), "1048576");
         let error = sh("exec <&-; echo full >&2; exit 1", LONG)
-            .output_with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
+            .with_stdin(|mut out| out.write_all(&[7; 1 << 20]))
+            .output()
             .await;
         assert!(
-            error.unwrap_err().observed.ends_with("full"),
+            error.unwrap_err().stderr == "full",
             "the command's stderr takes precedence over the pipe error"
         );
         let error = sh("cat > /dev/null", LONG)
-            .output_with_stdin(|_| Err(io::Error::other("changed")))
+            .with_stdin(|_| Err(io::Error::other("changed")))
+            .output()
             .await
             .unwrap_err();
-        assert_eq!(error.observed, "could not write its stdin: changed");
+        assert_eq!(error.reason.to_string(), "cannot write its stdin: changed");
     }
 }

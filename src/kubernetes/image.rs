@@ -5,31 +5,31 @@
 //! is derived from the content, so the same binary always gives the same image, and a cluster node never has to load it
 //! twice.
 
+mod agent;
 mod archive;
 mod elf;
 mod inspect;
 mod libraries;
 mod load;
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+pub use agent::{Agent, Platform, find_agent};
 use archive::{Content, Files};
-use elf::Elf;
+use elf::{Elf, ElfError};
 pub use inspect::add_entry_point;
-use libraries::Dependencies;
 pub use load::{check_loading, load};
 use sha2::{Digest as _, Sha256};
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_agent::binary::{AGENT_PATH, find_binary};
+use trialnet_model::error::{BoxError, InfraCode, InfraError};
 
 /// The registry name in the images that trialnet builds. It does not exist, so the images cannot be pulled.
-pub const REGISTRY: &str = "trialnet.local";
+const REGISTRY: &str = "trialnet.local";
 /// The UID that runs the binaries, unless the pod overrides it.
-pub const USER: u32 = 1000;
-/// The directory of the trialnet binary in its image and in every pod.
-pub const TRIALNET_DIR: &str = "/trialnet/bin";
-
+const USER: u32 = 1000;
+/// The directory of [`AGENT_PATH`], which an init container copies for the containers that use other images.
+const AGENT_DIR: &str = "/trialnet/bin";
 /// The directory of all other binaries.
 const BIN_DIR: &str = "/usr/local/bin";
 
@@ -44,16 +44,6 @@ pub struct BuiltImage {
     /// The image's configuration as JSON; its digest is the image ID.
     config: Vec<u8>,
     layer: archive::LayerDigest,
-}
-
-/// The image of trialnet itself.
-#[derive(Clone, Debug)]
-pub struct TrialnetImage {
-    /// The image.
-    pub image: BuiltImage,
-    /// The command that runs trialnet in the image, or in any container that has a copy of [`TRIALNET_DIR`] at the same
-    /// path.
-    pub command: Vec<String>,
 }
 
 impl BuiltImage {
@@ -88,91 +78,103 @@ pub fn from_binary(program: &Path) -> Result<BuiltImage, InfraError> {
 /// See [`from_binary`].
 pub fn from_binary_named(program: &Path, called: Option<&str>) -> Result<BuiltImage, InfraError> {
     let path = locate(program)?;
-    let name = called.map_or_else(|| file_name(&path), str::to_owned);
-    let (elf, failed) = open(&path)?;
-    let at = format!("{BIN_DIR}/{name}");
-    let Dependencies {
-        loader,
-        libraries,
-        search_dirs: dirs,
-    } = libraries::find(&elf, &path, Path::new(&at)).map_err(&failed)?;
-    let mut files = base_files();
-    files.insert(at.clone(), (0o755, Content::Part(elf.part.clone())));
-    for library in loader.into_iter().chain(libraries) {
-        files.insert(
-            library.image_path.to_string_lossy().into_owned(),
-            (0o755, Content::Part(library.part)),
-        );
-    }
-    let mut env = vec![format!("PATH={BIN_DIR}:/usr/bin:/bin")];
-    if !dirs.is_empty() {
-        // The image has no ld.so cache, and the loader's default directories depend on the distribution.
-        let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
-        env.push(format!("LD_LIBRARY_PATH={}", dirs.join(":")));
-    }
-    assemble(&name, &elf, at.clone(), &[at], &env, files).map_err(|error| failed(error.to_string()))
+    let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+    let program = format!("{BIN_DIR}/{}", called.unwrap_or(&file_name));
+    build(&path, &program, |elf, files| {
+        let mut env = vec![format!("PATH={BIN_DIR}:/usr/bin:/bin")];
+        add_executable(files, &program, Content::Part(elf.part.clone()));
+        if let Some(loader) = &elf.interpreter {
+            add_executable(files, loader, Content::Part(libraries::open(loader)?));
+            let mut dirs = Vec::new();
+            for (path, part) in libraries::find(loader, &path, BIN_DIR)? {
+                dirs.extend(path.parent().map(|dir| dir.display().to_string()));
+                add_executable(files, path, Content::Part(part));
+            }
+            // The image has no ld.so cache, and the loader's default directories depend on the distribution.
+            dirs.dedup();
+            env.push(format!("LD_LIBRARY_PATH={}", dirs.join(":")));
+        }
+        Ok(env)
+    })
 }
 
-/// Builds the image of trialnet itself. All files are in one directory, so that it runs in any container: if it is
-/// dynamically linked, the command starts with its own loader.
+/// Builds the agent's image from a binary that [`find_agent`] returned. [`AGENT_PATH`] starts the binary, and needs no
+/// file outside its directory, so that a copy of the directory runs in any container.
 ///
 /// # Errors
-/// `infra/image-binary` if this trialnet is not a Linux binary.
-pub fn from_trialnet(exe: &Path) -> Result<TrialnetImage, InfraError> {
-    // If the file was replaced while trialnet runs, use the running binary.
-    let running = std::env::current_exe().is_ok_and(|current| current == exe);
-    let file = if running { Path::new("/proc/self/exe") } else { exe };
-    let (elf, failed) = open(if file.exists() { file } else { exe })?;
-    let program = format!("{TRIALNET_DIR}/trialnet");
-    let Dependencies { loader, libraries, .. } = libraries::find(&elf, exe, Path::new(&program)).map_err(&failed)?;
-    let mut files = base_files();
-    files.insert(program.clone(), (0o755, Content::Part(elf.part.clone())));
-    let mut command = vec![program.clone()];
-    if let Some(loader) = loader {
-        let at = format!("{TRIALNET_DIR}/ld.so");
-        let lib = format!("{TRIALNET_DIR}/lib");
-        command = vec![at.clone(), "--library-path".to_owned(), lib.clone(), program.clone()];
-        files.insert(at, (0o755, Content::Part(loader.part)));
-        for library in libraries {
-            let at = format!("{lib}/{}", library.name);
-            files.entry(at).or_insert((0o755, Content::Part(library.part)));
+/// `infra/image-binary` if the binary cannot be read, or a library is missing.
+pub fn from_agent(binary: &Path) -> Result<BuiltImage, InfraError> {
+    build(binary, AGENT_PATH, |elf, files| {
+        let content = Content::Part(elf.part.clone());
+        let env = vec![format!("PATH={AGENT_DIR}:/usr/bin:/bin")];
+        let Some(loader) = &elf.interpreter else {
+            add_executable(files, AGENT_PATH, content);
+            return Ok(env);
+        };
+        // A dynamically linked binary must be started as `ld.so --library-path DIRS BINARY`, and there is no shell. The
+        // kernel builds that command line from two nested scripts (execve(2)), each of which adds its interpreter, one
+        // argument and its own path. So the inner script's path doubles as DIRS, a list separated by colons, and
+        // `trialnet_pod::args` removes the outer one's.
+        let (ld, lib) = (format!("{AGENT_DIR}/ld.so"), format!("{AGENT_DIR}/lib"));
+        let (inner, program) = (format!("{lib}:/start"), format!("{AGENT_DIR}/trialnet"));
+        add_executable(files, AGENT_PATH, Content::Text(format!("#!{inner} {program}\n")));
+        add_executable(files, inner, Content::Text(format!("#!{ld} --library-path\n")));
+        add_executable(files, program, content);
+        add_executable(files, ld, Content::Part(libraries::open(loader)?));
+        for (path, part) in libraries::find(loader, binary, AGENT_DIR)? {
+            let name = path.file_name().unwrap_or_default();
+            add_executable(files, Path::new(&lib).join(name), Content::Part(part));
         }
-    }
-    let env = [format!("PATH={TRIALNET_DIR}:/usr/bin:/bin")];
-    let image =
-        assemble("trialnet", &elf, program, &command, &env, files).map_err(|error| failed(error.to_string()))?;
-    Ok(TrialnetImage { image, command })
+        Ok(env)
+    })
 }
 
-/// Assembles an image: hashes its layer and generates its configuration.
-fn assemble(
-    name: &str,
-    elf: &Elf,
-    program: String,
-    entry: &[String],
-    env: &[String],
-    files: Files,
-) -> io::Result<BuiltImage> {
-    let layer = archive::layer_digest(&files)?;
-    let moment = "1970-01-01T00:00:00Z";
+/// Returns whether a binary is built for another operating system, or for an architecture other than `arch`.
+pub(crate) fn is_foreign(binary: &Path, arch: &str) -> bool {
+    match elf::open(binary) {
+        Ok(elf) => elf.arch != arch,
+        Err(error) => matches!(error, ElfError::Format(_) | ElfError::Machine(_)),
+    }
+}
+
+fn add_executable(files: &mut Files, path: impl Into<PathBuf>, content: Content) {
+    files.insert(path.into(), (0o755, content));
+}
+
+/// Builds an image whose entry point is `program`. `add_files` adds the files for `binary`, and returns the image's
+/// environment.
+fn build(
+    binary: &Path,
+    program: &str,
+    add_files: impl FnOnce(&Elf, &mut Files) -> Result<Vec<String>, BoxError>,
+) -> Result<BuiltImage, InfraError> {
+    let assemble = || -> Result<_, BoxError> {
+        let (elf, mut files) = (elf::open(binary)?, base_files());
+        if elf.is_library {
+            return Err("it is a library".into());
+        }
+        let env = add_files(&elf, &mut files)?;
+        Ok((elf.arch, env, archive::layer_digest(&files)?, files))
+    };
+    let (arch, env, layer, files) = assemble().map_err(|cause| {
+        let message = format!("cannot build an image from {}", binary.display());
+        let error = InfraError::new(InfraCode::ImageBinary, message).caused_by(cause);
+        error.with_help("use a statically linked Linux binary, or set `image` to an image in a registry")
+    })?;
+    let created = "1970-01-01T00:00:00Z";
     let config = serde_json::json!({
-        "architecture": elf.arch.name(),
+        "architecture": arch,
         "os": "linux",
-        "created": moment,
-        "config": {
-            "User": format!("{USER}:{USER}"),
-            "Env": env,
-            "Entrypoint": entry,
-            "WorkingDir": "/",
-        },
+        "created": created,
+        "config": { "User": format!("{USER}:{USER}"), "Env": env, "Entrypoint": [program], "WorkingDir": "/" },
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", layer.sha256)] },
-        "history": [{ "created": moment, "created_by": "trialnet" }],
+        "history": [{ "created": created, "created_by": "trialnet" }],
     });
     let config = config.to_string().into_bytes();
-    let sum = hex::encode(Sha256::digest(&config));
+    let name = image_name(program.rsplit('/').next().unwrap_or(program));
     Ok(BuiltImage {
-        tag: format!("{REGISTRY}/{}:{}", image_name(name), &sum[..16]),
-        program,
+        tag: format!("{REGISTRY}/{name}:{}", &hex::encode(Sha256::digest(&config))[..16]),
+        program: program.to_owned(),
         files,
         config,
         layer,
@@ -181,62 +183,24 @@ fn assemble(
 
 /// Returns the files that every image has: user and group entries, the name resolution config, and `/tmp`.
 fn base_files() -> Files {
-    let text = |text: String| (0o644, Content::Bytes(text.into_bytes()));
-    BTreeMap::from([
-        ("/tmp".to_owned(), (0o1777, Content::Directory)),
-        (
-            "/etc/passwd".to_owned(),
-            text(format!(
-                "root:x:0:0:root:/:/sbin/nologin\ntrialnet:x:{USER}:{USER}:trialnet:/tmp:/sbin/nologin\n"
-            )),
-        ),
-        (
-            "/etc/group".to_owned(),
-            text(format!("root:x:0:\ntrialnet:x:{USER}:\n")),
-        ),
-        ("/etc/nsswitch.conf".to_owned(), text("hosts: files dns\n".to_owned())),
+    let text = |path: &str, text: String| (path.into(), (0o644, Content::Text(text)));
+    let users = format!("root:x:0:0:root:/:/sbin/nologin\ntrialnet:x:{USER}:{USER}:trialnet:/tmp:/sbin/nologin\n");
+    Files::from([
+        ("/tmp".into(), (0o1777, Content::Directory)),
+        text("/etc/passwd", users),
+        text("/etc/group", format!("root:x:0:\ntrialnet:x:{USER}:\n")),
+        text("/etc/nsswitch.conf", "hosts: files dns\n".to_owned()),
     ])
-}
-
-/// Opens a binary. Also returns a function that turns a problem with it into an error.
-fn open(path: &Path) -> Result<(Elf, impl Fn(String) -> InfraError + Clone + use<>), InfraError> {
-    let shown = path.display().to_string();
-    let failed = move |observed: String| {
-        infra_error(
-            "infra/image-binary",
-            format!("an image can be built from {shown}"),
-            format!("{observed}; use a statically linked binary, or set `image` to an image in a registry"),
-        )
-    };
-    let elf = elf::open(path).map_err(|error| failed(error.to_string()))?;
-    if !elf.has_entry_point || (elf.interpreter.is_none() && !elf.needed.is_empty()) {
-        return Err(failed("it is a library".to_owned()));
-    }
-    Ok((elf, failed))
 }
 
 /// Resolves a binary's path. A name without a slash is looked up on PATH.
 fn locate(program: &Path) -> Result<PathBuf, InfraError> {
-    let missing = |observed: String| {
-        let expected = format!("the binary {} exists", program.display());
-        infra_error("infra/binary-not-found", expected, observed)
+    let name = program.to_string_lossy();
+    let (found, problem) = match name.contains('/') {
+        true => (program.is_file().then(|| program.to_owned()), "does not exist"),
+        false => (find_binary(&name), "is not on PATH"),
     };
-    if program.components().count() > 1 || program.is_absolute() {
-        return if program.is_file() {
-            Ok(program.to_owned())
-        } else {
-            Err(missing("no such file".to_owned()))
-        };
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .map(|dir| dir.join(program))
-        .find(|path| path.is_file())
-        .ok_or_else(|| missing("it is not on PATH".to_owned()))
-}
-
-fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    found.ok_or_else(|| InfraError::new(InfraCode::BinaryNotFound, format!("the binary {name} {problem}")))
 }
 
 /// Converts a name to a valid image name: lower-case letters and digits, with single separators between them.

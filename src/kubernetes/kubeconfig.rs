@@ -21,10 +21,9 @@ use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig, Kubeconfi
 use kube::{Client, Config};
 use tower::{BoxError, ServiceBuilder};
 use trialnet_model::env;
-use trialnet_model::error::{InfraError, infra_error};
+use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 pub(super) use self::proxy::Proxy;
-use super::provider::{CONFIG, error_chain};
 
 /// Shorter than [`super::provider::API_SERVER_TIMEOUT`], so that the error names the cause.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,29 +53,33 @@ fn select_files(explicit: Option<&Path>, variable: Option<&OsStr>, home: Option<
 /// # Errors
 /// `infra/cluster-config` if none exists, or one cannot be read or parsed.
 pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
-    let failed = |cause: String| {
-        let help = "specify one with --kubeconfig or KUBECONFIG, or create a kind cluster with --create";
-        infra_error(CONFIG, "a kubeconfig exists", format!("{cause}; {help}"))
+    let failed = |cause: BoxError| {
+        let error = InfraError::new(InfraCode::ClusterConfig, "cannot load a kubeconfig").caused_by(cause);
+        error.with_help("specify one with --kubeconfig or KUBECONFIG, or create a kind cluster with --create")
     };
     let mut merged: Option<Kubeconfig> = None;
     let mut missing = Vec::new();
     for file in files {
-        let mut next = match Kubeconfig::read_from(file) {
-            Ok(next) => next,
+        match Kubeconfig::read_from(file) {
+            Ok(mut next) => {
+                unset_empty_values(&mut next);
+                merged = Some(
+                    merged
+                        .unwrap_or_default()
+                        .merge(next)
+                        .map_err(|error| failed(error.into()))?,
+                );
+            }
             Err(KubeconfigError::ReadConfig(error, _)) if error.kind() == io::ErrorKind::NotFound => {
                 missing.push(format!("{}: {error}", file.display()));
-                continue;
             }
-            Err(error) => return Err(failed(format!("{}: {}", file.display(), error_chain(&error)))),
-        };
-        unset_empty_values(&mut next);
-        let both = merged.unwrap_or_default().merge(next);
-        merged = Some(both.map_err(|error| failed(error_chain(&error)))?);
+            Err(error) => return Err(failed(format!("{}: {}", file.display(), with_causes(&error)).into())),
+        }
     }
-    if missing.is_empty() {
+    if files.is_empty() {
         missing.push("no file is specified".to_owned());
     }
-    merged.ok_or_else(|| failed(missing.join(", ")))
+    merged.ok_or_else(|| failed(missing.join(", ").into()))
 }
 
 /// In client-go an empty string is the same as an absent key. kubectl itself writes `current-context: ""`.
@@ -93,11 +96,8 @@ fn unset_empty_values(config: &mut Kubeconfig) {
         unset(&mut cluster.certificate_authority_data);
         unset_path(&mut cluster.certificate_authority);
     }
-    for user in config
-        .auth_infos
-        .iter_mut()
-        .filter_map(|named| named.auth_info.as_mut())
-    {
+    let users = config.auth_infos.iter_mut();
+    for user in users.filter_map(|named| named.auth_info.as_mut()) {
         unset(&mut user.username);
         unset(&mut user.impersonate);
         unset(&mut user.impersonate_uid);
@@ -145,22 +145,28 @@ impl Context {
     }
 
     fn resolve_with(config: &Kubeconfig, name: &str, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, InfraError> {
-        let failed = |cause: String| infra_error(CONFIG, format!("the kubeconfig has the context {name}"), cause);
+        let failed = |message: String| InfraError::new(InfraCode::ClusterConfig, message);
         let context = config.contexts.iter().find(|named| named.name == name);
         let context = context.and_then(|named| named.context.as_ref());
-        let context = context.ok_or_else(|| failed(format!("it has no such context{}", list_contexts(config))))?;
-        let invalid = |cause: &str| failed(format!("its cluster {} {cause}", context.cluster));
+        let unknown = || failed(format!("the kubeconfig has no context {name}{}", list_contexts(config)));
+        let context = context.ok_or_else(unknown)?;
+        let invalid = |problem: &str| {
+            failed(format!(
+                "the cluster {} of the context {name} {problem}",
+                context.cluster
+            ))
+        };
         let cluster = config.clusters.iter().find(|named| named.name == context.cluster);
         let cluster = cluster.and_then(|named| named.cluster.clone());
         let cluster = cluster.ok_or_else(|| invalid("does not exist"))?;
         let server = cluster.server.as_deref().ok_or_else(|| invalid("has no server"))?;
-        let server = parse_url(server).map_err(|error| invalid(&format!("has an invalid server: {error}")))?;
+        let server = parse_url(server).map_err(|error| invalid("has an invalid server").caused_by(error))?;
         let proxy = Proxy::select(&server, cluster.proxy_url.as_deref(), var);
         let user = (config.auth_infos.iter()).find(|named| Some(&named.name) == context.user.as_ref());
         Ok(Self {
             name: name.to_owned(),
             cluster_name: context.cluster.clone(),
-            proxy: proxy.map_err(|error| invalid(&format!("has an invalid proxy: {error}")))?,
+            proxy: proxy.map_err(|error| invalid("has an invalid proxy").caused_by(error))?,
             server,
             cluster,
             user: user.and_then(|named| named.auth_info.clone()).unwrap_or_default(),
@@ -178,7 +184,7 @@ impl Context {
     /// # Errors
     /// `infra/cluster-config` if the certificates or credentials cannot be loaded.
     pub(super) async fn connect(self) -> Result<Client, InfraError> {
-        let expected = format!("the context {} of the kubeconfig can be used", self.name);
+        let message = format!("cannot use the context {} of the kubeconfig", self.name);
         let hint = self.user.exec.as_ref().and_then(|exec| exec.install_hint.clone());
         let built = tokio::task::spawn_blocking(move || self.build_client()).await;
         built.map_err(BoxError::from).flatten().map_err(|error| {
@@ -186,12 +192,11 @@ impl Context {
                 error.downcast_ref(),
                 Some(kube::Error::Auth(kube::client::AuthError::AuthExecStart(_)))
             );
-            let hint = hint.filter(|_| not_started).map(|hint| format!("; {}", hint.trim()));
-            infra_error(
-                CONFIG,
-                expected,
-                error_chain(error.as_ref()) + &hint.unwrap_or_default(),
-            )
+            let error = InfraError::new(InfraCode::ClusterConfig, message).caused_by(error);
+            match hint {
+                Some(hint) if not_started => error.with_help(hint.trim()),
+                _ => error,
+            }
         })
     }
 
@@ -362,7 +367,7 @@ mod tests {
         assert!(
             load(&files[..1])
                 .unwrap_err()
-                .observed
+                .to_string()
                 .contains("missing: No such file")
         );
     }
@@ -387,7 +392,7 @@ mod tests {
         let user = json!({ "exec": { "command": "./plugin", "installHint": "install the plugin" } });
         let context = context(dir.path(), &json!({ "server": "https://cluster" }), &user);
         let error = context.connect().await.err().unwrap();
-        assert!(error.observed.ends_with("; install the plugin"), "{error}");
+        assert!(error.to_string().ends_with("; install the plugin"), "{error}");
     }
 
     /// Returns the first bytes that a proxy receives after each of its `replies`, for a server on loopback.

@@ -224,7 +224,18 @@ impl ClusterHandle {
     async fn pod_error(&self, pods: &PodWatcher, node: &NodeName) -> Option<InfraError> {
         let error = pods.diagnose_nodes(&self.client, [node]).await?;
         let pod = pods.get(&objects::pod_name(node));
-        Some(image::add_entry_point(&self.cluster, pod, error).await)
+        Some(self.add_entry_point(pod, error).await)
+    }
+
+    /// Adds the image's entry point to the error if a container of `pod` found no binary to run.
+    async fn add_entry_point(&self, pod: Option<watch::Pod>, error: InfraError) -> InfraError {
+        if let Some(pod) = pod
+            && let Some(host) = &pod.host
+            && let Some(container) = pod.containers.iter().find(|one| one.missing_binary().is_some())
+        {
+            return image::add_entry_point(&self.cluster, host, &container.image, error).await;
+        }
+        error
     }
 }
 
@@ -1176,9 +1187,9 @@ impl Shared {
         if self.options.outages {
             kube_nodes::check_outage_supported(&cluster)?;
         }
-        if cluster.provider == Provider::Existing {
-            // Every pod needs this image, so check for it before creating anything.
-            images::registry_agent_image(settings)?;
+        if cluster.provider == Provider::Existing || cluster.created {
+            // Every pod needs the agent, so check for it before creating anything.
+            image::Agent::choose(settings, &image::Platform::assume(cluster.provider), exe)?;
         }
         if let Err(error) = std::fs::create_dir_all(self.logs()) {
             return Err(infra_error(
@@ -1308,27 +1319,10 @@ impl Shared {
             dedicated: alone,
             ..
         } = &self.options;
-        let loads = handle.cluster.provider != Provider::Existing;
-        let (exe, specs, owned_settings) = (exe.clone(), specs.to_vec(), settings.clone());
-        let built = tokio::task::spawn_blocking(move || {
-            let mut built = images::Images::resolve(&specs, &owned_settings, loads, &exe)?;
-            let mut all = Vec::with_capacity(later.len());
-            for spec in later {
-                let images = built.add_nodes(std::slice::from_ref(&spec), &owned_settings, loads)?;
-                all.push((spec, images));
-            }
-            Ok((built, all))
-        });
-        let (built, later) = built
-            .await
-            .unwrap_or_else(|error| Err(infra_error("internal/task", "the images are built", error.to_string())))?;
-        if loads {
-            let all: Vec<_> = std::iter::once(&built.own.image)
-                .chain(built.built.values())
-                .cloned()
-                .collect();
-            image::load(&handle.cluster, &all).await?;
-        }
+        let mut groups = vec![specs.to_vec()];
+        groups.extend(later.iter().map(|spec| vec![spec.clone()]));
+        let prepare = images::Images::prepare((&handle.cluster, &handle.client), settings, exe, groups);
+        let (built, mut images) = Box::pin(prepare).await?;
         let options = objects::Options {
             run: run_id.clone(),
             scenario: scenario.clone(),
@@ -1337,9 +1331,10 @@ impl Shared {
             settings: settings.clone(),
             persistence: *persistence,
             lease: *lease,
-            agent_command: built.own.command.clone(),
-            own_image: built.own_image,
-            images: built.images,
+            agent_command: vec![trialnet_agent::binary::AGENT_PATH.to_owned()],
+            arch: built.required_arch(),
+            own_image: built.agent,
+            images: images.remove(0),
             credentials: handle.credentials.clone(),
             voting: voting.clone(),
             min_available: *min_available,
@@ -1350,7 +1345,7 @@ impl Shared {
             token_digest: token_digest(&self.control_token),
             expires: Some(reaper::expires_in(expiry()?)),
         };
-        Ok((options, later))
+        Ok((options, later.into_iter().zip(images).collect()))
     }
 
     fn watch_deletions(&self, handle: &ClusterHandle, pods: &PodWatcher) {

@@ -9,14 +9,13 @@ use std::time::Duration;
 use serde_json::Value;
 use trialnet_model::{Provider, env};
 
-use super::command::Invocation;
+use super::command::{CommandError, Invocation};
 use super::kubeconfig::{Context, host_and_port};
-use super::provider::CONFIG;
 
 /// Timeout for one call to the container engine or minikube.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The container labels whose value is the name of the cluster.
-const KIND_LABEL: &str = "io.x-k8s.kind.cluster";
+pub(super) const KIND_LABEL: &str = "io.x-k8s.kind.cluster";
 const MINIKUBE_LABEL: &str = "name.minikube.sigs.k8s.io";
 
 /// A verified cluster on this host.
@@ -28,79 +27,77 @@ pub(super) struct LocalCluster {
     pub name: String,
 }
 
+/// Why a context is not verified to be local, as a clause for a message.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotLocal {
+    #[error("it is reached through the proxy {0}")]
+    Proxied(String),
+    #[error("that is the DNS name of another host")]
+    OtherHost,
+    /// Includes the queries that failed.
+    #[error(
+        "no running kind cluster or minikube profile on this host has that address{}",
+        .0.iter().map(|error| format!(" ({error})")).collect::<Vec<_>>().concat()
+    )]
+    Unknown(Vec<CommandError>),
+    #[error("the local clusters cannot be listed: {0}")]
+    Runtime(#[from] std::io::Error),
+}
+
 /// Identifies the local cluster that `context` leads to. It blocks while it runs the container engine and minikube,
 /// and sends no request to the cluster.
-///
-/// # Errors
-/// The reason why the context is not verified, as a clause for a message.
-pub(super) fn verify(context: &Context) -> Result<LocalCluster, String> {
+pub(super) fn verify(context: &Context) -> Result<LocalCluster, NotLocal> {
     let (host, port) = host_and_port(&context.server);
     if let Some(proxy) = &context.proxy {
-        return Err(format!("it is reached through the proxy {proxy}"));
+        return Err(NotLocal::Proxied(proxy.to_string()));
     }
     if host.contains('.') && host.parse::<IpAddr>().is_err() {
-        return Err("that is the DNS name of another host".to_owned());
+        return Err(NotLocal::OtherHost);
     }
     // Uses a separate thread, because the caller may or may not be inside a runtime.
     let search = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(Box::pin(search(&host, port, context.has_minikube_extension())))
     };
     let found = std::thread::scope(|scope| scope.spawn(search).join());
     found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-async fn search(host: &str, port: u16, may_be_minikube: bool) -> Result<LocalCluster, String> {
-    let mut reason = "no running kind cluster or minikube profile on this host has that address".to_owned();
-    let engine = env::kind_provider();
-    match inspect_running_containers(&engine).await {
-        Ok(containers) => {
-            if let Some(found) = containers.iter().find_map(|one| match_container(one, host, port)) {
-                return Ok(found);
-            }
-        }
-        Err(cause) => reason = format!("{reason} ({engine} failed: {cause})"),
+async fn search(host: &str, port: u16, may_be_minikube: bool) -> Result<LocalCluster, NotLocal> {
+    let mut failures = Vec::new();
+    let containers = inspect_running_containers(&env::kind_provider()).await;
+    let containers = containers.map_err(|error| failures.push(error)).unwrap_or_default();
+    let mut found = containers.iter().find_map(|one| match_container(one, host, port));
+    if found.is_none() && may_be_minikube {
+        let listed = run("minikube", &["profile", "list", "--light", "--output", "json"]).await;
+        let listed = listed.map_err(|error| failures.push(error)).unwrap_or_default();
+        let listed: Value = serde_json::from_str(&listed).unwrap_or_default();
+        found = items(&listed["valid"]).find_map(|one| match_profile(one, host, port));
     }
-    if may_be_minikube {
-        match run("minikube", &["profile", "list", "--light", "--output", "json"]).await {
-            Ok(listed) => {
-                let listed: Value = serde_json::from_str(&listed).unwrap_or_default();
-                if let Some(found) = items(&listed["valid"]).find_map(|one| match_profile(one, host, port)) {
-                    return Ok(found);
-                }
-            }
-            Err(cause) => reason = format!("{reason} (minikube failed: {cause})"),
-        }
-    }
-    Err(reason)
+    found.ok_or(NotLocal::Unknown(failures))
 }
 
-async fn run(binary: &str, args: &[&str]) -> Result<String, String> {
-    let output = Invocation::new(CONFIG, binary, args, TIMEOUT).output().await;
-    output.map_err(|error| error.observed)
+async fn run(binary: &str, args: &[&str]) -> Result<String, CommandError> {
+    Invocation::new(binary, args, TIMEOUT).output().await
 }
 
-/// The `inspect` output of the running containers of kind and minikube.
-async fn inspect_running_containers(engine: &str) -> Result<Vec<Value>, String> {
+/// Returns the `inspect` output of the running containers of kind and minikube.
+async fn inspect_running_containers(engine: &str) -> Result<Vec<Value>, CommandError> {
     let list = async |label| run(engine, &["ps", "--quiet", "--filter", &format!("label={label}")]).await;
     let (kind, minikube) = tokio::try_join!(list(KIND_LABEL), list(MINIKUBE_LABEL))?;
-    let mut containers = Vec::new();
     // One call each, since a container of another cluster may be removed in the meantime.
     let ids = kind.split_whitespace().chain(minikube.split_whitespace());
     let inspect = async |id| run(engine, &["inspect", id]).await;
-    for output in futures::future::join_all(ids.map(inspect)).await.into_iter().flatten() {
-        let inspected: Vec<Value> = serde_json::from_str(&output).map_err(|error| error.to_string())?;
-        containers.extend(inspected);
-    }
-    Ok(containers)
+    let outputs = futures::future::join_all(ids.map(inspect)).await.into_iter().flatten();
+    let parsed = outputs.flat_map(|output| serde_json::from_str::<Vec<Value>>(&output).unwrap_or_default());
+    Ok(parsed.collect())
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// The cluster of `container`, if its API server has this address: published on the host, or in a container network.
+/// Returns the cluster of `container` if its API server has this address, on the host or in a container network.
 fn match_container(container: &Value, host: &str, port: u16) -> Option<LocalCluster> {
     let labels = &container["Config"]["Labels"];
     let (provider, name) = match labels[MINIKUBE_LABEL].as_str() {
@@ -133,7 +130,7 @@ fn match_container(container: &Value, host: &str, port: u16) -> Option<LocalClus
     })
 }
 
-/// The cluster of a minikube `profile` that has this address. This covers the drivers without containers.
+/// Returns the cluster of a minikube `profile` that has this address. This covers the drivers without containers.
 fn match_profile(profile: &Value, host: &str, port: u16) -> Option<LocalCluster> {
     let config = &profile["Config"];
     // That driver installs Kubernetes on another host.

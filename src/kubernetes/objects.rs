@@ -98,6 +98,8 @@ pub struct Options {
     pub reserved_kube_nodes: Vec<String>,
     /// The `kubernetes.io/hostname` of the cluster node on which all pods must run; see [`crate::api::storage`].
     pub pinned_to: Option<String>,
+    /// The `kubernetes.io/arch` that all pods must select; see [`images::Images::required_arch`].
+    pub arch: Option<String>,
     /// The link faults that apply in new pods until their supervisors receive an update.
     pub shapes: Vec<LinkShape>,
     /// The digest of the token that the supervisors require; empty where no run will connect to them.

@@ -25,7 +25,7 @@ pub struct Kubernetes {
     pub storage: Option<String>,
     /// The image pull policy; `None`: `Never` if trialnet loads the images, otherwise `IfNotPresent`.
     pub pull_policy: Option<PullPolicy>,
-    /// The name of trialnet's own image, for clusters into which images cannot be loaded.
+    /// The agent's image; `None`: trialnet builds and loads one.
     pub agent_image: Option<String>,
     /// Secrets whose registry credentials the pods may use; they are copied into the run's namespace.
     pub pull_secrets: Vec<PullSecret>,

@@ -311,8 +311,8 @@ table! {
             storage: String,
             /// Image pull policy.
             pull_policy: PullPolicy,
-            /// Registry reference of trialnet's own image, which `trialnet image` builds. Required with the provider
-            /// "existing", which cannot load images directly.
+            /// The image of trialnet's agent, which `trialnet image` builds. Required with the provider "existing".
+            /// Default on kind and minikube: an image built from a binary on the host.
             agent_image: String,
             /// Image pull secrets, each as "namespace/name" or as a name in the `default` namespace. They are copied
             /// into the run's namespace.

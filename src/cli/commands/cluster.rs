@@ -1,5 +1,7 @@
 //! The cluster checks of `trialnet doctor`.
 
+use std::collections::BTreeSet;
+
 use trialnet_kubernetes::access::{MissingPermission, Permission, RUN_PERMISSIONS, Scope};
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
@@ -53,13 +55,14 @@ pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> (Vec<Chec
         }
     }
     let needs = plan.map_or_else(|| vec![(None, RUN_PERMISSIONS)], access::required_permissions);
-    let (missing_permissions, kube_nodes, classes, security, loading) = Box::pin(async {
+    let (missing_permissions, kube_nodes, classes, security, loading, platform) = Box::pin(async {
         tokio::join!(
             missing_permissions_for(&client, &needs),
             inspect::kube_nodes(&client),
             inspect::storage_classes(&client),
             inspect::check_pod_security(&client),
             image::check_loading(&cluster),
+            image::Platform::read(cluster.provider, &client),
         )
     })
     .await;
@@ -85,6 +88,15 @@ pub(super) async fn checks(args: &ClusterArgs, plan: Option<&Plan>) -> (Vec<Chec
     }
     checks.push(check_pod_security(security));
     checks.push(check_images(&cluster, loading));
+    if plan.map_or(platform.can_load, |plan| {
+        plan.network.attach.is_none() || plan.agent_requirements().any()
+    }) {
+        let exe = std::env::current_exe().unwrap_or_default();
+        checks.push(match image::Agent::choose(&settings, &platform, &exe) {
+            Ok(agent) => check("agent", true, agent.to_string(), ""),
+            Err(error) => failed("agent", &error),
+        });
+    }
     (checks, Some(cluster.provider))
 }
 
@@ -212,19 +224,13 @@ fn check_kube_nodes(
         detail,
         "see `kubectl describe nodes`",
     )];
-    let host_arch = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
-    let others: Vec<_> = schedulable
+    let architectures = BTreeSet::from_iter(schedulable.iter().map(|kube_node| kube_node.architecture.as_str()));
+    if architectures
         .iter()
-        .filter(|kube_node| kube_node.architecture != host_arch)
-        .map(|kube_node| kube_node.name.as_str())
-        .collect();
-    if !others.is_empty() {
-        let detail = format!("not {host_arch} like this host: {}", others.join(", "));
-        let help = "images built on this host do not run on these cluster nodes; set an `image` for their architecture";
+        .any(|arch| *arch != image::Platform::assume(Provider::Existing).arch)
+    {
+        let detail = format!("differs from this host's: {}", Vec::from_iter(architectures).join(", "));
+        let help = "each `image` and `agent_image` must support these architectures; see `trialnet image --arch`";
         checks.push(optional(check("CPU architecture", false, detail, help)));
     }
     schedulable.retain(|kube_node| pin.is_none_or(|pin| pin.hostname == kube_node.name));

@@ -5,14 +5,15 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use trialnet_kubernetes::image;
-use trialnet_kubernetes::image::BuiltImage;
+use trialnet_kubernetes::image::{BuiltImage, Platform};
+use trialnet_model::Provider;
 use trialnet_model::error::InfraError;
 use trialnet_report::ui::Ui;
 
 use super::ImageArgs;
 use crate::exit;
 
-/// Writes the image of a binary, by default that of trialnet itself (`exe`).
+/// Writes the image of a binary, by default that of the agent. `exe` is the running executable.
 #[must_use]
 pub fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> u8 {
     let built = match build_image(args, exe) {
@@ -39,11 +40,15 @@ fn build_image(args: &ImageArgs, exe: &Path) -> Result<BuiltImage, InfraError> {
         binary,
         called,
         name,
+        arch,
         output: _,
     } = args;
     let built = match binary {
         Some(binary) => image::from_binary_named(binary, called.as_deref())?,
-        None => image::from_trialnet(exe)?.image,
+        None => {
+            let arch = arch.clone().unwrap_or(Platform::assume(Provider::Existing).arch);
+            image::from_agent(&image::find_agent(exe, &arch)?)?
+        }
     };
     Ok(match name {
         Some(name) => built.with_tag(name.clone()),
@@ -135,6 +140,7 @@ mod tests {
     fn writes_archive_or_reports_write_error() {
         let dir = tempfile::tempdir().unwrap();
         let args = ImageArgs {
+            arch: None,
             binary: Some("/bin/sh".into()),
             called: Some("shell".into()),
             name: Some("here/shell:1".into()),

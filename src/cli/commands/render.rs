@@ -6,6 +6,7 @@ use std::path::Path;
 use trialnet_chain::{ChainError, adapter};
 use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
+use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::objects::images::Images;
 use trialnet_kubernetes::objects::{Image, Object, Options};
 use trialnet_kubernetes::{node_agents, objects};
@@ -60,11 +61,11 @@ pub fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> u8 {
 fn plan_objects(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec<Object>, Options), InfraError> {
     objects_with_images(plan, namespace, |specs| {
         let settings = &plan.kubernetes;
-        let built = Images::resolve(specs, settings, settings.provider != Some(Provider::Existing), exe)?;
+        let platform = Platform::assume(settings.provider.unwrap_or(Provider::Kind));
+        let mut images = Images::new(settings, platform, exe)?;
         Ok(PodImages {
-            own_command: built.own.command,
-            own: built.own_image,
-            components: built.images,
+            components: images.choose(specs)?,
+            own: images.agent,
         })
     })
 }
@@ -72,8 +73,6 @@ fn plan_objects(plan: &Plan, namespace: Option<&str>, exe: &Path) -> Result<(Vec
 /// The images that the pods of a network use.
 #[derive(Clone, Debug)]
 pub struct PodImages {
-    /// The command that runs trialnet in its own image.
-    pub own_command: Vec<String>,
     /// Trialnet's own image.
     pub own: Image,
     /// The image of each other component, by node and component.
@@ -116,7 +115,8 @@ pub fn objects_with_images(
         settings: settings.clone(),
         persistence: plan.network.persistence,
         lease: Ms::secs(10),
-        agent_command: images.own_command,
+        agent_command: vec![trialnet_agent::binary::AGENT_PATH.to_owned()],
+        arch: None,
         own_image: images.own,
         images: images.components,
         // Pull secrets would have to be read from a cluster.

@@ -1,23 +1,23 @@
 //! Writes image archives: the layer (a tar of the files) and the Docker archive around it. Both are streamed, never
 //! held in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
 
 use super::elf::FilePrefix;
 
-/// The files of an image by absolute path, each with its mode. They are written in this order.
-pub(super) type Files = BTreeMap<String, (u32, Content)>;
+/// The files of an image by absolute path, each with its mode.
+pub(super) type Files = BTreeMap<PathBuf, (u32, Content)>;
 
 /// The content of a path in an image.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Directory,
-    Bytes(Vec<u8>),
+    Text(String),
     Part(FilePrefix),
 }
 
@@ -90,56 +90,26 @@ fn write_entry<W: Write>(
 
 /// Writes the layer, with each file after its parent directories.
 fn write_layer(out: &mut impl Write, files: &Files) -> io::Result<()> {
+    let directory = (0o755, Content::Directory);
+    let parents = files.keys().flat_map(|path| path.ancestors().skip(1));
+    let mut entries: BTreeMap<&Path, _> = parents.map(|dir| (dir, &directory)).collect();
+    entries.extend(files.iter().map(|(path, entry)| (path.as_path(), entry)));
+    entries.remove(Path::new("/"));
     let mut tar = tar::Builder::new(out);
-    let mut dirs = BTreeSet::new();
-    for (path, (mode, content)) in files {
-        let path = Path::new(path.trim_start_matches('/'));
-        let above: Vec<_> = path
-            .ancestors()
-            .skip(1)
-            .filter(|path| !path.as_os_str().is_empty())
-            .collect();
-        for dir in above.into_iter().rev() {
-            if dirs.insert(dir.to_owned()) {
-                append(&mut tar, dir, EntryType::Directory, 0o755, 0, io::empty())?;
-            }
-        }
-        match content {
-            Content::Directory => {
-                if dirs.insert(path.to_owned()) {
-                    append(&mut tar, path, EntryType::Directory, *mode, 0, io::empty())?;
-                }
-            }
-            Content::Bytes(bytes) => append(
-                &mut tar,
-                path,
-                EntryType::Regular,
-                *mode,
-                bytes.len() as u64,
-                bytes.as_slice(),
-            )?,
-            Content::Part(part) => append(&mut tar, path, EntryType::Regular, *mode, part.length, part.read())?,
+    for (path, (mode, content)) in entries {
+        let (kind, length, reader): (_, _, Box<dyn Read>) = match content {
+            Content::Directory => (EntryType::Directory, 0, Box::new(io::empty())),
+            Content::Text(text) => (EntryType::Regular, text.len() as u64, Box::new(text.as_bytes())),
+            Content::Part(part) => (EntryType::Regular, part.length, Box::new(part.read())),
+        };
+        let (path, mut reader) = (path.strip_prefix("/").unwrap_or(path), reader.take(length));
+        tar.append_data(&mut header(kind, *mode, length), path, &mut reader)?;
+        // A short file would shift everything that follows.
+        if reader.limit() > 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
     tar.finish()
-}
-
-fn append<W: Write>(
-    tar: &mut tar::Builder<W>,
-    path: &Path,
-    kind: EntryType,
-    mode: u32,
-    length: u64,
-    content: impl Read,
-) -> io::Result<()> {
-    let mut counted = content.take(length);
-    tar.append_data(&mut header(kind, mode, length), path, &mut counted)?;
-    // A short file would shift everything that follows.
-    if counted.limit() == 0 {
-        Ok(())
-    } else {
-        Err(io::ErrorKind::UnexpectedEof.into())
-    }
 }
 
 /// Returns a tar header that does not depend on the time or the host.

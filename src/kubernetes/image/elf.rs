@@ -1,20 +1,19 @@
-//! Reads what is needed to run a binary elsewhere: its loader, its libraries, and the loadable part of the file.
+//! Reads what is needed to run a binary elsewhere: its architecture, its loader and the loadable part of the file.
 //!
 //! The format is defined in the System V ABI, chapters 4 and 5 (ELF64, little endian).
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use object::LittleEndian;
-use object::elf::{
-    DT_NEEDED, DT_RPATH, DT_RUNPATH, DT_STRSZ, DT_STRTAB, EM_AARCH64, EM_X86_64, ET_DYN, ET_EXEC, FileHeader64,
-    PT_DYNAMIC, PT_INTERP, PT_LOAD,
-};
+use object::elf::{DT_NEEDED, EM_AARCH64, EM_X86_64, ET_DYN, ET_EXEC, FileHeader64};
+use object::read::ReadCache;
 use object::read::elf::{FileHeader as _, ProgramHeader as _, SectionHeader as _};
-use object::read::{ReadCache, StringTable};
 
 /// The length of the header of an ELF64 file.
 const HEADER: usize = 64;
@@ -24,37 +23,14 @@ const PN_XNUM: u16 = 0xffff;
 /// An executable or shared library.
 #[derive(Clone, Debug)]
 pub(super) struct Elf {
-    /// The CPU architecture.
-    pub arch: Arch,
-    /// Whether it has an entry point; libraries have none.
-    pub has_entry_point: bool,
+    /// The CPU architecture, as Kubernetes and images name it: `amd64` or `arm64`.
+    pub arch: &'static str,
+    /// Whether it is a library rather than an executable.
+    pub is_library: bool,
     /// Its loader; `None`: it is linked statically.
     pub interpreter: Option<PathBuf>,
-    /// The names of the libraries that it links (`DT_NEEDED`).
-    pub needed: Vec<String>,
-    /// Search directories that also apply to its libraries' dependencies (`DT_RPATH`).
-    pub rpath: Vec<String>,
-    /// Search directories for its direct dependencies (`DT_RUNPATH`). If there are any, `rpath` is ignored.
-    pub runpath: Vec<String>,
     /// The part of the file that goes into an image.
     pub part: FilePrefix,
-}
-
-/// The CPU architectures for which images can be built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Arch {
-    Amd64,
-    Arm64,
-}
-
-impl Arch {
-    /// Returns the name that images use (Go's `GOARCH`).
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Amd64 => "amd64",
-            Self::Arm64 => "arm64",
-        }
-    }
 }
 
 /// A prefix of an open file, with a replacement header. The file is kept open, so that replacing it on disk has no
@@ -70,30 +46,24 @@ pub(super) struct FilePrefix {
 impl FilePrefix {
     /// Returns a reader from the start.
     pub(super) fn read(&self) -> impl Read + '_ {
-        PrefixReader { part: self, at: 0 }
+        let rest = FileReader {
+            file: &self.file,
+            offset: self.header.len() as u64,
+        };
+        self.header.as_slice().chain(rest).take(self.length)
     }
 }
 
-struct PrefixReader<'a> {
-    part: &'a FilePrefix,
-    at: u64,
+/// Reads a file without moving its shared cursor, so that several threads can read it.
+struct FileReader<'a> {
+    file: &'a File,
+    offset: u64,
 }
 
-impl Read for PrefixReader<'_> {
+impl Read for FileReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let FilePrefix { file, header, length } = self.part;
-        let left = usize::try_from(length - self.at)
-            .unwrap_or(usize::MAX)
-            .min(buffer.len());
-        let count = match usize::try_from(self.at).ok().and_then(|at| header.get(at..)) {
-            Some(rest) if !rest.is_empty() => {
-                let count = left.min(rest.len());
-                buffer[..count].copy_from_slice(&rest[..count]);
-                count
-            }
-            _ => file.read_at(&mut buffer[..left], self.at)?,
-        };
-        self.at += count as u64;
+        let count = self.file.read_at(buffer, self.offset)?;
+        self.offset += count as u64;
         Ok(count)
     }
 }
@@ -101,7 +71,7 @@ impl Read for PrefixReader<'_> {
 /// Why a file cannot be part of an image.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ElfError {
-    #[error("{0}")]
+    #[error(transparent)]
     Io(#[from] io::Error),
     #[error("it is a script ({0}), and the image has no interpreter for it")]
     Script(String),
@@ -109,6 +79,12 @@ pub(super) enum ElfError {
     Format(String),
     #[error("its architecture is neither x86-64 nor ARM64 (ELF machine {0})")]
     Machine(u16),
+}
+
+impl From<object::Error> for ElfError {
+    fn from(error: object::Error) -> Self {
+        Self::Format(error.to_string())
+    }
 }
 
 /// Opens an executable or library and parses its headers.
@@ -124,110 +100,47 @@ pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
         let line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
         return Err(ElfError::Script(String::from_utf8_lossy(line).into_owned()));
     }
-    let format = |error: object::Error| ElfError::Format(error.to_string());
-    let cache = ReadCache::new(file.try_clone()?);
-    let data = &cache;
-    let header = FileHeader64::<LittleEndian>::parse(data).map_err(format)?;
+    let data = &ReadCache::new(file.try_clone()?);
+    let header = FileHeader64::<LittleEndian>::parse(data)?;
     if !header.is_little_endian() || !header.is_class_64() {
         return Err(ElfError::Format("it is not 64-bit little-endian".to_owned()));
     }
     let arch = match header.e_machine(LittleEndian) {
-        EM_X86_64 => Arch::Amd64,
-        EM_AARCH64 => Arch::Arm64,
+        EM_X86_64 => "amd64",
+        EM_AARCH64 => "arm64",
         other => return Err(ElfError::Machine(other)),
     };
     if !matches!(header.e_type(LittleEndian), ET_EXEC | ET_DYN) {
         return Err(ElfError::Format("it is an unlinked object file".to_owned()));
     }
-    let segments = header.program_headers(LittleEndian, data).map_err(format)?;
-    let mut elf = Elf {
-        arch,
-        has_entry_point: header.e_entry(LittleEndian) != 0,
-        interpreter: None,
-        needed: Vec::new(),
-        rpath: Vec::new(),
-        runpath: Vec::new(),
-        part: FilePrefix {
-            length: size,
-            header: Vec::new(),
-            file: Arc::new(file),
-        },
-    };
-    for segment in segments {
-        match segment.p_type(LittleEndian) {
-            PT_INTERP => {
-                let path = segment.interpreter(LittleEndian, data).map_err(format)?;
-                elf.interpreter = path.map(|path| PathBuf::from(text(path)));
-            }
-            PT_DYNAMIC => read_dynamic(&mut elf, data, header, segment).map_err(format)?,
-            _ => {}
-        }
+    let (mut interpreter, mut links_libraries) = (None, false);
+    for segment in header.program_headers(LittleEndian, data)? {
+        interpreter = interpreter.or(segment.interpreter(LittleEndian, data)?);
+        let mut entries = segment.dynamic(LittleEndian, data)?.into_iter().flatten();
+        links_libraries |= entries.any(|entry| entry.d_tag.get(LittleEndian) == DT_NEEDED);
     }
-    if let Some(length) = loadable_length(data, header, size) {
+    let length = loadable_length(data, header, size);
+    if length.is_some() {
         // The section headers are cut off, so the ELF header must not point to them.
         start[0x28..0x30].fill(0);
         start[0x3a..0x40].fill(0);
-        elf.part.length = length;
-        elf.part.header = start;
     }
-    Ok(elf)
-}
-
-type Header = FileHeader64<LittleEndian>;
-type Segment = object::elf::ProgramHeader64<LittleEndian>;
-
-/// Reads the dynamic section. Its string table is given by a virtual address, which the loadable segments map to a file
-/// offset.
-fn read_dynamic(elf: &mut Elf, data: &ReadCache<File>, header: &Header, segment: &Segment) -> object::Result<()> {
-    let Some(entries) = segment.dynamic(LittleEndian, data)? else {
-        return Ok(());
-    };
-    let values = |tag: i64| {
-        entries
-            .iter()
-            .take_while(|entry| entry.d_tag.get(LittleEndian) != 0)
-            .filter(move |entry| entry.d_tag.get(LittleEndian) == tag)
-            .map(|entry| entry.d_val.get(LittleEndian))
-    };
-    let (Some(address), Some(size)) = (values(DT_STRTAB).next(), values(DT_STRSZ).next()) else {
-        return Ok(());
-    };
-    let table_offset = header.program_headers(LittleEndian, data)?.iter().find_map(|segment| {
-        let start = segment.p_vaddr(LittleEndian);
-        let inside = segment.p_type(LittleEndian) == PT_LOAD
-            && (start..start.saturating_add(segment.p_filesz(LittleEndian))).contains(&address);
-        inside.then(|| address - start + segment.p_offset(LittleEndian))
-    });
-    let Some(offset) = table_offset else { return Ok(()) };
-    let strings = StringTable::new(data, offset, offset.saturating_add(size));
-    let names = |tag| -> Vec<String> {
-        values(tag)
-            .filter_map(|value| strings.get(u32::try_from(value).ok()?).ok())
-            .map(text)
-            .collect()
-    };
-    let dirs = |tag| -> Vec<String> {
-        let dirs = names(tag);
-        dirs.iter()
-            .flat_map(|list| list.split(':'))
-            .filter(|dir| !dir.is_empty())
-            .map(str::to_owned)
-            .collect()
-    };
-    elf.needed = names(DT_NEEDED);
-    elf.runpath = dirs(DT_RUNPATH);
-    elf.rpath = if elf.runpath.is_empty() {
-        dirs(DT_RPATH)
-    } else {
-        Vec::new()
-    };
-    Ok(())
+    Ok(Elf {
+        arch,
+        is_library: header.e_entry(LittleEndian) == 0 || (links_libraries && interpreter.is_none()),
+        interpreter: interpreter.map(|path| OsStr::from_bytes(path).into()),
+        part: FilePrefix {
+            file: Arc::new(file),
+            header: start,
+            length: length.unwrap_or(size),
+        },
+    })
 }
 
 /// Returns how many leading bytes are needed to run the file: up to the end of the last segment. The rest is usually
 /// symbols, debug sections and section headers, which dominate a debug build. `None`: the whole file is needed, because
 /// it has other trailing data, such as an archive that the binary reads itself.
-fn loadable_length(data: &ReadCache<File>, header: &Header, size: u64) -> Option<u64> {
+fn loadable_length(data: &ReadCache<File>, header: &FileHeader64<LittleEndian>, size: u64) -> Option<u64> {
     let count = header.e_phnum.get(LittleEndian);
     let sections = header.section_headers(LittleEndian, data).ok()?;
     if count == PN_XNUM || sections.is_empty() {
@@ -247,8 +160,4 @@ fn loadable_length(data: &ReadCache<File>, header: &Header, size: u64) -> Option
         .chain([headers, end])
         .max()?;
     (end <= size && known >= size).then_some(end)
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -5,22 +5,20 @@ use trialnet_model::error::InfraError;
 use trialnet_model::{Provider, env};
 
 use super::load::{ctr, minikube_crictl};
-use crate::api::watch::Pod;
 use crate::provider::Cluster;
 
-/// Adds the image's entry point to the error if a container of `pod` found no binary to run. Returns the error
-/// unchanged if the runtime is unreachable, as on any cluster other than kind and minikube.
-pub async fn add_entry_point(cluster: &Cluster, pod: Option<Pod>, mut error: InfraError) -> InfraError {
-    if let Some(pod) = pod
-        && let Some(host) = &pod.host
-        && let Some(container) = pod.containers.iter().find(|one| one.missing_binary().is_some())
-        && let Some(config) = Box::pin(read_config(cluster, host, &container.image)).await
-        && let Some(command) = entry_point(&config)
-    {
-        let image = &container.image;
-        error.observed = format!("the entry point of {image} is `{command}`, and {}", error.observed);
-    }
-    error
+/// Adds the entry point of `image` to the error about a container that found no binary to run on the cluster node
+/// `host`. Returns the error unchanged if the runtime is unreachable, as on any cluster other than kind and minikube.
+pub async fn add_entry_point(cluster: &Cluster, host: &str, image: &str, error: InfraError) -> InfraError {
+    let config = Box::pin(read_config(cluster, host, image)).await;
+    let Some(command) = config.as_ref().and_then(entry_point) else {
+        return error;
+    };
+    let extended = InfraError::new(
+        error.code(),
+        format!("the entry point of {image} is `{command}`, and {error}"),
+    );
+    error.node().into_iter().fold(extended, InfraError::on_node)
 }
 
 /// Reads the OCI configuration of an image on the cluster node `host`.
@@ -29,7 +27,7 @@ async fn read_config(cluster: &Cluster, host: &str, image: &str) -> Option<Value
         Provider::Kind => read_from_containerd(host, image).await,
         Provider::Minikube => {
             let printed = minikube_crictl(&cluster.name, host, &["inspecti", "--output=json", image]).await;
-            let mut inspected: Value = serde_json::from_str(&printed.ok()?).ok()?;
+            let mut inspected: Value = serde_json::from_str(&printed.ok()??).ok()?;
             inspected.pointer_mut("/info/imageSpec").map(Value::take)
         }
         Provider::Existing => None,

@@ -1,26 +1,23 @@
 //! Loads missing images into the cluster nodes.
 
-use std::collections::BTreeSet;
 use std::fs::File;
-use std::path::Path;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use trialnet_model::error::{InfraError, infra_error};
-use trialnet_model::{Provider, env};
+use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
+use trialnet_model::{Ms, Provider, env};
 
 use super::BuiltImage;
-use crate::command::Invocation;
+use crate::command::{CommandError, Invocation};
+use crate::local_cluster::KIND_LABEL;
 use crate::provider::Cluster;
 
-/// The code of all errors in this module.
-const CODE: &str = "infra/image-load";
-/// The minikube binary.
-const MINIKUBE: &str = "minikube";
 /// Timeout for a docker or minikube query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// Another host or user may import the same image concurrently; containerd then rejects one import ("already exists").
+const IMPORT_ATTEMPTS: u32 = 3;
 
 /// Loads the images that the cluster nodes lack, into all of them in parallel. Several trialnet processes may do this
 /// concurrently. Dropping the future leaves no process and no partial image.
@@ -28,26 +25,14 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// # Errors
 /// `infra/image-load`, with the output of the failed command; also if the cluster can only pull images from a registry.
 pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraError> {
-    if images.is_empty() {
-        return Ok(());
-    }
-    match cluster.provider {
+    let loaded = match cluster.provider {
+        _ if images.is_empty() => Ok(()),
         Provider::Kind => load_into_kind(&env::kind_provider(), &cluster.name, images).await,
         Provider::Minikube => load_into_minikube(&cluster.name, images).await,
-        Provider::Existing => {
-            let tags: Vec<_> = images.iter().map(|image| image.tag.as_str()).collect();
-            Err(infra_error(
-                CODE,
-                format!(
-                    "the cluster of context {} has the images {}",
-                    cluster.context,
-                    tags.join(", ")
-                ),
-                "they are built from binaries on this host, and can only be loaded into kind and minikube; set an \
-                 `image` that the cluster can pull",
-            ))
-        }
-    }
+        Provider::Existing => Err("only kind and minikube allow that; set an `image` that the cluster can pull".into()),
+    };
+    let message = format!("cannot load {} into the {cluster}", list_tags(images));
+    loaded.context(InfraCode::ImageLoad, message)
 }
 
 /// Checks that images can be loaded and describes how, without loading any.
@@ -55,74 +40,83 @@ pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraE
 /// # Errors
 /// See [`load`].
 pub async fn check_loading(cluster: &Cluster) -> Result<String, InfraError> {
-    match cluster.provider {
+    let route = match cluster.provider {
         Provider::Kind => {
             let docker = env::kind_provider();
-            let nodes = kind_nodes(&docker, &cluster.name).await?;
-            Ok(format!(
-                "built from local binaries and loaded through {docker} into {}",
-                nodes.join(", ")
-            ))
+            let nodes = kind_nodes(&docker, &cluster.name).await;
+            nodes.map(|nodes| format!("{docker} into {}", nodes.join(", ")))
         }
         Provider::Minikube => {
-            Invocation::new(CODE, MINIKUBE, &["image", "ls", "-p", &cluster.name], QUERY_TIMEOUT)
-                .output()
-                .await?;
-            Ok("built from local binaries and loaded through minikube".to_owned())
+            let listed = query("minikube", &["image", "ls", "-p", &cluster.name]).await;
+            listed.map(|_| "minikube".to_owned()).map_err(Into::into)
         }
-        Provider::Existing => Ok(
-            "pulled by the cluster: each version must set `image`, and [backend.kubernetes] must set `agent_image`"
-                .to_owned(),
-        ),
-    }
+        Provider::Existing => {
+            let needs = "each version must set `image`, and [backend.kubernetes] must set `agent_image`";
+            return Ok(format!("pulled by the cluster: {needs}"));
+        }
+    };
+    let route = route.context(InfraCode::ImageLoad, format!("cannot load images into the {cluster}"))?;
+    Ok(format!("built from local binaries and loaded through {route}"))
 }
 
-async fn load_into_kind(docker: &str, cluster: &str, images: &[BuiltImage]) -> Result<(), InfraError> {
+async fn query(binary: &str, args: &[&str]) -> Result<String, CommandError> {
+    Invocation::new(binary, args, QUERY_TIMEOUT).output().await
+}
+
+fn list_tags<'a>(images: impl IntoIterator<Item = &'a BuiltImage>) -> String {
+    let tags: Vec<_> = images.into_iter().map(|image| image.tag.as_str()).collect();
+    tags.join(", ")
+}
+
+/// Returns the images that at least one of these image lists lacks.
+fn missing_from<'a>(lists: &[String], images: &'a [BuiltImage]) -> Vec<&'a BuiltImage> {
+    // A tag ends with a digest of fixed length, so none is part of another.
+    let is_missing = |image: &&BuiltImage| lists.iter().any(|list| !list.contains(&image.tag));
+    images.iter().filter(is_missing).collect()
+}
+
+async fn load_into_kind(docker: &str, cluster: &str, images: &[BuiltImage]) -> Result<(), BoxError> {
     let nodes = kind_nodes(docker, cluster).await?;
-    let missing = |node: String| async move {
-        let present = ctr(docker, &node, &["images", "ls", "-q"]).await?;
-        let present: BTreeSet<&str> = present.lines().map(str::trim).collect();
-        let missing: Vec<BuiltImage> = images
-            .iter()
-            .filter(|image| !present.contains(image.tag.as_str()))
-            .cloned()
-            .collect();
-        Ok::<_, InfraError>((node, missing))
-    };
-    let query = |nodes: Vec<String>| async { try_join_all(nodes.into_iter().map(&missing)).await };
-    let absent = |found: &[(String, Vec<BuiltImage>)]| -> Vec<String> {
-        let absent = found.iter().filter(|(_, images)| !images.is_empty());
-        absent.map(|(node, _)| node.clone()).collect()
-    };
-    let nodes = absent(&query(nodes).await?);
-    if nodes.is_empty() {
+    let list = |node| ctr(docker, node, &["images", "ls", "-q"]);
+    let lists = try_join_all(nodes.iter().map(String::as_str).map(list)).await?;
+    if missing_from(&lists, images).is_empty() {
         return Ok(());
     }
     // One trialnet process on this host loads the images; the others then find them present.
     let _lock = lock(cluster).await?;
-    let found = query(nodes).await?;
-    try_join_all(found.into_iter().map(|(node, images)| async move {
-        for image in images {
-            import(docker, &node, &image).await?;
+    let loads = nodes.iter().map(|node| load_into_kind_node(docker, node, images));
+    try_join_all(loads.collect::<Vec<_>>()).await?;
+    Ok(())
+}
+
+async fn load_into_kind_node(docker: &str, node: &str, images: &[BuiltImage]) -> Result<(), CommandError> {
+    let exec = ["exec", "-i", node, "ctr", "-n", "k8s.io"];
+    let args = [&exec[..], &["images", "import", "--all-platforms", "--digests", "-"]].concat();
+    let present = ctr(docker, node, &["images", "ls", "-q"]).await?;
+    for image in missing_from(&[present], images) {
+        for attempt in 1..=IMPORT_ATTEMPTS {
+            let image = image.clone();
+            let import = Invocation::new(docker, &args, LOAD_TIMEOUT).with_stdin(move |out| image.write(out));
+            match import.output().await {
+                Ok(_) => break,
+                Err(error) if attempt == IMPORT_ATTEMPTS => return Err(error),
+                Err(_) => {}
+            }
         }
-        Ok(())
-    }))
-    .await?;
+    }
     Ok(())
 }
 
 /// Runs containerd's client on a node of a kind cluster and returns its output.
-pub(super) async fn ctr(docker: &str, node: &str, args: &[&str]) -> Result<String, InfraError> {
-    let args = [&["exec", node, "ctr", "-n", "k8s.io"], args].concat();
-    Invocation::new(CODE, docker, &args, QUERY_TIMEOUT).output().await
+pub(super) async fn ctr(docker: &str, node: &str, args: &[&str]) -> Result<String, CommandError> {
+    query(docker, &[&["exec", node, "ctr", "-n", "k8s.io"], args].concat()).await
 }
 
 /// Returns the containers of a kind cluster that run pods, selected by the label that kind itself uses.
-async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, InfraError> {
-    let filter = format!("label=io.x-k8s.kind.cluster={cluster}");
+async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, BoxError> {
+    let filter = format!("label={KIND_LABEL}={cluster}");
     let format = "{{.Names}} {{.Label \"io.x-k8s.kind.role\"}}";
-    let args = ["ps", "--filter", &filter, "--format", format];
-    let listed = Invocation::new(CODE, docker, &args, QUERY_TIMEOUT).output().await?;
+    let listed = query(docker, &["ps", "--filter", &filter, "--format", format]).await?;
     let nodes: Vec<String> = listed
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -130,157 +124,83 @@ async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, InfraErr
         .map(|(name, _)| name.to_owned())
         .collect();
     if nodes.is_empty() {
-        return Err(infra_error(
-            CODE,
-            format!("the nodes of the kind cluster {cluster} run in {docker} on this host"),
-            format!(
-                "`{docker} ps --filter {filter}` shows none; check the cluster's name, and that it is not on another \
-                 {docker} host"
-            ),
-        ));
+        let help = format!("check the cluster's name, and that it is not on another {docker} host");
+        return Err(format!("`{docker} ps --filter {filter}` shows no cluster node; {help}").into());
     }
     Ok(nodes)
 }
 
-async fn import(docker: &str, node: &str, image: &BuiltImage) -> Result<(), InfraError> {
-    let args = [
-        "exec",
-        "-i",
-        node,
-        "ctr",
-        "-n",
-        "k8s.io",
-        "images",
-        "import",
-        "--all-platforms",
-        "--digests",
-        "-",
-    ];
-    let mut last = None;
-    // Another host or user may import the same image concurrently; containerd then rejects one import ("already
-    // exists").
-    for _ in 0..3 {
-        let image = image.clone();
-        let call = Invocation::new(CODE, docker, &args, LOAD_TIMEOUT);
-        match call.output_with_stdin(move |out| image.write(out)).await {
-            Ok(_) => return Ok(()),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.expect("at least one attempt was made"))
-}
-
-/// Runs `crictl`, which works with each of minikube's container runtimes, on a node and returns its output.
-pub(super) async fn minikube_crictl(profile: &str, node: &str, args: &[&str]) -> Result<String, InfraError> {
+/// Runs `crictl`, which works with each of minikube's container runtimes, on a node and returns its output. Returns
+/// `None` if the node is stopped.
+pub(super) async fn minikube_crictl(profile: &str, node: &str, args: &[&str]) -> Result<Option<String>, CommandError> {
     let args = [&["ssh", "-p", profile, "--node", node, "--", "sudo", "crictl"], args].concat();
-    Invocation::new(CODE, MINIKUBE, &args, QUERY_TIMEOUT).output().await
+    match query("minikube", &args).await {
+        // minikube has no exit code for this.
+        Err(error) if error.stderr.contains("is not running") => Ok(None),
+        output => output.map(Some),
+    }
 }
 
-/// Returns the images that at least one running node of the profile lacks.
-async fn missing_in_minikube(profile: &str, images: &[BuiltImage]) -> Result<Vec<BuiltImage>, InfraError> {
-    let call = |args: &[&str]| Invocation::new(CODE, MINIKUBE, args, QUERY_TIMEOUT).output();
-    let nodes = call(&["node", "list", "-p", profile]).await?;
-    let nodes: Vec<&str> = nodes
-        .lines()
-        .filter_map(|line| line.split_whitespace().next())
-        .collect();
-    let lists = if nodes.len() > 1 {
+/// Returns the image list of each running node. A stopped node runs no pods, and `minikube image load` skips it too.
+async fn list_minikube_images(profile: &str) -> Result<Vec<String>, CommandError> {
+    let nodes = query("minikube", &["node", "list", "-p", profile]).await?;
+    let nodes = nodes.lines().filter_map(|line| line.split_whitespace().next());
+    let list = |node| minikube_crictl(profile, node, &["images", "--output=json"]);
+    let lists: Vec<_> = nodes.map(list).collect();
+    if lists.len() > 1 {
         // `minikube image ls` prints the union of all nodes.
-        let list = |node| async move {
-            match minikube_crictl(profile, node, &["images", "--output=json"]).await {
-                // A stopped node runs no pods, and `minikube image load` skips it too.
-                Err(error) if error.observed.contains("is not running") => Ok(None),
-                listed => listed.map(Some),
-            }
-        };
-        try_join_all(nodes.into_iter().map(list)).await?
+        Ok(try_join_all(lists).await?.into_iter().flatten().collect())
     } else {
         // The `none` driver, which has only one node, has no `minikube ssh`.
-        vec![Some(call(&["image", "ls", "-p", profile]).await?)]
-    };
-    // A tag ends with a digest of fixed length, so none is part of another.
-    let lacking = |image: &&BuiltImage| lists.iter().flatten().any(|list| !list.contains(&image.tag));
-    Ok(images.iter().filter(lacking).cloned().collect())
+        Ok(vec![query("minikube", &["image", "ls", "-p", profile]).await?])
+    }
 }
 
-async fn load_into_minikube(profile: &str, images: &[BuiltImage]) -> Result<(), InfraError> {
-    if missing_in_minikube(profile, images).await?.is_empty() {
+async fn load_into_minikube(profile: &str, images: &[BuiltImage]) -> Result<(), BoxError> {
+    if missing_from(&list_minikube_images(profile).await?, images).is_empty() {
         return Ok(());
     }
     let _lock = lock(profile).await?;
-    for image in missing_in_minikube(profile, images).await? {
-        let io = |error: std::io::Error| {
-            infra_error(
-                CODE,
-                format!("the archive of {} can be written", image.tag),
-                error.to_string(),
-            )
-        };
-        let dir = tempfile::Builder::new()
-            .prefix("trialnet-image-")
-            .tempdir()
-            .map_err(io)?;
+    let lists = list_minikube_images(profile).await?;
+    for image in missing_from(&lists, images) {
+        let dir = tempfile::Builder::new().prefix("trialnet-image-").tempdir()?;
         let path = dir.path().join("image.tar");
-        let write = {
-            let (image, path) = (image.clone(), path.clone());
-            move || image.write(File::create(path)?)
-        };
-        let written = tokio::task::spawn_blocking(write).await;
-        written.map_err(|panic| io(std::io::Error::other(panic)))?.map_err(io)?;
-        let path = path.to_string_lossy();
-        let args = ["image", "load", &path, "-p", profile];
-        Invocation::new(CODE, MINIKUBE, &args, LOAD_TIMEOUT).output().await?;
+        let (image, file) = (image.clone(), fs_err::File::create(&path)?);
+        tokio::task::spawn_blocking(move || image.write(file)).await??;
+        let args = ["image", "load", &path.to_string_lossy(), "-p", profile];
+        Invocation::new("minikube", &args, LOAD_TIMEOUT).output().await?;
     }
     // minikube exits with success even if a node rejected the archive.
-    let missing = missing_in_minikube(profile, images).await?;
-    if missing.is_empty() {
-        return Ok(());
+    let missing = list_tags(missing_from(&list_minikube_images(profile).await?, images));
+    if !missing.is_empty() {
+        return Err(format!("a node still lacks {missing}; `minikube logs -p {profile}` may show why").into());
     }
-    let tags: Vec<_> = missing.iter().map(|image| image.tag.as_str()).collect();
-    Err(infra_error(
-        CODE,
-        format!("minikube's profile {profile} has the images that were loaded"),
-        format!(
-            "a node still lacks {}; `minikube logs -p {profile}` may show why",
-            tags.join(", ")
-        ),
-    ))
+    Ok(())
 }
 
 /// Waits until no other trialnet process of this user is loading into this cluster. The OS releases the lock when its
 /// holder exits for any reason.
-async fn lock(cluster: &str) -> Result<File, InfraError> {
-    let path = crate::state_dir().map(|dir| dir.join(format!("load-{cluster}.lock")));
-    let expected = format!("the lock for loading images into {cluster} can be acquired");
-    let failed = |observed: String| infra_error(CODE, expected.clone(), observed);
-    let path = path.map_err(|error| failed(error.to_string()))?;
-    let take = {
-        let path = path.clone();
-        move || {
-            let file = File::options().create(true).truncate(false).write(true).open(path)?;
-            file.lock().map(|()| file)
-        }
+async fn lock(cluster: &str) -> Result<File, BoxError> {
+    let path = crate::state_dir()?.join(format!("load-{cluster}.lock"));
+    let mut options = fs_err::OpenOptions::new();
+    let file = File::from(options.create(true).append(true).open(&path)?);
+    let locking = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
+    let timed_out = |_| {
+        format!(
+            "another trialnet has held {} for {}",
+            path.display(),
+            Ms::from(LOAD_TIMEOUT)
+        )
     };
-    let taken = tokio::time::timeout(LOAD_TIMEOUT, tokio::task::spawn_blocking(take)).await;
-    match taken {
-        Err(_) => Err(failed(format!(
-            "another trialnet has held {} for {}s",
-            shown(&path),
-            LOAD_TIMEOUT.as_secs()
-        ))),
-        Ok(taken) => taken
-            .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
-            .map_err(|error| failed(format!("{}: {error}", shown(&path)))),
-    }
-}
-
-fn shown(path: &Path) -> String {
-    path.display().to_string()
+    Ok(tokio::time::timeout(LOAD_TIMEOUT, locking)
+        .await
+        .map_err(timed_out)???)
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::path::Path;
 
     use trialnet_testutil::freeze_clock;
 
@@ -392,8 +312,7 @@ esac"#;
         let error = load_into_kind(&docker, "trialnet-tests", &[test_image()])
             .await
             .unwrap_err();
-        assert_eq!(error.code, "infra/image-load");
-        assert!(error.observed.contains("no space left on device"), "{error}");
+        assert!(error.to_string().contains("no space left on device"), "{error}");
         let imports = calls(dir.path())
             .into_iter()
             .filter(|call| call.contains("import"))

@@ -64,34 +64,37 @@ fn cc(dir: &Path, out: &str, source: &str, args: &[&str]) -> PathBuf {
 #[test]
 fn trialnet_is_truncated_and_runs_from_its_directory() {
     let exe = std::env::current_exe().unwrap();
-    let TrialnetImage { image, command } = from_trialnet(&exe).unwrap();
-    let (root, _) = unpack(&image);
+    let (root, _) = unpack(&from_agent(&exe).unwrap());
     let inside = |path: &str| root.path().join(path.trim_start_matches('/'));
-    let (whole, cut) = (
-        fs::metadata(&exe).unwrap().len(),
-        fs::metadata(inside(&image.program)).unwrap().len(),
-    );
+    let size = |path: &Path| fs::metadata(path).unwrap().len();
+    let (whole, cut) = (size(&exe), size(&inside("/trialnet/bin/trialnet")));
     assert!(cut < whole, "{cut} of {whole} bytes: a test binary has debug sections");
-    let command: Vec<PathBuf> = command
-        .iter()
-        .map(|word| {
-            if word.starts_with('/') {
-                inside(word)
-            } else {
-                word.into()
-            }
-        })
-        .collect();
+    // The scripts name absolute paths.
+    for script in [AGENT_PATH, "/trialnet/bin/lib:/start"].map(inside) {
+        let text = fs::read_to_string(&script).unwrap();
+        fs::write(script, text.replace(AGENT_DIR, inside(AGENT_DIR).to_str().unwrap())).unwrap();
+    }
     let listed = run_unpacked(
-        Command::new(&command[0])
-            .args(&command[1..])
-            .args(["--list", "image::tests"]),
+        Command::new(inside(AGENT_PATH))
+            .args(["--list", "image::tests"])
+            .env("LD_DEBUG", "libs"),
     );
+    let libc = format!("calling init: {}", inside("/trialnet/bin/lib/libc.so.6").display());
+    assert!(String::from_utf8_lossy(&listed.stderr).contains(&libc), "{listed:?}");
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     assert!(
         listed.contains("trialnet_is_truncated_and_runs_from_its_directory"),
         "{listed}"
     );
+}
+
+#[test]
+fn a_static_agent_is_the_only_file_in_its_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let exe = cc(dir.path(), "agent", "void _start() {}", &["-static", "-nostdlib"]);
+    let image = from_agent(&exe).unwrap();
+    let files: Vec<_> = image.files.keys().filter(|path| path.starts_with(AGENT_DIR)).collect();
+    assert_eq!(files, [Path::new(AGENT_PATH)]);
 }
 
 #[test]
@@ -200,8 +203,8 @@ fn runpath_does_not_apply_to_transitive_libraries() {
     let ran = Command::new(&exe).output().unwrap();
     assert!(!ran.status.success(), "the host's loader does not find it either");
     let error = from_binary(&exe).unwrap_err();
-    assert_eq!(error.code, "infra/image-binary");
-    assert!(error.observed.contains("libtwo.so"), "{}", error.observed);
+    assert_eq!(error.code().as_str(), "infra/image-binary");
+    assert!(error.to_string().contains("libtwo.so"), "{error}");
 }
 
 #[test]
@@ -223,11 +226,14 @@ fn non_executables_are_rejected() {
         (library, "it is a library"),
     ] {
         let error = from_binary(&path).unwrap_err();
-        assert_eq!(error.code, "infra/image-binary", "{error}");
-        assert!(error.observed.contains(message), "{error}");
+        assert_eq!(error.code().as_str(), "infra/image-binary", "{error}");
+        assert!(error.to_string().contains(message), "{error}");
     }
     for missing in [dir.path().join("gone"), PathBuf::from("no-such-program-anywhere")] {
-        assert_eq!(from_binary(&missing).unwrap_err().code, "infra/binary-not-found");
+        assert_eq!(
+            from_binary(&missing).unwrap_err().code().as_str(),
+            "infra/binary-not-found"
+        );
     }
 }
 

@@ -18,16 +18,23 @@ pub(crate) struct Proxy {
     source: &'static str,
 }
 
+/// A proxy URL that cannot be used, with the key or variable that names it. The URL may hold a password, so the error
+/// does not repeat it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProxyError {
+    #[error("{0}: {1}")]
+    Url(&'static str, #[source] http::uri::InvalidUri),
+    #[error("{0} has the scheme {1:?}; use http, https or socks5")]
+    Scheme(&'static str, String),
+}
+
 impl Proxy {
     /// Selects the proxy for `server`, given the cluster's `proxy_url` and the non-empty environment variables `var`.
-    ///
-    /// # Errors
-    /// If the selected URL is invalid or has an unsupported scheme.
     pub(super) fn select(
         server: &Uri,
         proxy_url: Option<&str>,
         var: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, ProxyError> {
         // It applies to every server, even one on loopback or in NO_PROXY.
         if let Some(url) = proxy_url {
             return Self::parse(url, "proxy-url").map(Some);
@@ -46,15 +53,14 @@ impl Proxy {
         selected.map(|(name, url)| Self::parse(&url, name)).transpose()
     }
 
-    fn parse(text: &str, source: &'static str) -> Result<Self, String> {
-        // The text may hold a password, so errors do not repeat it.
-        let invalid = |error: http::uri::InvalidUri| format!("{source}: {error}");
+    fn parse(text: &str, source: &'static str) -> Result<Self, ProxyError> {
+        let invalid = |error| ProxyError::Url(source, error);
         let url = parse_url(text).map_err(invalid)?;
         let scheme = match url.scheme_str().unwrap_or_default() {
             scheme @ ("http" | "https") => scheme,
             // With both, the proxy resolves host names.
             "socks5" | "socks5h" => "socks5",
-            other => return Err(format!("{source} has the scheme {other:?}; use http, https or socks5")),
+            other => return Err(ProxyError::Scheme(source, other.to_owned())),
         };
         let user = user_info(&url).map(|user| format!("{user}@")).unwrap_or_default();
         let (host, (_, port)) = (url.host().unwrap_or_default(), host_and_port(&url));

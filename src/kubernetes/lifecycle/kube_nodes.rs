@@ -274,7 +274,8 @@ async fn inspect_container(kube_node: &str) -> Result<Option<(String, String)>, 
 /// Runs docker, or the container engine that kind is configured to use.
 pub(crate) async fn docker(args: &[&str]) -> Result<String, InfraError> {
     let binary = env::kind_provider();
-    Invocation::new(DOCKER, &binary, args, DOCKER_TIMEOUT).output().await
+    let output = Invocation::new(&binary, args, DOCKER_TIMEOUT).output().await;
+    output.map_err(|error| InfraError::new(trialnet_model::error::InfraCode::KubeNodeDocker, error.to_string()))
 }
 
 /// Labels a cluster node as a fault target of the run with this namespace. The [`CORDONED`] label also cordons it.

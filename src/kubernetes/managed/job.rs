@@ -18,7 +18,6 @@ use trialnet_model::spec::{Job, JobOutput, Program};
 
 use crate::api::Manifest;
 use crate::api::watch::{Container, PodWatcher, State, Terminated};
-use crate::image::add_entry_point;
 use crate::objects::job::{self as object, CONTAINER, JOB};
 use crate::objects::{self, Image};
 use crate::provider::with_retries;
@@ -66,7 +65,7 @@ impl Kubernetes {
             create_pod(handle, manifest::<Pod>(&object::pod(job, &image, &options))).await?;
             let terminated = match wait_for_exit(&pods, job, &name, self.shared.options.start).await {
                 Ok(terminated) => terminated,
-                Err(error) => return Err(add_entry_point(&handle.cluster, pods.get(&name), error).await),
+                Err(error) => return Err(handle.add_entry_point(pods.get(&name), error).await),
             };
             self.shared.output(handle, job, &name, &terminated).await
         };

@@ -1,130 +1,116 @@
 //! Chooses the image for each component of a network.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
 
-use trialnet_agent::binary::find_binary;
-use trialnet_model::error::{InfraError, infra_error, node_infra_error};
+use trialnet_agent::binary::{AGENT_PATH, find_binary};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::{NodeSpec, Program};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
 
 use super::Image;
-use crate::image;
-use crate::image::{BuiltImage, TrialnetImage};
+use crate::image::{self, Agent, BuiltImage, Platform};
+use crate::provider::Cluster;
 
-/// The images of a network, including those built from binaries on the host.
+/// The image of each component that does not run the agent itself, by node and component.
+pub type ComponentImages = BTreeMap<(NodeName, String), Image>;
+
+/// Chooses the images of a run, and builds those that come from binaries on the host.
 #[derive(Clone, Debug)]
 pub struct Images {
-    /// Trialnet's own image, built on the host.
-    pub own: TrialnetImage,
-    /// The reference by which pods use trialnet's image.
-    pub own_image: Image,
-    /// Other images built on the host, by the binary name in the specs.
-    pub built: BTreeMap<String, BuiltImage>,
-    /// The image of each component that is not trialnet itself, by node and component.
-    pub images: BTreeMap<(NodeName, String), Image>,
+    /// The agent's image.
+    pub agent: Image,
+    platform: Platform,
+    /// The policy for images from a registry.
+    pull: PullPolicy,
+    /// The images that were built, by the host path of their binary; the agent's under [`AGENT_PATH`].
+    built: BTreeMap<PathBuf, BuiltImage>,
 }
 
 impl Images {
-    /// Chooses the images, building them from trialnet's executable and from binaries on the host. If `can_load` is
-    /// false, the cluster instead pulls the images named in the settings and versions. Nothing is written or loaded
-    /// yet.
+    /// Chooses the agent's image. `exe` is the running executable. Blocks while it reads a binary.
     ///
     /// # Errors
-    /// As [`component_images`] and [`registry_agent_image`], or if an image cannot be built from a binary.
-    pub fn resolve(specs: &[NodeSpec], settings: &Kubernetes, can_load: bool, exe: &Path) -> Result<Self, InfraError> {
-        let own = image::from_trialnet(exe)?;
-        let own_image = if can_load {
-            Image {
-                name: own.image.tag.clone(),
-                program: None,
-                pull: PullPolicy::Never,
+    /// As [`Agent::choose`] and [`image::from_agent`].
+    pub fn new(settings: &Kubernetes, platform: Platform, exe: &Path) -> Result<Self, InfraError> {
+        let (pull, mut built) = (
+            settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
+            BTreeMap::new(),
+        );
+        let (name, agent_pull) = match Agent::choose(settings, &platform, exe)? {
+            Agent::Image(name) => (name, pull),
+            Agent::Binary(path) => {
+                let image = built.entry(AGENT_PATH.into()).or_insert(image::from_agent(&path)?);
+                (image.tag.clone(), PullPolicy::Never)
             }
-        } else {
-            registry_agent_image(settings)?
         };
-        let mut all = Self {
-            own,
-            own_image,
-            built: BTreeMap::new(),
-            images: BTreeMap::new(),
+        let agent = Image {
+            name,
+            program: None,
+            pull: agent_pull,
         };
-        all.images = all.add_nodes(specs, settings, can_load)?;
-        Ok(all)
-    }
-
-    /// Chooses the images for additional nodes, building at most one image per binary.
-    ///
-    /// # Errors
-    /// As [`Images::resolve`].
-    pub fn add_nodes(
-        &mut self,
-        specs: &[NodeSpec],
-        settings: &Kubernetes,
-        can_load: bool,
-    ) -> Result<BTreeMap<(NodeName, String), Image>, InfraError> {
-        component_images(specs, settings.pull_policy, can_load, |binary| {
-            let Some(path) = find_binary(binary).filter(|_| can_load) else {
-                return Ok(None);
-            };
-            let one = match self.built.get(binary) {
-                Some(known) => known.clone(),
-                None => image::from_binary(&path)?,
-            };
-            let image = Image {
-                name: one.tag.clone(),
-                program: Some(one.program.clone()),
-                pull: PullPolicy::Never,
-            };
-            self.built.insert(binary.to_owned(), one);
-            Ok(Some(image))
+        Ok(Self {
+            agent,
+            platform,
+            pull,
+            built,
         })
     }
-}
 
-/// Returns trialnet's own image for a cluster that has to pull it.
-///
-/// # Errors
-/// `infra/image-name` if `agent_image` is not set.
-pub fn registry_agent_image(settings: &Kubernetes) -> Result<Image, InfraError> {
-    let Some(name) = &settings.agent_image else {
-        return Err(infra_error(
-            NO_IMAGE_NAME,
-            "a registry name for trialnet's own image, since images cannot be loaded into this cluster from the host",
-            "[backend.kubernetes] has no `agent_image`; build the image with `trialnet image --name \
-             REGISTRY/trialnet:TAG --output trialnet.tar`, push it, and set `agent_image = \"REGISTRY/trialnet:TAG\"`",
-        ));
-    };
-    Ok(Image {
-        name: name.clone(),
-        program: None,
-        pull: settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
-    })
-}
+    /// Chooses, builds and loads the images for a cluster. Also returns the images of each of the `groups` of nodes.
+    ///
+    /// # Errors
+    /// As [`Images::new`], [`Images::choose`] and [`image::load`].
+    pub async fn prepare(
+        (cluster, client): (&Cluster, &kube::Client),
+        settings: &Kubernetes,
+        exe: &Path,
+        groups: Vec<Vec<NodeSpec>>,
+    ) -> Result<(Self, Vec<ComponentImages>), InfraError> {
+        let platform = Platform::read(cluster.provider, client).await;
+        let (settings, exe) = (settings.clone(), exe.to_owned());
+        let building = tokio::task::spawn_blocking(move || {
+            let mut images = Self::new(&settings, platform, &exe)?;
+            let chosen = groups
+                .iter()
+                .map(|specs| images.choose(specs))
+                .collect::<Result<_, _>>()?;
+            Ok::<_, InfraError>((images, chosen))
+        });
+        let (images, chosen) = building
+            .await
+            .context(InfraCode::Internal, "cannot build the images")??;
+        let built: Vec<_> = images.built.values().cloned().collect();
+        image::load(cluster, &built).await?;
+        Ok((images, chosen))
+    }
 
-/// The error code for an image without a name that the cluster can pull.
-const NO_IMAGE_NAME: &str = "infra/image-name";
+    /// Returns the `kubernetes.io/arch` that pods must select, if the built images do not run on every cluster node.
+    #[must_use]
+    pub fn required_arch(&self) -> Option<String> {
+        (self.platform.is_mixed && !self.built.is_empty()).then(|| self.platform.arch.clone())
+    }
 
-/// Returns the image of each component other than trialnet itself, by node and component.
-///
-/// `built` returns the image built from a host binary, or `None` if the binary is missing or the cluster cannot load
-/// images. It is called once per binary, and not for image-only versions. Other images come from a registry with the
-/// policy `pull` (default `IfNotPresent`). `can_load` only selects the error message.
-///
-/// # Errors
-/// If a component has neither a binary nor an image; any error from `built`.
-pub fn component_images(
-    specs: &[NodeSpec],
-    pull: Option<PullPolicy>,
-    can_load: bool,
-    mut built: impl FnMut(&str) -> Result<Option<Image>, InfraError>,
-) -> Result<BTreeMap<(NodeName, String), Image>, InfraError> {
-    let mut known: BTreeMap<&str, Option<Image>> = BTreeMap::new();
-    let mut images = BTreeMap::new();
-    for (spec, component) in specs
-        .iter()
-        .flat_map(|spec| spec.components.iter().map(move |one| (spec, one)))
-    {
+    /// Chooses the images of these nodes, building at most one image per binary. A binary on the host precedes the
+    /// version's image, unless the cluster cannot load or run it.
+    ///
+    /// # Errors
+    /// If a component has neither a usable binary nor an image.
+    pub fn choose(&mut self, specs: &[NodeSpec]) -> Result<ComponentImages, InfraError> {
+        let mut images = BTreeMap::new();
+        for spec in specs {
+            for component in &spec.components {
+                let image = self
+                    .choose_for(&component.program)
+                    .map_err(|error| error.on_node(&spec.name))?;
+                images.extend(image.map(|image| ((spec.name.clone(), component.name.clone()), image)));
+            }
+        }
+        Ok(images)
+    }
+
+    fn choose_for(&mut self, program: &Program) -> Result<Option<Image>, InfraError> {
         let Program::Chain {
             binary,
             image,
@@ -132,61 +118,66 @@ pub fn component_images(
             hint,
             table,
             ..
-        } = &component.program
+        } = program
         else {
-            continue;
+            return Ok(None);
         };
-        let built = match binary.as_deref() {
-            None => None,
-            Some(binary) => match known.get(binary) {
-                Some(built) => built.clone(),
-                None => {
-                    let built = built(binary)?;
-                    known.insert(binary, built.clone());
-                    built
+        let Platform { can_load, arch, .. } = &self.platform;
+        let on_host = binary.as_deref().filter(|_| *can_load).and_then(find_binary);
+        if let Some(path) = on_host.clone().filter(|path| !image::is_foreign(path, arch)) {
+            let built = match self.built.entry(path) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    let built = image::from_binary(entry.key())?;
+                    entry.insert(built)
                 }
-            },
-        };
-        let pulled = || {
-            image.as_ref().map(|name| Image {
-                name: name.clone(),
+            };
+            let (name, program) = (built.tag.clone(), Some(built.program.clone()));
+            return Ok(Some(Image {
+                name,
+                program,
+                pull: PullPolicy::Never,
+            }));
+        }
+        if let Some(name) = image.clone() {
+            return Ok(Some(Image {
+                name,
                 program: Some(program.clone()),
-                pull: pull.unwrap_or(PullPolicy::IfNotPresent),
-            })
+                pull: self.pull,
+            }));
+        }
+        let binary = binary.as_deref().unwrap_or(program);
+        let (code, message, help) = match on_host {
+            Some(path) => (
+                InfraCode::ImageBinary,
+                format!(
+                    "{} is not a Linux binary for {arch}, the cluster's architecture",
+                    path.display()
+                ),
+                format!("set `binary` in {table} to a static one, or set `image`"),
+            ),
+            None if *can_load => (
+                InfraCode::BinaryNotFound,
+                format!("found neither the binary {binary} on this host nor an image that contains it"),
+                format!("{hint}; or set `image` in {table}"),
+            ),
+            None => (
+                InfraCode::ImageName,
+                format!("images cannot be loaded into this cluster, and {table} has only the host binary {binary}"),
+                format!(
+                    "build its image with `trialnet image {binary} --as {program} --name REGISTRY/{program}:TAG \
+                     --output {program}.tar`, push it, and set `image = \"REGISTRY/{program}:TAG\"` in that table"
+                ),
+            ),
         };
-        let Some(image) = built.or_else(pulled) else {
-            let required = binary.as_deref().unwrap_or(program);
-            if !can_load {
-                return Err(no_image_error(&spec.name, table, required, program));
-            }
-            return Err(node_infra_error(
-                "infra/binary-not-found",
-                &spec.name,
-                format!("the binary {required} on this host, or an image that contains it"),
-                format!("found neither: {hint}; or set `image` in {table}"),
-            ));
-        };
-        images.insert((spec.name.clone(), component.name.clone()), image);
+        Err(InfraError::new(code, message).with_help(help))
     }
-    Ok(images)
-}
-
-/// Builds the error for a version that has only a host binary.
-fn no_image_error(node: &str, table: &str, binary: &str, program: &str) -> InfraError {
-    let name = format!("REGISTRY/{program}:TAG");
-    node_infra_error(
-        NO_IMAGE_NAME,
-        node,
-        format!("an image in {table} that the cluster can pull, since images cannot be loaded into it from the host"),
-        format!(
-            "only the host binary {binary}; build its image with `trialnet image {binary} --as {program} --name \
-             {name} --output {program}.tar`, push it, and set `image = \"{name}\"` in that table"
-        ),
-    )
 }
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::Provider;
+
     use super::*;
     use crate::objects::tests::{component, node};
 
@@ -210,81 +201,113 @@ mod tests {
         vec![one("a-0"), one("a-1")]
     }
 
+    /// Returns the images for a cluster with an `agent_image`, on a host whose executable is unusable.
+    fn images(platform: Platform, pull_policy: Option<PullPolicy>) -> Images {
+        let settings = Kubernetes {
+            agent_image: Some("here/trialnet:1".into()),
+            pull_policy,
+            ..Kubernetes::default()
+        };
+        Images::new(&settings, platform, Path::new("/nowhere")).unwrap()
+    }
+
+    fn kind() -> Platform {
+        Platform::assume(Provider::Kind)
+    }
+
+    fn first(images: &mut Images, program: Program) -> Result<Image, InfraError> {
+        Ok(images.choose(&specs(program))?.pop_first().unwrap().1)
+    }
+
     #[test]
     fn local_images_are_preferred_and_built_once() {
-        let specs = specs(chain("chaind-1", Some("chain/chaind:1")));
-        let own = Image {
-            name: "trialnet.local/chaind:0".into(),
-            program: Some("/bin/chaind".into()),
-            pull: PullPolicy::Never,
-        };
-        let mut calls = 0;
-        let images = component_images(&specs, None, true, |_| {
-            calls += 1;
-            Ok(Some(own.clone()))
-        })
-        .unwrap();
-        assert_eq!((calls, images.len()), (1, 2));
-        assert_eq!(images[&("a-1".to_owned(), "core".to_owned())], own);
-        let images = component_images(&specs, Some(PullPolicy::Always), false, |_| Ok(None)).unwrap();
-        let pulled = &images[&("a-0".to_owned(), "core".to_owned())];
-        assert_eq!(pulled.name, "chain/chaind:1");
+        let mut local = images(
+            Platform {
+                is_mixed: true,
+                ..kind()
+            },
+            None,
+        );
+        assert_eq!(local.required_arch(), None);
+        let chosen = local.choose(&specs(chain("true", Some("chain/chaind:1")))).unwrap();
+        assert_eq!((local.built.len(), chosen.len()), (1, 2));
+        let image = &chosen[&("a-1".to_owned(), "core".to_owned())];
+        assert!(image.name.starts_with("trialnet.local/true:") && image.pull == PullPolicy::Never);
+        assert_eq!(local.required_arch(), Some(kind().arch));
+
+        let mut remote = images(Platform::assume(Provider::Existing), Some(PullPolicy::Always));
+        let pulled = first(&mut remote, chain("true", Some("chain/chaind:1"))).unwrap();
+        assert_eq!(
+            (pulled.name.as_str(), pulled.pull),
+            ("chain/chaind:1", PullPolicy::Always)
+        );
         assert_eq!(
             pulled.program.as_deref(),
             Some("chaind"),
             "the binary in the image has no version suffix"
         );
-        assert_eq!(pulled.pull, PullPolicy::Always);
+    }
+
+    #[test]
+    fn a_binary_for_another_platform_is_replaced_by_the_image() {
+        let mut images = images(
+            Platform {
+                arch: "riscv64".into(),
+                ..kind()
+            },
+            None,
+        );
+        let image = first(&mut images, chain("true", Some("chain/chaind:1"))).unwrap();
+        assert_eq!(image.name, "chain/chaind:1");
+        let error = first(&mut images, chain("true", None)).unwrap_err();
+        assert_eq!(error.code(), InfraCode::ImageBinary);
+        assert!(error.to_string().contains("not a Linux binary for riscv64"), "{error}");
     }
 
     #[test]
     fn a_missing_image_error_includes_the_remedy() {
-        let specs_of = |binary| specs(chain(binary, None));
-        let error = component_images(&specs_of("chaind"), None, true, |_| Ok(None)).unwrap_err();
-        assert_eq!(error.code, "infra/binary-not-found");
-        assert!(error.observed.contains("make it"), "{error}");
-        assert!(error.observed.contains("[versions.\"1\"]"), "{error}");
-        let error = component_images(&specs_of("chaind-1"), None, false, |_| Ok(None)).unwrap_err();
-        assert_eq!(error.code, "infra/image-name");
+        let error = first(&mut images(kind(), None), chain("no-such-chaind", None)).unwrap_err();
+        assert_eq!((error.code(), error.node()), (InfraCode::BinaryNotFound, Some("a-0")));
         assert!(
             error
-                .observed
-                .contains("trialnet image chaind-1 --as chaind --name REGISTRY/chaind:TAG"),
+                .to_string()
+                .contains("make it; or set `image` in `[versions.\"1\"]`"),
             "{error}"
         );
-        assert_eq!(
-            component_images(&specs(Program::Trialnet), None, true, |_| Ok(None)),
-            Ok(BTreeMap::new())
-        );
+        let mut remote = images(Platform::assume(Provider::Existing), None);
+        let error = first(&mut remote, chain("chaind-1", None)).unwrap_err();
+        assert_eq!(error.code(), InfraCode::ImageName);
+        let command = "trialnet image chaind-1 --as chaind --name REGISTRY/chaind:TAG";
+        assert!(error.to_string().contains(command), "{error}");
+        assert!(remote.choose(&specs(Program::Trialnet)).unwrap().is_empty());
     }
 
     #[test]
-    fn trialnets_own_image_is_pulled_by_its_name() {
-        let mut settings = Kubernetes::default();
-        let error = registry_agent_image(&settings).unwrap_err();
-        assert_eq!(error.code, "infra/image-name");
-        assert!(error.observed.contains("trialnet image --name"), "{error}");
-        settings.agent_image = Some("here/trialnet:1".into());
-        let image = registry_agent_image(&settings).unwrap();
-        assert_eq!(
-            (image.name.as_str(), image.pull),
-            ("here/trialnet:1", PullPolicy::IfNotPresent)
-        );
-        settings.pull_policy = Some(PullPolicy::Always);
-        assert_eq!(registry_agent_image(&settings).unwrap().pull, PullPolicy::Always);
+    fn the_agent_image_is_pulled_by_every_cluster() {
+        for provider in [Provider::Kind, Provider::Minikube, Provider::Existing] {
+            let Images { agent, built, .. } = images(Platform::assume(provider), None);
+            assert_eq!(
+                (agent.name.as_str(), agent.pull),
+                ("here/trialnet:1", PullPolicy::IfNotPresent)
+            );
+            assert!(built.is_empty());
+        }
+        assert_eq!(images(kind(), Some(PullPolicy::Always)).agent.pull, PullPolicy::Always);
     }
 
     #[test]
     fn an_image_only_version_uses_no_host_binary() {
-        let specs = specs(Program::Chain {
+        let program = Program::Chain {
             binary: None,
             image: Some("chain/chaind:1".into()),
-            program: "chaind".into(),
+            program: "true".into(),
             hint: String::new(),
             table: "`[versions.\"1\"]`".into(),
             unset_env: vec!["CHAIN_".into()],
-        });
-        let images = component_images(&specs, None, true, |_| panic!("no image should be built")).unwrap();
-        assert_eq!(images[&("a-0".to_owned(), "core".to_owned())].name, "chain/chaind:1");
+        };
+        assert_eq!(
+            first(&mut images(kind(), None), program).unwrap().name,
+            "chain/chaind:1"
+        );
     }
 }

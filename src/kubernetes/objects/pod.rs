@@ -215,6 +215,10 @@ pub(super) fn restricted_spec(options: &Options) -> PodSpec {
             name: pull_secret_name(secret),
         })
         .collect();
+    let selector: BTreeMap<_, _> = [(HOSTNAME, &options.pinned_to), ("kubernetes.io/arch", &options.arch)]
+        .into_iter()
+        .filter_map(|(label, value)| Some((label.to_owned(), value.clone()?)))
+        .collect();
     let elsewhere = |kept| Affinity {
         node_affinity: Some(kept),
         ..Affinity::default()
@@ -224,7 +228,7 @@ pub(super) fn restricted_spec(options: &Options) -> PodSpec {
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         image_pull_secrets: Some(secrets).filter(|secrets| !secrets.is_empty()),
-        node_selector: (options.pinned_to.clone()).map(|hostname| BTreeMap::from([(HOSTNAME.to_owned(), hostname)])),
+        node_selector: Some(selector).filter(|selector| !selector.is_empty()),
         security_context: Some(PodSecurityContext {
             fs_group: Some(USER),
             fs_group_change_policy: Some("OnRootMismatch".into()),

@@ -148,6 +148,7 @@ pub(super) fn options(specs: &[NodeSpec]) -> Options {
         dedicated: BTreeSet::new(),
         reserved_kube_nodes: Vec::new(),
         pinned_to: None,
+        arch: None,
         shapes: Vec::new(),
         token_digest: "d1".repeat(32),
         expires: Some("2026-11-22T10:00:00Z".into()),

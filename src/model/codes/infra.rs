@@ -251,6 +251,10 @@ infra_codes! {
     ImageBinary = "infra/image-binary", "an image cannot be built from a binary",
         "The file is a script, is built for another platform, or needs a missing library. Link it statically, or set \
          an `image` that the cluster can pull.";
+    AgentBinary = "infra/agent-binary", "there is no agent for the cluster's architecture",
+        "Every container runs trialnet's agent, which must be a Linux binary for the architecture of the cluster \
+         nodes. On macOS, or for another architecture, trialnet cannot use its own executable. Build the static agents \
+         with `cargo xtask agent` and put them beside the executable, or set `agent_image` in [backend.kubernetes].";
     ImageName = "infra/image-name", "an image has no name that the cluster could pull",
         "Images can be loaded only into kind and minikube clusters; any other cluster has to pull them. `trialnet \
          image` writes the image of trialnet, or of a version's binary, to a file. Push it to a registry that the \

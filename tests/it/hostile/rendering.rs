@@ -7,7 +7,6 @@ use trialnet_chain::ExternalKeys;
 use trialnet_cli::commands::render::{PodImages, objects_with_images};
 use trialnet_judge::Judge;
 use trialnet_kubernetes::objects::Image;
-use trialnet_kubernetes::objects::images::component_images;
 use trialnet_model::{Action, Plan, PullPolicy};
 use trialnet_scenario::LoadedScenario;
 
@@ -30,9 +29,11 @@ pub(super) fn render(LoadedScenario { plan, .. }: &LoadedScenario) {
     };
     let objects = objects_with_images(plan, None, |specs| {
         Ok(PodImages {
-            own_command: vec!["trialnet".to_owned()],
             own: image.clone(),
-            components: component_images(specs, None, true, |_| Ok(Some(image.clone())))?,
+            components: (specs.iter())
+                .flat_map(|spec| spec.components.iter().map(|one| (spec.name.clone(), one.name.clone())))
+                .map(|key| (key, image.clone()))
+                .collect(),
         })
     });
     for object in objects.into_iter().flat_map(|(objects, _)| objects) {

@@ -146,25 +146,25 @@ fn compile_unique_binary(dir: &Path, name: &str, args: &[&str]) -> PathBuf {
 async fn images_built_from_binaries_run_in_pods() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
     let begin = Instant::now();
-    let own = image::from_trialnet(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
+    let own = image::from_agent(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let linked = image::from_binary(&compile_unique_binary(dir.path(), "linked", &[])).unwrap();
     let single = image::from_binary(&compile_unique_binary(dir.path(), "single", &["-static"])).unwrap();
     let build_time = begin.elapsed();
-    let all = [own.image.clone(), linked.clone(), single.clone()];
+    let all = [own.clone(), linked.clone(), single.clone()];
     image::load(&cluster, &all).await.unwrap();
     let loaded = begin.elapsed() - build_time;
     image::load(&cluster, &all).await.unwrap();
     let again = begin.elapsed() - build_time - loaded;
     println!("three images built in {build_time:?}, loaded in {loaded:?}, found already loaded in {again:?}");
     let ns = TestNamespace::new(&client, "run").await;
-    let own_command = [own.command.clone(), to_strings(&["--version"])].concat();
+    let own_command = to_strings(&[&own.program, "--version"]);
     let (linked_command, single_command) = (
         to_strings(&[&linked.program, "a"]),
         to_strings(&[&single.program, "a", "b"]),
     );
     let (own, linked, single) = tokio::join!(
-        ns.run("own", &own.image, &own_command),
+        ns.run("own", &own, &own_command),
         ns.run("linked", &linked, &linked_command),
         ns.run("single", &single, &single_command),
     );
@@ -259,18 +259,16 @@ async fn image_load_errors_name_the_cause() {
         created: false,
         node_image: None,
     };
-    let built = image::from_trialnet(Path::new(env!("CARGO_BIN_EXE_trialnet")))
-        .unwrap()
-        .image;
+    let built = image::from_agent(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
     let error = image::load(&cluster, std::slice::from_ref(&built)).await.unwrap_err();
-    assert_eq!(error.code, "infra/image-load");
-    assert!(error.observed.contains("no-such-cluster"), "{error}");
+    assert_eq!(error.code().as_str(), "infra/image-load");
+    assert!(error.to_string().contains("no-such-cluster"), "{error}");
     let existing = Cluster {
         provider: Provider::Existing,
         ..cluster
     };
     let error = image::load(&existing, &[built]).await.unwrap_err();
-    assert!(error.observed.contains("`image`"), "{error}");
+    assert!(error.to_string().contains("`image`"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -440,7 +438,7 @@ async fn the_permission_check_names_a_missing_verb() {
     let forbidden = retry("the roles take effect", || async {
         access::require(&enough, "trialnet-not-there-yet")
             .await
-            .map_err(|error| error.observed)?;
+            .map_err(|error| error.to_string())?;
         let short = access::require(&short, "trialnet-not-there-yet")
             .await
             .err()
@@ -457,7 +455,7 @@ async fn the_permission_check_names_a_missing_verb() {
     let missing = retry("the last role takes effect", || async {
         let missing = access::check(&extra_missing, None)
             .await
-            .map_err(|error| error.observed)?;
+            .map_err(|error| error.to_string())?;
         if missing.len() == 1 {
             Ok(missing)
         } else {

@@ -1,0 +1,186 @@
+//! Creates and deletes the kind clusters of runs with `--create`.
+//!
+//! Such a cluster is named `trialnet-run-<time>-<random>`. kind clusters have no labels, so the name records the owner
+//! and the creation time. Its kubeconfig is a file in the state directory, never the user's own. See [`is_abandoned`]
+//! for the cleanup of a cluster whose trialnet process has died.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::ListParams;
+use kube::config::Kubeconfig;
+use tokio::time::Instant;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::{Kubernetes, Provider, env};
+
+use super::{Cluster, Flags};
+use crate::command::{CommandError, Invocation};
+use crate::kubeconfig::Context;
+use crate::local_cluster::KIND_LABEL;
+
+/// The name prefix of clusters that trialnet creates.
+const PREFIX: &str = "trialnet-run-";
+/// Makes kind wait for the control plane.
+const CREATE_WAIT: &str = "--wait=180s";
+const CREATE_TIMEOUT: Duration = Duration::from_secs(360);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after kind was killed docker may still create containers that kind requested. This can be slow on a busy
+/// host.
+const SETTLE_TIME: Duration = Duration::from_secs(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A younger cluster is never abandoned, since its run may not have created a namespace yet.
+const MIN_ABANDONED_AGE: Duration = Duration::from_secs(600);
+
+/// Names a new cluster without creating it.
+pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
+    let conflict = |other: &str| {
+        let message = format!("--create makes trialnet create its own kind cluster, but {other} is also set");
+        Err(InfraError::new(InfraCode::ClusterConfig, message).with_help("remove one of the two"))
+    };
+    if flags.provider.or(settings.provider).unwrap_or(Provider::Kind) != Provider::Kind {
+        return conflict("a different provider");
+    }
+    if flags.context.is_some() || flags.cluster.is_some() {
+        return conflict("a context or cluster");
+    }
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let name = format!("{PREFIX}{:08x}-{:08x}", now.as_secs(), rand::random::<u32>());
+    Ok(Cluster {
+        provider: Provider::Kind,
+        context: format!("kind-{name}"),
+        kubeconfig: Some(kubeconfig_of(&name)?),
+        server: String::new(),
+        created: true,
+        node_image: settings.node_image.clone().or_else(env::node_image),
+        name,
+    })
+}
+
+impl Cluster {
+    /// Creates the cluster if trialnet owns it, and waits until its control plane is ready. kind runs as a process of
+    /// the run `run`, so that the reaper kills it if trialnet dies.
+    ///
+    /// # Errors
+    /// `infra/cluster-create` with kind's output. [`Cluster::delete`] removes a partially created cluster.
+    pub async fn create(&self, run: &str) -> Result<(), InfraError> {
+        if !self.created {
+            return Ok(());
+        }
+        let (name, kubeconfig) = (&self.name, kubeconfig_of(&self.name)?.display().to_string());
+        let mut args = vec!["create", "cluster", "--name", name, "--kubeconfig", &kubeconfig];
+        args.push(CREATE_WAIT);
+        args.extend(self.node_image.iter().flat_map(|image| ["--image", image]));
+        let output = Invocation::new("kind", &args, CREATE_TIMEOUT).for_run(run).output();
+        let created = output.await.map(drop);
+        created.context(InfraCode::ClusterCreate, format!("cannot create the cluster {name}"))
+    }
+
+    /// Deletes the cluster if trialnet owns it, even if it is only partially created. Idempotent.
+    ///
+    /// # Errors
+    /// `infra/cluster-create` with kind's output.
+    pub async fn delete(&self) -> Result<(), InfraError> {
+        if self.created {
+            delete_created(&self.name).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn query_kind(args: &[&str]) -> Result<String, CommandError> {
+    Invocation::new("kind", args, QUERY_TIMEOUT).output().await
+}
+
+/// Lists the kind clusters that trialnet created, with their creation times. Empty if kind is not installed.
+pub async fn list_created() -> Vec<(String, SystemTime)> {
+    let listed = query_kind(&["get", "clusters"]).await.unwrap_or_default();
+    let with_time = |name: &str| Some((name.to_owned(), created_at(name)?));
+    listed.lines().filter_map(with_time).collect()
+}
+
+/// Returns whether a cluster that trialnet created is no longer used: it is older than ten minutes, and has either no
+/// unexpired run namespace or no running cluster node. `selector` selects trialnet's namespaces by label; `expired`
+/// checks a namespace's annotations.
+pub async fn is_abandoned(
+    name: &str,
+    created: SystemTime,
+    selector: &str,
+    expired: impl Fn(&Namespace) -> bool,
+) -> bool {
+    let age = SystemTime::now().duration_since(created).unwrap_or_default();
+    if age <= MIN_ABANDONED_AGE {
+        return false;
+    }
+    let request = async {
+        let text = query_kind(&["get", "kubeconfig", "--name", name]).await.ok()?;
+        let kubeconfig = Kubeconfig::from_yaml(&text).ok()?;
+        let context = Context::resolve(&kubeconfig, kubeconfig.current_context.as_ref()?).ok()?;
+        let namespaces = kube::Api::<Namespace>::all(Box::pin(context.connect()).await.ok()?);
+        namespaces.list(&ListParams::default().labels(selector)).await.ok()
+    };
+    if let Ok(Some(namespaces)) = tokio::time::timeout(QUERY_TIMEOUT, request).await {
+        return namespaces.items.iter().all(expired);
+    }
+    // A timeout may only mean that the host is busy, so the cluster nodes must be known to have stopped.
+    let args = ["ps", "--quiet", "--filter", &format!("label={KIND_LABEL}={name}")];
+    let running = Invocation::new(&env::kind_provider(), &args, QUERY_TIMEOUT).output();
+    running.await.is_ok_and(|running| running.trim().is_empty())
+}
+
+/// Deletes a cluster that trialnet created, and its kubeconfig.
+///
+/// # Errors
+/// `infra/cluster-create` if kind fails, or if trialnet did not create the cluster, which is then left unchanged.
+pub async fn delete_created(name: &str) -> Result<(), InfraError> {
+    let message = format!("cannot delete the cluster {name}");
+    if created_at(name).is_none() {
+        return Err(InfraError::new(InfraCode::ClusterCreate, message).caused_by("it was not created by trialnet"));
+    }
+    let kubeconfig = kubeconfig_of(name)?;
+    // kind writes the kubeconfig once all cluster nodes exist. Without it, docker may still be creating one.
+    let settle_time = if kubeconfig.exists() {
+        Duration::ZERO
+    } else {
+        SETTLE_TIME
+    };
+    let deleted = Box::pin(delete_until(
+        name,
+        &kubeconfig.to_string_lossy(),
+        Instant::now() + settle_time,
+    ))
+    .await;
+    for path in [kubeconfig.with_extension("kubeconfig.lock"), kubeconfig] {
+        fs_err::remove_file(path).ok();
+    }
+    deleted.context(InfraCode::ClusterCreate, message)
+}
+
+/// Deletes a cluster, and again whenever one of its nodes appears before `settled`.
+async fn delete_until(name: &str, kubeconfig: &str, settled: Instant) -> Result<(), CommandError> {
+    // An explicit kubeconfig keeps kind from modifying the user's own.
+    let args = ["delete", "cluster", "--name", name, "--kubeconfig", kubeconfig];
+    let delete = || Invocation::new("kind", &args, DELETE_TIMEOUT).output();
+    delete().await?;
+    while Instant::now() < settled {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if !query_kind(&["get", "nodes", "--name", name]).await?.trim().is_empty() {
+            delete().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Parses a cluster's creation time from its name; `None` if trialnet did not create it.
+pub(super) fn created_at(name: &str) -> Option<SystemTime> {
+    let (time, random) = name.strip_prefix(PREFIX)?.split_once('-')?;
+    u32::from_str_radix(random, 16).ok()?;
+    let seconds = u64::from_str_radix(time, 16).ok()?;
+    UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
+}
+
+fn kubeconfig_of(name: &str) -> Result<PathBuf, InfraError> {
+    let state = crate::state_dir().context(InfraCode::ClusterCreate, "cannot create the state directory")?;
+    Ok(state.join(format!("{name}.kubeconfig")))
+}

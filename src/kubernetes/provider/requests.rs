@@ -1,0 +1,88 @@
+//! Checks that a cluster's API server responds, and retries requests while it is busy.
+
+use std::time::Duration;
+
+use backon::Retryable as _;
+use k8s_openapi::apimachinery::pkg::version::Info;
+use kube::Client;
+use tokio::time::Instant;
+use trialnet_model::Ms;
+use trialnet_model::error::{InfraCode, InfraError, with_causes};
+
+/// Timeout for the API server to respond at the start of a run.
+pub const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// The interval between checks whether the API server still responds.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay before retrying a request to a busy API server.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Checks that the API server responds, and returns its version. Retries while it is busy.
+///
+/// # Errors
+/// `infra/cluster-unreachable` with the cause.
+pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, InfraError> {
+    let response = with_retries(timeout, || client.apiserver_version()).await;
+    response.map_err(|cause| unreachable_error("the cluster's API server does not respond", cause))
+}
+
+/// Resolves when the API server has not responded for `threshold` and has also failed several consecutive requests, so
+/// that a suspended host does not count as an outage.
+pub async fn wait_until_unreachable(client: &Client, threshold: Duration) -> InfraError {
+    let (mut responded_at, mut failures) = (Instant::now(), 0);
+    loop {
+        match with_retries(threshold / 4, || client.apiserver_version()).await {
+            Ok(_) => (responded_at, failures) = (Instant::now(), 0),
+            Err(cause) if failures >= 2 && responded_at.elapsed() >= threshold => {
+                let message = format!("the API server has not responded for {}", Ms::from(threshold));
+                return unreachable_error(&message, cause);
+            }
+            Err(_) => failures += 1,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn unreachable_error(message: &str, cause: RequestError) -> InfraError {
+    let error = InfraError::new(InfraCode::ClusterUnreachable, message).caused_by(cause);
+    error.with_help("is the cluster running? Run `trialnet doctor --backend kubernetes` for details")
+}
+
+/// The reason why a request to the API server failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    /// A permanent error from the server or the connection.
+    #[error("{}", with_causes(.0.as_ref()))]
+    Error(Box<kube::Error>),
+    /// The timeout elapsed; includes the last transient error, if any.
+    #[error("no response within {0}{last}", last = .1.as_ref().map_or(String::new(), |last| format!(", last error: {last}")))]
+    TimedOut(Ms, Option<String>),
+}
+
+/// Sends a request, retrying for up to `timeout` while the API server is busy or the connection breaks. Refused
+/// connections and rejected requests are not retried.
+pub(crate) async fn with_retries<T, F>(timeout: Duration, request: impl FnMut() -> F) -> Result<T, RequestError>
+where
+    F: Future<Output = kube::Result<T>>,
+{
+    let mut last = None;
+    let retrying = request
+        .retry(std::iter::repeat(RETRY_DELAY))
+        .when(is_transient)
+        .notify(|error, _| last = Some(with_causes(error)));
+    match tokio::time::timeout(timeout, retrying).await {
+        Ok(response) => response.map_err(|error| RequestError::Error(Box::new(error))),
+        Err(_) => Err(RequestError::TimedOut(timeout.into(), last)),
+    }
+}
+
+fn is_transient(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => status.code == 429 || status.code >= 500,
+        kube::Error::Auth(_) => false,
+        other => {
+            let causes = std::iter::successors(Some(other as &dyn std::error::Error), |cause| cause.source());
+            let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+            !io_errors.any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+        }
+    }
+}

@@ -1,0 +1,332 @@
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+use trialnet_testutil::{reserve_port, step_clock};
+
+use super::created::created_at;
+use super::*;
+
+/// Writes a kubeconfig with these contexts and servers; the first is the current one.
+fn kubeconfig(dir: &Path, contexts: &[(&str, &str)]) -> PathBuf {
+    let clusters: Vec<_> = contexts
+        .iter()
+        .map(|(name, server)| {
+            let extensions = match name.strip_prefix("profile-") {
+                Some(_) => serde_json::json!([{ "name": "cluster_info", "extension": { "provider": "minikube.sigs.k8s.io" } }]),
+                None => serde_json::json!([]),
+            };
+            serde_json::json!({ "name": format!("of-{name}"), "cluster": { "server": server, "extensions": extensions } })
+        })
+        .collect();
+    let named: Vec<_> = contexts
+        .iter()
+        .map(|(name, _)| serde_json::json!({ "name": name, "context": { "cluster": format!("of-{name}"), "user": "me" } }))
+        .collect();
+    let text = serde_json::json!({
+        "apiVersion": "v1", "kind": "Config", "clusters": clusters, "contexts": named, "users": [],
+        "current-context": contexts.first().map_or("", |(name, _)| *name),
+    });
+    let path = dir.join("config");
+    std::fs::write(&path, text.to_string()).unwrap();
+    path
+}
+
+#[test]
+fn cluster_args_include_only_non_default_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = kubeconfig(dir.path(), ALL);
+    let named = format!(" --kubeconfig '{}'", file.display());
+    let args = |context: &str, change: bool| cluster_args_with(Some(&file), context, change, verify);
+    assert_eq!(args(ALL[0].0, true), named, "the current one");
+    for (context, allowed) in [("minikube", ""), ("forwarded", " --allow-remote")] {
+        let elsewhere = format!("{named} --context {context}");
+        assert_eq!(args(context, false), elsewhere);
+        assert_eq!(args(context, true), format!("{elsewhere}{allowed}"));
+    }
+}
+
+/// Mocks the clusters that run on the host.
+fn verify(context: &Context) -> Result<LocalCluster, NotLocal> {
+    let (provider, name) = match context.server.authority().unwrap().as_str() {
+        "127.0.0.1:40001" => (Provider::Kind, "work"),
+        "192.168.49.2:8443" => (Provider::Minikube, "minikube"),
+        "192.168.58.2:8443" => (Provider::Minikube, "profile-two"),
+        _ => return Err(NotLocal::OtherHost),
+    };
+    let name = name.to_owned();
+    Ok(LocalCluster { provider, name })
+}
+
+const ALL: &[(&str, &str)] = &[
+    ("kind-work", "https://127.0.0.1:40001"),
+    ("minikube", "https://192.168.49.2:8443"),
+    ("profile-two", "https://192.168.58.2:8443"),
+    ("forwarded", "https://localhost:6443"),
+    ("company", "https://10.1.2.3:6443"),
+    ("kind-elsewhere", "https://k8s.example.com:6443"),
+    ("kind-tunnel", "https://[::1]:6443"),
+    ("renamed", "https://127.0.0.1:40001"),
+];
+
+fn chosen(settings: Kubernetes, flags: Flags) -> Result<Cluster, InfraError> {
+    let dir = tempfile::tempdir().unwrap();
+    let kubeconfig = Some(kubeconfig(dir.path(), ALL));
+    choose_with(&settings, &Flags { kubeconfig, ..flags }, verify)
+}
+
+fn context(name: &str) -> Flags {
+    Flags {
+        context: Some(name.into()),
+        ..Flags::default()
+    }
+}
+
+#[test]
+fn local_clusters_are_recognised() {
+    for (name, provider, cluster) in [
+        ("kind-work", Provider::Kind, "work"),
+        ("minikube", Provider::Minikube, "minikube"),
+        ("profile-two", Provider::Minikube, "profile-two"),
+        ("renamed", Provider::Kind, "work"),
+    ] {
+        let chosen_cluster = chosen(Kubernetes::default(), context(name)).unwrap();
+        assert_eq!(
+            (
+                chosen_cluster.provider,
+                chosen_cluster.name.as_str(),
+                chosen_cluster.created
+            ),
+            (provider, cluster, false),
+            "{name}"
+        );
+    }
+    let current = chosen(Kubernetes::default(), Flags::default()).unwrap();
+    assert_eq!(current.context, "kind-work");
+    assert_eq!(current.to_string(), "kind cluster work (context kind-work)");
+}
+
+#[test]
+fn a_remote_cluster_requires_command_line_flags() {
+    for name in ["company", "kind-elsewhere", "forwarded", "kind-tunnel"] {
+        let refused = [
+            (Kubernetes::default(), context(name)),
+            (
+                Kubernetes {
+                    context: Some(name.into()),
+                    ..Kubernetes::default()
+                },
+                Flags {
+                    allow_remote: true,
+                    ..Flags::default()
+                },
+            ),
+            // Setting the provider to kind does not make it local.
+            (
+                Kubernetes::default(),
+                Flags {
+                    provider: Some(Provider::Kind),
+                    ..context(name)
+                },
+            ),
+        ];
+        for (settings, flags) in refused {
+            let error = chosen(settings, flags).unwrap_err();
+            assert_eq!(error.code().as_str(), "infra/cluster-remote");
+            assert!(
+                error.to_string().contains("--allow-remote") && error.to_string().contains("https://"),
+                "{error}"
+            );
+        }
+        let flags = Flags {
+            allow_remote: true,
+            ..context(name)
+        };
+        assert_eq!(chosen(Kubernetes::default(), flags).unwrap().context, name);
+    }
+}
+
+#[test]
+fn the_command_line_overrides_the_scenario() {
+    let file = Kubernetes {
+        context: Some("minikube".into()),
+        provider: Some(Provider::Minikube),
+        ..Kubernetes::default()
+    };
+    assert_eq!(chosen(file.clone(), Flags::default()).unwrap().context, "minikube");
+    let flags = Flags {
+        provider: Some(Provider::Existing),
+        ..context("renamed")
+    };
+    let chosen_cluster = chosen(file, flags).unwrap();
+    assert_eq!(
+        (chosen_cluster.context.as_str(), chosen_cluster.provider),
+        ("renamed", Provider::Existing)
+    );
+    let by_cluster = Flags {
+        cluster: Some("work".into()),
+        ..Flags::default()
+    };
+    let both = Kubernetes {
+        context: Some("minikube".into()),
+        ..Kubernetes::default()
+    };
+    assert_eq!(
+        chosen(Kubernetes::default(), by_cluster.clone()).unwrap().context,
+        "kind-work"
+    );
+    assert_eq!(chosen(both, by_cluster).unwrap().context, "kind-work");
+    let by_profile = Flags {
+        cluster: Some("profile-two".into()),
+        ..Flags::default()
+    };
+    assert_eq!(
+        chosen(Kubernetes::default(), by_profile).unwrap().provider,
+        Provider::Minikube
+    );
+}
+
+#[test]
+fn configuration_errors_include_the_remedy() {
+    let error = chosen(Kubernetes::default(), context("gone")).unwrap_err();
+    assert_eq!(error.code().as_str(), "infra/cluster-config");
+    assert!(error.to_string().contains("kind-work, minikube"), "{error}");
+    let dir = tempfile::tempdir().unwrap();
+    let of = |kubeconfig: PathBuf| {
+        let flags = Flags {
+            kubeconfig: Some(kubeconfig),
+            ..Flags::default()
+        };
+        choose(&Kubernetes::default(), &flags).unwrap_err()
+    };
+    let none = of(dir.path().join("none"));
+    assert!(
+        none.to_string().contains("--create") && none.to_string().contains("No such file"),
+        "{none}"
+    );
+    let empty = of(kubeconfig(dir.path(), &[]));
+    assert!(empty.to_string().contains("--context"), "{empty}");
+    let text = dir.path().join("text");
+    std::fs::write(&text, "contexts: 7").unwrap();
+    assert_eq!(of(text).code().as_str(), "infra/cluster-config");
+}
+
+#[test]
+fn a_new_cluster_has_a_unique_name_with_its_creation_time() {
+    let flags = Flags {
+        create: true,
+        ..Flags::default()
+    };
+    let settings = Kubernetes {
+        node_image: Some("node:1".into()),
+        ..Kubernetes::default()
+    };
+    let before = SystemTime::now();
+    let created = choose(&settings, &flags).unwrap();
+    assert!(created.created && created.provider == Provider::Kind && created.node_image.as_deref() == Some("node:1"));
+    assert_eq!(created.context, format!("kind-{}", created.name));
+    // kind's longest container name must be a valid hostname.
+    assert!(
+        created.name.len() + "-external-load-balancer".len() <= 63,
+        "{}",
+        created.name
+    );
+    // The name has the time in whole seconds.
+    let meanwhile = before - Duration::from_secs(1)..=SystemTime::now();
+    assert!(
+        meanwhile.contains(&created_at(&created.name).unwrap()),
+        "{}",
+        created.name
+    );
+    assert_ne!(choose(&settings, &flags).unwrap().name, created.name);
+    for flags in [
+        context("kind-work"),
+        Flags {
+            provider: Some(Provider::Minikube),
+            ..Flags::default()
+        },
+    ] {
+        let error = choose(&settings, &Flags { create: true, ..flags }).unwrap_err();
+        assert_eq!(error.code().as_str(), "infra/cluster-config");
+    }
+}
+
+#[tokio::test]
+async fn foreign_clusters_are_never_deleted() {
+    for name in [
+        "work",
+        "trialnet",
+        "trialnet-run-",
+        "trialnet-run-mine",
+        "trialnet-run-12345678",
+        "trialnet-run-zz-00000000",
+    ] {
+        assert_eq!(created_at(name), None, "{name}");
+        assert!(
+            delete_created(name)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("not created"),
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreachable_api_server_is_reported_within_seconds() {
+    step_clock();
+    let dir = tempfile::tempdir().unwrap();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = listener.local_addr().unwrap();
+    let (_reserved, closed) = reserve_port();
+    for (address, limit, message) in [
+        (closed, Duration::from_secs(5), "onnection refused"),
+        (silent, Duration::from_millis(300), "no response within"),
+    ] {
+        let path = kubeconfig(dir.path(), &[("here", &format!("http://{address}"))]);
+        let client = connect(Some(&path), "here").await.unwrap();
+        let error = server_version(&client, limit).await.unwrap_err();
+        assert_eq!(error.code().as_str(), "infra/cluster-unreachable");
+        assert!(error.to_string().contains(message), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transient_errors_do_not_mean_an_unreachable_api_server() {
+    use crate::mock::{MockResponse, server, status};
+    let version = serde_json::json!({ "major": "1", "minor": "34", "gitVersion": "v1.34.4", "gitCommit": "", "gitTreeState": "",
+        "buildDate": "", "goVersion": "", "compiler": "", "platform": "" });
+    let mut bad = vec![
+        status(503, "ServiceUnavailable", "busy"),
+        MockResponse::ConnectionError("connection reset"),
+    ];
+    let good = version.clone();
+    let (client, _) = server(move |_| bad.pop().unwrap_or_else(|| MockResponse::Json(200, good.clone())));
+    assert_eq!(server_version(&client, API_SERVER_TIMEOUT).await.unwrap().minor, "34");
+    let (client, requests) = server(|_| status(403, "Forbidden", "no"));
+    assert!(server_version(&client, API_SERVER_TIMEOUT).await.is_err());
+    assert_eq!(requests.lock().unwrap().len(), 1, "a rejected request is not retried");
+    let (client, _) = server(|_| MockResponse::Hangs);
+    let begun = Instant::now();
+    let gone = wait_until_unreachable(&client, Duration::from_secs(8)).await;
+    assert_eq!(gone.code().as_str(), "infra/cluster-unreachable", "{gone}");
+    assert!(begun.elapsed() < Duration::from_secs(11), "{:?}", begun.elapsed());
+    // An occasional response keeps it from counting as unreachable.
+    let mut count = 0;
+    let (client, _) = server(move |_| {
+        count += 1;
+        if count % 3 == 0 {
+            MockResponse::Json(200, version.clone())
+        } else {
+            MockResponse::Hangs
+        }
+    });
+    assert!(
+        tokio::time::timeout(
+            Duration::from_secs(60),
+            wait_until_unreachable(&client, Duration::from_secs(8))
+        )
+        .await
+        .is_err()
+    );
+}
