@@ -31,6 +31,17 @@ impl Lease {
         self.deadline
     }
 
+    /// Resolves when the lease expires, and never if it is not held. Cancel safe.
+    pub async fn expired(&mut self) {
+        while let Some(deadline) = self.deadline {
+            tokio::time::sleep_until(deadline).await;
+            if self.try_expire() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Expires the lease and returns `true`, unless a stall earns it one extension. Call it at the deadline.
     pub fn try_expire(&mut self) -> bool {
         let late = self.deadline.take().is_some_and(|due| due.elapsed() > STALL_THRESHOLD);

@@ -18,6 +18,7 @@ pub mod stress;
 pub mod supervise;
 pub mod tamper;
 pub mod testnode;
+pub mod wire;
 
 pub mod client;
 pub mod corrupt;

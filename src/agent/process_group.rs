@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{self, SignalKind};
 
 /// Returns the signals that terminals and job runners send to a whole process group.
 fn termination_signals() -> SigSet {
@@ -49,4 +50,27 @@ pub(crate) fn reset_signals() -> io::Result<()> {
         while pending.read_signal()?.is_some() {}
     }
     Ok(signals.thread_unblock()?)
+}
+
+/// The signal handlers of a process started by [`spawn`]. It ignores the signals that a terminal sends.
+#[derive(Debug)]
+pub struct Signals(unix::Signal);
+
+impl Signals {
+    /// Installs the handlers.
+    ///
+    /// # Errors
+    /// If a handler cannot be installed.
+    pub fn install() -> io::Result<Self> {
+        // Tokio never removes a handler. Children would inherit `SIG_IGN`, but they do not inherit handlers.
+        for ignored in [SignalKind::interrupt(), SignalKind::hangup(), SignalKind::quit()] {
+            drop(unix::signal(ignored)?);
+        }
+        unix::signal(SignalKind::terminate()).map(Self)
+    }
+
+    /// Waits for SIGTERM. Cancel safe.
+    pub async fn terminated(&mut self) {
+        self.0.recv().await;
+    }
 }

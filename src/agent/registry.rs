@@ -6,9 +6,11 @@
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use trialnet_model::Ms;
+use trialnet_model::error::{InfraCode, InfraError};
 
 use super::process_table::{self, ProcessId};
 
@@ -89,6 +91,28 @@ pub enum RunLiveness {
 }
 
 impl RunEntry {
+    /// Creates the entry of a local run that `owner` has started and that this process cleans up.
+    ///
+    /// # Errors
+    /// If the process table does not list both processes.
+    pub fn new(run: &str, scenario: &str, owner: u32, run_dir: &Path) -> Result<Self, InfraError> {
+        let missing = |pid| InfraError::new(InfraCode::SupervisorSetup, format!("process {pid} does not exist"));
+        let identify = |pid| ProcessId::from_pid(pid).ok_or_else(|| missing(pid));
+        Ok(Self {
+            run: run.to_owned(),
+            scenario: scenario.to_owned(),
+            owner: identify(owner)?,
+            supervisor: identify(std::process::id())?,
+            run_dir: run_dir.to_owned(),
+            homes: run_dir.join("homes"),
+            slot: None,
+            started_at: Ms::from(UNIX_EPOCH.elapsed().unwrap_or_default()).0,
+            pid_namespace: pid_namespace(),
+            cluster: None,
+            session: false,
+        })
+    }
+
     /// Returns the liveness of the run.
     #[must_use]
     pub fn liveness(&self) -> RunLiveness {

@@ -1,0 +1,225 @@
+//! The wire protocol between trialnet and all of its helper processes: the supervisors, the prober, the node agent and
+//! the reaper.
+//!
+//! Each message is one line of JSON. The client sends a [`Call`]; the server sends a [`Message`], which is a response
+//! or an event. Responses may arrive in any order. Each server has its own request type, whose variants document the
+//! type of their reply; a request without such a note returns `()`.
+
+mod client;
+mod helper;
+mod server;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
+
+use futures::StreamExt;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_model::Ms;
+use trialnet_model::error::{Context, InfraCode, InfraError};
+
+pub use self::client::Client;
+pub use self::helper::Helper;
+pub use self::server::{Responder, Server};
+
+/// The version of the protocol, including every server's requests and the supervisor's spec.
+pub const VERSION: u32 = 9;
+/// The maximum length of a line in bytes. A longer one closes the connection.
+const MAX_LINE: usize = 64 << 20;
+/// How long [`Outbox::flush`] waits for a peer that does not read.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A request with its ID.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Call<Q> {
+    /// The client's [`VERSION`]. The server rejects any other than its own.
+    pub version: u32,
+    /// Echoed in the response.
+    pub id: u64,
+    /// The request.
+    pub request: Q,
+}
+
+/// A message from a server whose events have the type `E`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Message<E> {
+    /// The response to a request on this connection.
+    Response {
+        /// The request ID.
+        id: u64,
+        /// The result.
+        result: Response,
+    },
+    /// An event that no request asked for.
+    Event(E),
+}
+
+/// The reply to a request, not yet decoded, or the reason why the request failed.
+pub type Response = Result<Value, InfraError>;
+
+/// Encodes a reply.
+///
+/// # Errors
+/// If JSON cannot represent it, such as a path that is not UTF-8.
+pub fn encode(reply: impl Serialize) -> Response {
+    serde_json::to_value(reply).context(InfraCode::SupervisorProtocol, "cannot encode a reply")
+}
+
+/// Decodes a reply.
+///
+/// # Errors
+/// If it has another type.
+pub fn decode<T: DeserializeOwned>(reply: Value) -> Result<T, InfraError> {
+    serde_json::from_value(reply).context(InfraCode::SupervisorProtocol, "the reply does not match its request")
+}
+
+/// A failure of a connection, as opposed to an error that the server returns.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The peer closed the connection.
+    #[error("the connection was closed")]
+    Closed,
+    /// A line could not be read or is too long.
+    #[error(transparent)]
+    Read(#[from] LinesCodecError),
+    /// A line is not a message of this protocol.
+    #[error("invalid message {line:.200}: {source}")]
+    Invalid {
+        /// The line.
+        line: String,
+        /// The parser's error.
+        source: serde_json::Error,
+    },
+    /// The client uses this version of the protocol.
+    #[error("the client uses protocol version {0}, but the server uses version {VERSION}")]
+    Version(u32),
+    /// The peer sent nothing in this time.
+    #[error("no response within {0}")]
+    TimedOut(Ms),
+}
+
+/// One end of a connection. A background task writes, so a slow peer never blocks the sender. Dropping the connection
+/// discards unwritten messages.
+pub struct Connection {
+    lines: FramedRead<Box<dyn AsyncRead + Send + Unpin>, LinesCodec>,
+    outbox: Outbox,
+    _writer: AbortOnDropHandle<()>,
+}
+
+impl Connection {
+    /// Creates a connection over a socket or another duplex stream.
+    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+        let (reader, writer) = tokio::io::split(stream);
+        Self::from_halves(reader, writer)
+    }
+
+    /// Creates a connection over this process's standard input and output.
+    ///
+    /// # Errors
+    /// If either is not a pipe.
+    pub fn stdio() -> io::Result<Self> {
+        let input = io::stdin().as_fd().try_clone_to_owned()?;
+        Self::from_pipes(input, io::stdout().as_fd().try_clone_to_owned()?)
+    }
+
+    pub(crate) fn from_pipes(input: OwnedFd, output: OwnedFd) -> io::Result<Self> {
+        let reader = pipe::Receiver::from_owned_fd(input)?;
+        Ok(Self::from_halves(reader, pipe::Sender::from_owned_fd(output)?))
+    }
+
+    fn from_halves(
+        reader: impl AsyncRead + Send + Unpin + 'static,
+        writer: impl AsyncWrite + Send + Unpin + 'static,
+    ) -> Self {
+        let (sender, queue) = mpsc::unbounded_channel();
+        // The reading side detects a broken connection.
+        let writing = async move { drop(write_queue(writer, queue).await) };
+        Self {
+            lines: FramedRead::new(Box::new(reader), LinesCodec::new_with_max_length(MAX_LINE)),
+            outbox: Outbox(sender),
+            _writer: AbortOnDropHandle::new(tokio::spawn(writing)),
+        }
+    }
+
+    /// Returns the sending side of the connection.
+    #[must_use]
+    pub fn outbox(&self) -> Outbox {
+        self.outbox.clone()
+    }
+
+    /// Reads the next line. Cancel safe.
+    async fn read_line(&mut self) -> Result<String, Error> {
+        Ok(self.lines.next().await.ok_or(Error::Closed)??)
+    }
+}
+
+fn parse<T: DeserializeOwned>(line: &str) -> Result<T, Error> {
+    serde_json::from_str(line).map_err(|source| Error::Invalid {
+        line: line.to_owned(),
+        source,
+    })
+}
+
+/// The sending side of a [`Connection`]. Messages to a closed connection are discarded.
+#[derive(Clone, Debug)]
+pub struct Outbox(mpsc::UnboundedSender<Outgoing>);
+
+#[derive(Debug)]
+enum Outgoing {
+    Line(String),
+    /// Dropped when all earlier lines are written.
+    Flush(#[expect(dead_code, reason = "dropping it is the signal")] oneshot::Sender<()>),
+    Shutdown,
+}
+
+impl Outbox {
+    /// Queues an event. Returns whether the connection is still open.
+    pub fn send_event(&self, event: &impl Serialize) -> bool {
+        self.send(&Message::Event(event));
+        !self.0.is_closed()
+    }
+
+    /// Waits briefly until the queued messages are written. Call it before the process exits.
+    pub async fn flush(&self) {
+        let (sender, written) = oneshot::channel();
+        drop(self.0.send(Outgoing::Flush(sender)));
+        drop(tokio::time::timeout(FLUSH_TIMEOUT, written).await);
+    }
+
+    /// Closes the sending side after the queued messages.
+    fn shut_down(&self) {
+        drop(self.0.send(Outgoing::Shutdown));
+    }
+
+    fn send(&self, message: &impl Serialize) {
+        match serde_json::to_string(message) {
+            Ok(line) => drop(self.0.send(Outgoing::Line(line + "\n"))),
+            Err(error) => tracing::warn!("cannot encode a message: {error}"),
+        }
+    }
+}
+
+async fn write_queue(
+    mut writer: impl AsyncWrite + Unpin,
+    mut queue: mpsc::UnboundedReceiver<Outgoing>,
+) -> io::Result<()> {
+    loop {
+        match queue.recv().await {
+            Some(Outgoing::Line(line)) => {
+                writer.write_all(line.as_bytes()).await?;
+                writer.flush().await?;
+            }
+            Some(Outgoing::Flush(_)) => {}
+            Some(Outgoing::Shutdown) | None => return writer.shutdown().await,
+        }
+    }
+}

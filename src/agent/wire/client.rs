@@ -1,0 +1,172 @@
+//! The client side: sending requests and matching their responses.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::sync::oneshot;
+use trialnet_model::sync::lock;
+
+use super::{Call, Connection, Error, Message, Outbox, Response, VERSION, parse};
+
+/// The ID of a request that is sent with [`Connection::call`], and of the response to an unreadable request.
+const CALL_ID: u64 = 0;
+/// The ID of a request whose response is ignored. A [`Client`] uses the higher IDs.
+const NOTIFY_ID: u64 = 1;
+
+impl Outbox {
+    fn send_request(&self, id: u64, request: &impl Serialize) {
+        self.send(&Call {
+            version: VERSION,
+            id,
+            request,
+        });
+    }
+}
+
+impl Connection {
+    /// Sends a request and waits for its response, discarding other messages. For a handshake, or for a server without
+    /// events.
+    ///
+    /// # Errors
+    /// If no response arrives. The connection must then be dropped, because the response may still arrive.
+    pub async fn call(&mut self, request: &impl Serialize, timeout: Duration) -> Result<Response, Error> {
+        self.outbox.send_request(CALL_ID, request);
+        let response = async {
+            loop {
+                let message: Message<IgnoredAny> = parse(&self.read_line().await?)?;
+                if let Message::Response { id: CALL_ID, result } = message {
+                    return Ok(result);
+                }
+            }
+        };
+        let response = tokio::time::timeout(timeout, response).await;
+        response.unwrap_or_else(|_| Err(Error::TimedOut(timeout.into())))
+    }
+
+    /// Sends a request whose response is ignored.
+    pub fn notify(&self, request: &impl Serialize) {
+        self.outbox.send_request(NOTIFY_ID, request);
+    }
+}
+
+/// Sends concurrent requests of type `Q`. Clones share state.
+///
+/// A client outlives its connections: it keeps each request until the response arrives, and sends it again on the next
+/// connection. The owner of the connection must keep calling [`Client::receive`].
+#[derive(Debug)]
+pub struct Client<Q>(Arc<Mutex<State<Q>>>);
+
+#[derive(Debug)]
+struct State<Q> {
+    last_id: u64,
+    pending: BTreeMap<u64, (Q, oneshot::Sender<Response>)>,
+    link: Link,
+}
+
+#[derive(Debug)]
+enum Link {
+    Detached,
+    Attached(Outbox),
+    Closed,
+}
+
+impl<Q> Clone for Client<Q> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<Q> Default for Client<Q> {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(State {
+            last_id: NOTIFY_ID,
+            pending: BTreeMap::new(),
+            link: Link::Detached,
+        })))
+    }
+}
+
+impl<Q: Serialize> Client<Q> {
+    /// Sends a request, or queues it until the next [`Self::attach`]. The receiver fails if the client is closed first.
+    pub fn send(&self, request: Q) -> oneshot::Receiver<Response> {
+        let (sender, receiver) = oneshot::channel();
+        let mut state = lock(&self.0);
+        state.last_id += 1;
+        let id = state.last_id;
+        match &state.link {
+            Link::Closed => return receiver,
+            Link::Attached(outbox) => outbox.send_request(id, &request),
+            Link::Detached => {}
+        }
+        state.pending.insert(id, (request, sender));
+        receiver
+    }
+
+    /// Switches to `connection` and sends the unanswered requests in their original order. Skips those whose callers
+    /// have given up, which could overwrite newer state. Calls `on_send` for the others.
+    pub fn attach(&self, connection: &Connection, mut on_send: impl FnMut(&Q)) {
+        let mut state = lock(&self.0);
+        state.pending.retain(|_, (_, caller)| !caller.is_closed());
+        for (id, (request, _)) in &state.pending {
+            on_send(request);
+            connection.outbox.send_request(*id, request);
+        }
+        state.link = Link::Attached(connection.outbox());
+    }
+
+    /// Leaves a broken connection. The requests on it for which `is_complete` holds succeed and are not sent again.
+    pub fn detach(&self, is_complete: impl Fn(&Q) -> bool) {
+        let mut state = lock(&self.0);
+        if matches!(state.link, Link::Attached(_)) {
+            state.link = Link::Detached;
+            for (id, (request, caller)) in std::mem::take(&mut state.pending) {
+                if is_complete(&request) {
+                    drop(caller.send(Ok(().into())));
+                } else {
+                    state.pending.insert(id, (request, caller));
+                }
+            }
+        }
+    }
+
+    /// Fails all unanswered and future requests, and closes the sending side of the connection.
+    pub fn close(&self) {
+        let mut state = lock(&self.0);
+        state.pending.clear();
+        if let Link::Attached(outbox) = std::mem::replace(&mut state.link, Link::Closed) {
+            outbox.shut_down();
+        }
+    }
+
+    /// Returns whether [`Self::close`] was called.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        matches!(lock(&self.0).link, Link::Closed)
+    }
+
+    /// Returns whether any unanswered request satisfies `matches`.
+    pub fn has_pending(&self, matches: impl Fn(&Q) -> bool) -> bool {
+        lock(&self.0).pending.values().any(|(request, _)| matches(request))
+    }
+
+    /// Reads one message. Returns an event, and passes a response to its caller. A caller thus gets its response only
+    /// after the earlier events were handled. Cancel safe.
+    ///
+    /// # Errors
+    /// If the connection is broken or the message is invalid.
+    pub async fn receive<E: DeserializeOwned>(&self, connection: &mut Connection) -> Result<Option<E>, Error> {
+        match parse(&connection.read_line().await?)? {
+            Message::Event(event) => Ok(Some(event)),
+            Message::Response { id, result } => {
+                if let Some((_, caller)) = lock(&self.0).pending.remove(&id) {
+                    // The caller may have given up.
+                    drop(caller.send(result));
+                }
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The server side: reading, authenticating and answering requests.
+
+use std::io;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio_util::codec::LinesCodec;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use trialnet_model::error::{InfraCode, InfraError};
+
+use super::{Call, Connection, Error, MAX_LINE, Message, Outbox, VERSION, encode, parse};
+
+/// How long a new connection may take to authenticate.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum length in bytes of a line from a client that has not authenticated.
+const MAX_FIRST_LINE: usize = 32 << 10;
+/// How long a closing connection waits for the client to close its side.
+const LINGER: Duration = Duration::from_millis(200);
+/// The delay after a failed `accept`, whose usual cause is a lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Sends the response to one request.
+#[derive(Debug)]
+pub struct Responder {
+    id: u64,
+    outbox: Outbox,
+}
+
+impl Responder {
+    /// Queues the response.
+    pub fn respond(self, result: Result<impl Serialize, InfraError>) {
+        let (id, result) = (self.id, result.and_then(encode));
+        self.outbox.send(&Message::<()>::Response { id, result });
+    }
+
+    /// Queues an error response.
+    pub fn fail(self, error: InfraError) {
+        self.respond(Err::<(), _>(error));
+    }
+
+    /// Returns the sending side of the request's connection.
+    #[must_use]
+    pub fn outbox(&self) -> Outbox {
+        self.outbox.clone()
+    }
+}
+
+impl Connection {
+    /// Waits for the next request. Returns `None` if the client has disconnected or has sent an invalid request, which
+    /// is answered with an error. Cancel safe.
+    pub async fn next_request<Q: DeserializeOwned>(&mut self) -> Option<(Q, Responder)> {
+        let (request, responder) = self.read_request().await;
+        match request {
+            Ok(request) => return Some((request, responder)),
+            Err(Error::Closed) => {}
+            Err(error) => {
+                responder.fail(InfraError::new(InfraCode::SupervisorProtocol, "invalid request").caused_by(error));
+            }
+        }
+        None
+    }
+
+    /// Reads the first request of an untrusted client and passes it to `check`.
+    ///
+    /// # Errors
+    /// The error of `check`, or an error with `code` if no valid request arrives in time. The error was sent to the
+    /// client, and the caller must [close](Self::close) the connection.
+    pub async fn authenticate<Q: DeserializeOwned, T>(
+        &mut self,
+        code: InfraCode,
+        check: impl FnOnce(Q) -> Result<T, InfraError>,
+    ) -> Result<(T, Responder), InfraError> {
+        *self.lines.decoder_mut() = LinesCodec::new_with_max_length(MAX_FIRST_LINE);
+        let first = tokio::time::timeout(AUTH_TIMEOUT, self.read_request()).await;
+        let (request, responder) =
+            first.unwrap_or_else(|_| (Err(Error::TimedOut(AUTH_TIMEOUT.into())), self.responder(0)));
+        *self.lines.decoder_mut() = LinesCodec::new_with_max_length(MAX_LINE);
+        let unreadable = |error| InfraError::new(code, "the client did not authenticate").caused_by(error);
+        match request.map_err(unreadable).and_then(check) {
+            Ok(granted) => Ok((granted, responder)),
+            Err(error) => {
+                responder.fail(error.clone());
+                Err(error)
+            }
+        }
+    }
+
+    /// Writes the queued messages and closes the connection. Lets the client close first, because closing a socket with
+    /// unread input sends a reset, which could discard them.
+    pub async fn close(mut self) {
+        self.outbox.shut_down();
+        let drain = async {
+            drop(tokio::io::copy(self.lines.get_mut(), &mut tokio::io::sink()).await);
+            self.outbox.0.closed().await;
+        };
+        drop(tokio::time::timeout(LINGER, drain).await);
+    }
+
+    /// Reads a request. The responder has ID 0 if the line has no readable ID.
+    async fn read_request<Q: DeserializeOwned>(&mut self) -> (Result<Q, Error>, Responder) {
+        let mut id = 0;
+        let request = self.read_line().await.and_then(|line| {
+            // Check the version first, because another version's request may not parse.
+            let envelope: Call<IgnoredAny> = parse(&line)?;
+            id = envelope.id;
+            match envelope.version {
+                VERSION => parse(&line).map(|call: Call<Q>| call.request),
+                other => Err(Error::Version(other)),
+            }
+        });
+        (request, self.responder(id))
+    }
+
+    fn responder(&self, id: u64) -> Responder {
+        let outbox = self.outbox();
+        Responder { id, outbox }
+    }
+}
+
+/// Merges the requests of any number of socket clients, for a server with a single main loop.
+#[derive(Debug)]
+pub struct Server<Q> {
+    sender: mpsc::UnboundedSender<(Q, Responder)>,
+    requests: mpsc::UnboundedReceiver<(Q, Responder)>,
+    closing: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl<Q> Default for Server<Q> {
+    fn default() -> Self {
+        let (sender, requests) = mpsc::unbounded_channel();
+        Self {
+            sender,
+            requests,
+            closing: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        }
+    }
+}
+
+impl<Q: DeserializeOwned + Send + 'static> Server<Q> {
+    /// Serves the clients from `accepted` whose first request passes `check`.
+    pub fn listen<S: AsyncRead + AsyncWrite + Send + 'static>(
+        &self,
+        accepted: impl Stream<Item = io::Result<S>> + Send + 'static,
+        check: impl Fn(Q) -> Result<Q, InfraError> + Clone + Send + 'static,
+    ) {
+        let (sender, closing, tasks) = (self.sender.clone(), self.closing.clone(), self.tasks.clone());
+        let mut accepted = Box::pin(accepted.take_until(closing.clone().cancelled_owned()));
+        tokio::spawn(async move {
+            while let Some(stream) = accepted.next().await {
+                let Ok(mut connection) = stream.map(Connection::new) else {
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                };
+                let (sender, closing, check) = (sender.clone(), closing.clone(), check.clone());
+                tasks.spawn(async move {
+                    let forward = async {
+                        let mut next = connection.authenticate(InfraCode::SupervisorRefused, check).await.ok();
+                        while let Some(request) = next {
+                            drop(sender.send(request));
+                            next = connection.next_request().await;
+                        }
+                    };
+                    closing.run_until_cancelled(forward).await;
+                    connection.close().await;
+                });
+            }
+        });
+    }
+
+    /// Waits for the next request of any client. Cancel safe.
+    pub async fn next_request(&mut self) -> Option<(Q, Responder)> {
+        self.requests.recv().await
+    }
+
+    /// Stops accepting clients and [closes](Connection::close) all connections.
+    pub async fn close(self) {
+        self.closing.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
