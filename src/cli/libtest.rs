@@ -9,7 +9,6 @@ use trialnet_kubernetes::provider;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
 use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, env};
-use trialnet_report::summary::Context;
 use trialnet_report::{run_dir, summary};
 use trialnet_scenario::LoadedScenario;
 
@@ -138,15 +137,7 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     let Err(mismatch) = check_outcome(&plan, &report) else {
         return Ok(());
     };
-    let logs = summary::logs(&report, &run_dir);
-    let again = Some(summary::reproduce_command(file, &report, Some(&plan)));
-    let context = Context {
-        plan: Some(&plan),
-        run_dir: Some(&run_dir),
-        reproduce: again,
-        logs: &logs,
-    };
-    let summary = summary::summary(&report, &context);
+    let summary = summary::summary(&report, &plan, file, &run_dir);
     let text = format!("{mismatch}\n{summary}");
     Err(Failed::from(anstream::adapter::strip_str(&text).to_string()))
 }

@@ -409,7 +409,10 @@ impl Judge {
     fn coverage(&self) -> Coverage {
         let goal = self.coverage_height().unwrap_or(0);
         let holes = self.blocks.uncompared(goal).map_or(0, |(count, _)| count);
-        let compared = self.blocks.count_compared(goal);
+        // An aborted run has no goal of its own, and its findings may concern its very last heights.
+        let compared = self
+            .blocks
+            .count_compared(self.coverage_goal.map_or(u64::MAX, |_| goal));
         Coverage {
             compared,
             total: compared.saturating_add(holes),

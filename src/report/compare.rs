@@ -9,7 +9,7 @@ use trialnet_model::verdict::Report;
 use super::describe::format_seconds;
 use super::page;
 use super::run_dir::RunDirError;
-use super::summary::finding_label;
+use crate::finding::label as finding_label;
 
 /// The comparable metrics of one run.
 #[derive(Clone, Debug, PartialEq)]

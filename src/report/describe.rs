@@ -1,5 +1,7 @@
 //! Text formatting: counts, times, node lists, step descriptions and tables.
 
+use std::fmt::Display;
+
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
@@ -13,9 +15,26 @@ const NAMES_WIDTH: usize = 60;
 
 /// Formats a number with its noun, pluralized as needed: `1 step`, `0 steps`.
 #[must_use]
-pub fn count(number: usize, noun: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {noun}{plural}")
+pub fn count(number: impl Display, noun: &str) -> String {
+    match number.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        number => format!("{number} {noun}s"),
+    }
+}
+
+/// Formats an optional value after a prefix, such as ` on validator-0`; empty for `None`.
+#[must_use]
+pub fn prefixed(prefix: &str, value: Option<impl Display>) -> String {
+    value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
+}
+
+/// Returns the keyword of a value in scenario files and JSON; empty if the value is not serialized as a string.
+#[must_use]
+pub fn keyword(value: &impl serde::Serialize) -> String {
+    match serde_json::to_value(value) {
+        Ok(serde_json::Value::String(text)) => text,
+        _ => String::new(),
+    }
 }
 
 /// Formats a time in milliseconds relative to *ready*: `12.3s after ready`, `0.4s before ready`.
@@ -31,11 +50,20 @@ pub fn format_seconds(ms: u64) -> String {
     format!("{}.{}s", ms / 1000, ms % 1000 / 100)
 }
 
-/// Formats the time between two instants in milliseconds; `None` unless both are known.
+/// Formats milliseconds: `212 ms` below one second, otherwise `1.9s`.
 #[must_use]
-pub fn format_elapsed(from: Option<i64>, to: Option<i64>) -> Option<String> {
-    let ms = to?.saturating_sub(from?).max(0);
-    Some(format_seconds(ms.unsigned_abs()))
+pub fn format_duration(ms: u64) -> String {
+    if ms < 1000 {
+        format!("{ms} ms")
+    } else {
+        format_seconds(ms)
+    }
+}
+
+/// Returns the milliseconds between two instants; `None` unless both are known.
+#[must_use]
+pub fn elapsed(from: Option<i64>, to: Option<i64>) -> Option<u64> {
+    Some(to?.saturating_sub(from?).max(0).unsigned_abs())
 }
 
 /// Formats node names with index ranges: `validator-0..3,7, full-0`. A long list is truncated and prefixed with its
@@ -171,6 +199,24 @@ pub fn table<const N: usize>(indent: &str, rows: &[[String; N]]) -> String {
         })
         .collect();
     lines.join("\n")
+}
+
+/// Formats a [`table`] with column headings.
+#[must_use]
+pub fn table_with_header<const N: usize>(
+    indent: &str,
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
+    table(indent, &rows)
+}
+
+/// Wraps text like [`wrap`], with `indent` spaces before each line. `width` includes the indentation.
+#[must_use]
+pub fn wrap_indented(text: &str, indent: usize, width: usize, lines: usize) -> Vec<String> {
+    let lines = wrap(text, width - indent, lines).into_iter();
+    lines.map(|line| format!("{:indent$}{line}", "")).collect()
 }
 
 /// Returns a step's title: its name, or else its ID and a description of its action.
@@ -559,8 +605,9 @@ mod tests {
         assert_eq!(count(0, "step"), "0 steps");
         assert_eq!(from_ready(12_399), "12.3s after ready");
         assert_eq!(from_ready(-400), "0.4s before ready");
-        assert_eq!(format_elapsed(Some(100), Some(5_250)).as_deref(), Some("5.1s"));
-        assert_eq!(format_elapsed(None, Some(1)), None);
+        assert_eq!(elapsed(Some(100), Some(5_250)), Some(5_150));
+        assert_eq!([23, 5_150].map(format_duration), ["23 ms", "5.1s"]);
+        assert_eq!(elapsed(None, Some(1)), None);
     }
 
     #[test]

@@ -4,205 +4,123 @@
 //! evidence) is an *error*. The type is the finding's code, and the message carries the evidence. A run that did not
 //! pass never produces a passing suite.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use itertools::Itertools;
 use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, TestCaseStatus, TestSuite};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
 
-use super::describe::{from_ready, invariant_keyword, step_result, strip_controls};
-use super::summary::{fault_names, finding_label};
+use crate::describe::{elapsed, keyword, step_result, strip_controls};
+use crate::finding;
 
 /// Maximum number of findings described in one case.
 const MAX_FINDINGS: usize = 20;
 
+/// The cases for findings that belong to no step, each with the classes of its findings.
+const CLASS_CASES: [(&str, &[Class]); 5] = [
+    ("invariants: safety", &[Class::SafetyViolated]),
+    ("invariants: liveness", &[Class::LivenessFailed]),
+    ("expectations", &[Class::ExpectationFailed]),
+    ("evidence", &[Class::Inconclusive]),
+    ("infrastructure", &[Class::Infrastructure, Class::Interrupted]),
+];
+
 /// Renders the reports of one or more runs as XML.
-///
-/// # Errors
-/// If the XML writer fails.
-pub fn xml(reports: &[&Report]) -> Result<String, SerializeError> {
+pub(crate) fn xml(reports: &[&Report]) -> Result<String, SerializeError> {
     let mut document = Document::new("trialnet");
-    for report in reports {
-        document.add_test_suite(suite(report));
-    }
+    document.add_test_suites(reports.iter().map(|report| suite(report)));
     document.to_string()
-}
-
-/// The subject of a test case that is not a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Topic {
-    Safety,
-    Liveness,
-    /// Expectations that belong to no step; included only if there are findings.
-    Expectations,
-    Evidence,
-    Infrastructure,
-}
-
-impl Topic {
-    const ALL: [Self; 5] = [
-        Self::Safety,
-        Self::Liveness,
-        Self::Expectations,
-        Self::Evidence,
-        Self::Infrastructure,
-    ];
-
-    const fn of(class: Class) -> Self {
-        match class {
-            Verdict::SafetyViolated => Self::Safety,
-            Verdict::LivenessFailed => Self::Liveness,
-            Verdict::Inconclusive => Self::Evidence,
-            Verdict::ExpectationFailed => Self::Expectations,
-            Verdict::Infrastructure | Verdict::Interrupted | Verdict::Passed => Self::Infrastructure,
-        }
-    }
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Safety => "invariants: safety",
-            Self::Liveness => "invariants: liveness",
-            Self::Expectations => "expectations",
-            Self::Evidence => "evidence",
-            Self::Infrastructure => "infrastructure",
-        }
-    }
 }
 
 fn suite(report: &Report) -> TestSuite {
     let mut suite = TestSuite::new(report.scenario.as_str());
-    let backend = serde_json::to_value(report.backend).ok();
-    let backend = backend.as_ref().and_then(|name| name.as_str()).unwrap_or_default();
+    let coverage = format!("{} of {} heights", report.coverage.compared, report.coverage.total);
     suite.add_property(("verdict", report.verdict.to_string().as_str()));
     suite.add_property(("seed", report.seed.to_string().as_str()));
-    suite.add_property(("backend", backend));
-    let coverage = format!("{} of {} heights", report.coverage.compared, report.coverage.total);
+    suite.add_property(("backend", keyword(&report.backend).as_str()));
     suite.add_property(("coverage", coverage.as_str()));
-    if let Some(run) = report.timings.get("run") {
-        suite.set_time(Duration::from_millis(*run));
-    }
+    suite.time = report.timings.get("run").copied().map(Duration::from_millis);
+    let case = |name: &str, status| {
+        let mut case = TestCase::new(name, status);
+        case.set_classname(report.scenario.as_str());
+        case
+    };
 
-    let mut by_step: BTreeMap<usize, Vec<&Finding>> = BTreeMap::new();
-    let mut by_topic: BTreeMap<Topic, Vec<&Finding>> = BTreeMap::new();
-    for finding in &report.findings {
-        match finding
-            .step
-            .filter(|index| report.steps.iter().any(|step| step.index == *index))
-        {
-            Some(step) => by_step.entry(step).or_default().push(finding),
-            None => by_topic.entry(Topic::of(finding.class)).or_default().push(finding),
-        }
-    }
+    let mut remaining = report.findings.iter().collect_vec();
     for step in &report.steps {
-        let findings = by_step.remove(&step.index).unwrap_or_default();
-        suite.add_test_case(step_case(report, step, &findings));
+        let findings = remaining.extract_if(.., |finding| finding.step == Some(step.index));
+        let status = findings_status(report, &findings.collect_vec()).unwrap_or_else(|| step_status(step));
+        let mut case = case(
+            &format!("step {}: {}", step.index + 1, strip_controls(&step.title)),
+            status,
+        );
+        case.time = elapsed(step.began_ms, step.ended_ms).map(Duration::from_millis);
+        suite.add_test_case(case);
     }
-    for topic in Topic::ALL {
-        let findings = by_topic.remove(&topic).unwrap_or_default();
-        if findings.is_empty() && topic == Topic::Expectations {
-            continue;
+    for (name, classes) in CLASS_CASES {
+        let findings = remaining.iter().copied().filter(|one| classes.contains(&one.class));
+        let status = findings_status(report, &findings.collect_vec());
+        // Expectations normally belong to a step, so their case appears only if it has findings.
+        if status.is_some() || classes != [Class::ExpectationFailed] {
+            suite.add_test_case(case(name, status.unwrap_or_else(TestCaseStatus::success)));
         }
-        let status = status(report, &findings).unwrap_or_else(TestCaseStatus::success);
-        suite.add_test_case(case(report, topic.name(), status));
     }
-    for off in &report.disabled_invariants {
-        let mut skipped = TestCaseStatus::skipped();
-        skipped.set_message("not checked: disabled in the scenario, or the chain does not report the data");
-        suite.add_test_case(case(
-            report,
-            &format!("invariants: {}", invariant_keyword(*off)),
-            skipped,
-        ));
+    for invariant in &report.disabled_invariants {
+        let status = skipped("not checked: disabled in the scenario, or the chain does not report the data");
+        suite.add_test_case(case(&format!("invariants: {}", keyword(invariant)), status));
     }
     if report.verdict != Verdict::Passed && suite.failures + suite.errors == 0 {
-        let mut status = TestCaseStatus::non_success(kind(report.verdict));
-        status
-            .set_type(report.verdict.to_string())
-            .set_message("the run did not pass");
-        suite.add_test_case(case(report, "verdict", status));
+        let status = non_success(report.verdict, &report.verdict.to_string(), "the run did not pass");
+        suite.add_test_case(case("verdict", status));
     }
     suite
 }
 
-fn step_case(report: &Report, step: &StepReport, findings: &[&Finding]) -> TestCase {
-    let status = status(report, findings).unwrap_or_else(|| match step.state {
+/// Returns the status of a step that has no findings.
+fn step_status(step: &StepReport) -> TestCaseStatus {
+    match step.state {
         StepEnd::Ok => TestCaseStatus::success(),
-        StepEnd::Failed => status_without_finding(NonSuccessKind::Failure, "step failed", &step.observed),
-        StepEnd::Inconclusive => status_without_finding(NonSuccessKind::Error, step_result(step), &step.observed),
-        StepEnd::NotReached => {
-            let mut skipped = TestCaseStatus::skipped();
-            skipped.set_message(step_result(step));
-            skipped
-        }
-    });
-    let mut case = case(
-        report,
-        &format!("step {}: {}", step.index + 1, strip_controls(&step.title)),
-        status,
-    );
-    if let (Some(began), Some(ended)) = (step.began_ms, step.ended_ms) {
-        case.set_time(Duration::from_millis(ended.saturating_sub(began).max(0).unsigned_abs()));
+        StepEnd::Failed => non_success(Class::ExpectationFailed, "step failed", &step.observed),
+        StepEnd::Inconclusive => non_success(Class::Inconclusive, step_result(step), &step.observed),
+        StepEnd::NotReached => skipped(step_result(step)),
     }
-    case
 }
 
-fn status_without_finding(kind: NonSuccessKind, ty: &str, observed: &str) -> TestCaseStatus {
-    let mut status = TestCaseStatus::non_success(kind);
-    status.set_type(ty).set_message(strip_controls(observed));
-    status
-}
-
-fn case(report: &Report, name: &str, status: TestCaseStatus) -> TestCase {
-    let mut case = TestCase::new(name, status);
-    case.set_classname(report.scenario.as_str());
-    case
-}
-
-/// Returns the status for these findings; `None` if there are none. The most severe one decides between
-/// `<failure>` and `<error>`, and sets its `type` and `message`.
-fn status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
-    let first = findings.iter().min_by_key(|finding| finding.class)?;
-    let mut status = TestCaseStatus::non_success(kind(first.class));
-    let message = format!(
-        "{}: expected: {}; observed: {}",
-        finding_label(first),
-        strip_controls(&first.expected),
-        strip_controls(&first.observed)
+/// Returns the status for these findings; `None` if there are none. The most severe one decides between `<failure>`
+/// and `<error>`, and sets its `type` and `message`.
+fn findings_status(report: &Report, findings: &[&Finding]) -> Option<TestCaseStatus> {
+    let worst = findings.iter().min_by_key(|finding| finding.class)?;
+    let describe = |finding: &&Finding| {
+        let rows = finding::evidence_rows(report, finding).into_iter();
+        let rows = rows.map(|(label, text)| format!("{label:<8}  {text}")).join("\n");
+        format!("{} ({})\n{rows}", finding::label(finding), finding.class)
+    };
+    let more = (findings.len() > MAX_FINDINGS).then(|| format!("and {} more", findings.len() - MAX_FINDINGS));
+    let mut status = non_success(worst.class, &worst.code, &finding::one_line(worst, usize::MAX));
+    status.set_description(
+        findings
+            .iter()
+            .take(MAX_FINDINGS)
+            .map(describe)
+            .chain(more)
+            .join("\n\n"),
     );
-    let mut parts: Vec<String> = findings
-        .iter()
-        .take(MAX_FINDINGS)
-        .map(|finding| evidence(report, finding))
-        .collect();
-    if findings.len() > MAX_FINDINGS {
-        parts.push(format!("and {} more", findings.len() - MAX_FINDINGS));
-    }
-    status
-        .set_type(first.code.as_str())
-        .set_message(message)
-        .set_description(parts.join("\n\n"));
     Some(status)
 }
 
-fn evidence(report: &Report, finding: &Finding) -> String {
-    format!(
-        "{} ({})\nexpected  {}\nobserved  {}\nsince     {}\nfaults    {}",
-        finding_label(finding),
-        finding.class,
-        finding.expected,
-        finding.observed,
-        from_ready(finding.since_ms),
-        fault_names(report, &finding.faults),
-    )
+fn non_success(class: Class, type_name: &str, message: &str) -> TestCaseStatus {
+    let mut status = TestCaseStatus::non_success(match finding::blames_chain(class) {
+        true => NonSuccessKind::Failure,
+        false => NonSuccessKind::Error,
+    });
+    status.set_type(type_name).set_message(strip_controls(message));
+    status
 }
 
-const fn kind(class: Class) -> NonSuccessKind {
-    match class {
-        Verdict::SafetyViolated | Verdict::LivenessFailed | Verdict::ExpectationFailed => NonSuccessKind::Failure,
-        Verdict::Infrastructure | Verdict::Interrupted | Verdict::Inconclusive | Verdict::Passed => {
-            NonSuccessKind::Error
-        }
-    }
+fn skipped(message: &str) -> TestCaseStatus {
+    let mut status = TestCaseStatus::skipped();
+    status.set_message(message);
+    status
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 pub mod compare;
 pub mod describe;
 pub mod excerpt;
+pub mod finding;
 pub mod heal_socket;
 pub mod junit;
 mod lines;
@@ -20,34 +21,3 @@ pub mod view;
 #[cfg(any(test, feature = "test-support"))]
 #[doc(hidden)]
 pub mod sample;
-
-use run_dir::{RunDir, RunDirError};
-use terminal::Terminal;
-use trialnet_model::record::Event;
-
-/// All reporters of one run.
-#[derive(Debug)]
-pub struct Reporters {
-    /// The run directory.
-    pub run_dir: Option<RunDir>,
-    /// Terminal or plain-text output.
-    pub terminal: Option<Terminal>,
-}
-
-impl Reporters {
-    /// Passes an event to every reporter. The run directory comes first, so that everything displayed is already
-    /// stored.
-    ///
-    /// # Errors
-    /// If the run directory cannot be written. The terminal still receives the event.
-    pub fn event(&mut self, event: &Event) -> Result<(), RunDirError> {
-        let stored = match &mut self.run_dir {
-            Some(run_dir) => run_dir.event(event),
-            None => Ok(()),
-        };
-        if let Some(terminal) = &mut self.terminal {
-            terminal.event(event);
-        }
-        stored
-    }
-}

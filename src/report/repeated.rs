@@ -7,7 +7,7 @@ use trialnet_model::verdict::Verdict;
 
 use super::compare::{RunMetrics, format_duration, percentile};
 use super::describe::{count, ellipsize, table, wrap};
-use super::summary::{finding_label, headline};
+use crate::finding::{headline, label as finding_label};
 use crate::ui::paint;
 
 /// Maximum number of non-passing runs listed per scenario.

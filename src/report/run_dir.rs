@@ -243,6 +243,13 @@ pub fn create_git_ignored(dir: &Path) -> Result<(), RunDirError> {
     Ok(())
 }
 
+/// Returns `path` relative to the current directory if it is inside it, otherwise unchanged.
+#[must_use]
+pub fn relative_path(path: &Path) -> PathBuf {
+    let current = std::env::current_dir().unwrap_or_default();
+    path.strip_prefix(&current).unwrap_or(path).to_owned()
+}
+
 /// Allocates run directories for `--run-dir`.
 #[derive(Clone, Debug)]
 pub struct RunDirAllocator {

@@ -514,8 +514,9 @@ pub fn every_verdict() -> Vec<Report> {
             "infra/binary-not-found",
             Some("validator-0"),
             None,
-            "the binary cometbft-0.38.17 on PATH",
-            "not found; download it from the project's releases, or set versions.\"0.38.17\".binary to its path",
+            "",
+            "the binary cometbft-0.38.17 was not found; download it from the project's releases, or set \
+             versions.\"0.38.17\".binary to its path",
         ),
         interrupted,
         one(
@@ -535,7 +536,7 @@ pub fn every_verdict() -> Vec<Report> {
 pub fn revert_failed() -> Report {
     let mut broken = finding(
         Verdict::Infrastructure,
-        super::summary::REVERT_FAILED,
+        "infra/revert-failed",
         Some("validator-2"),
         Some(4),
         "the links of validator-2 carry data again within 10s of healing",
@@ -598,4 +599,19 @@ pub fn logs() -> Vec<LogTail> {
         path: PathBuf::from(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3/logs/validator-2.devnode.log"),
         lines: lines.map(str::to_owned).to_vec(),
     }]
+}
+
+/// Validates a scenario for the local backend.
+#[cfg(test)]
+pub fn load_plan(text: &str) -> Plan {
+    let options = trialnet_scenario::Options {
+        seed: Some(1),
+        backend: BackendKind::Local,
+        capabilities: &spec::Capabilities {
+            backend: "local",
+            unsupported: [].into(),
+        },
+    };
+    let runs = trialnet_scenario::load_all_text("test.toml", text, &options);
+    runs.unwrap().remove(0).plan
 }

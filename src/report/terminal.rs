@@ -2,23 +2,23 @@
 //!
 //! In CI or without a terminal there is no live status; the heights are printed every ten seconds instead.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use trialnet_model::membership::PowerChange;
 use trialnet_model::record::{
-    Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TimedRecord, TxEvent,
-    UpgradeState,
+    Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
 use trialnet_model::upgrade::KeyMove;
-use trialnet_model::verdict::{Class, Finding, Verdict};
+use trialnet_model::verdict::Class;
 use trialnet_model::{Ms, Plan};
 
-use super::describe::{
-    count, describe_when, ellipsize, fault_kind_name, format_node_names, format_seconds, power_change, strip_controls,
+use crate::describe::{
+    count, describe_when, ellipsize, fault_kind_name, format_node_names, format_seconds, power_change, prefixed,
 };
-use super::summary::{self, Context};
-use super::view::{View, phase_name};
+use crate::run_dir::relative_path;
 use crate::ui::{LiveStatus, Ui, paint};
+use crate::view::{View, phase_name};
+use crate::{finding, summary};
 
 /// Interval for printing heights when there is no live status.
 const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
@@ -26,38 +26,35 @@ const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
 const REDRAW: Ms = Ms(100);
 /// Maximum length of the details in a line, in characters.
 const DETAIL_WIDTH: usize = 160;
+/// Maximum length of each part of a finding's message, in characters.
+const FINDING_WIDTH: usize = 2 * DETAIL_WIDTH;
 
 /// The terminal reporter for one run.
 #[derive(Debug)]
 pub struct Terminal {
     ui: Ui,
     plan: Plan,
-    options: Options,
+    /// The scenario file, for the command that reproduces the run.
+    file: PathBuf,
+    /// The text before each line.
+    prefix: String,
     view: View,
     live: Option<LiveStatus>,
     last_draw: Option<Ms>,
     last_heartbeat: Ms,
 }
 
-/// Options of the terminal reporter.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// Whether to prefix each line with the scenario name, to tell several runs apart.
-    pub prefix_lines: bool,
-    /// The scenario file, for the command that reproduces the run.
-    pub file: PathBuf,
-    /// The run directory.
-    pub run_dir: Option<PathBuf>,
-}
-
 impl Terminal {
-    /// Creates the reporter for a run that has not started.
+    /// Creates the reporter for a run of the scenario `file`. `prefix_lines` starts each line with the scenario's name,
+    /// to tell concurrent runs apart.
     #[must_use]
-    pub fn new(ui: &Ui, plan: &Plan, options: Options) -> Self {
+    pub fn new(ui: &Ui, plan: &Plan, file: &Path, prefix_lines: bool) -> Self {
+        let prefix = prefix_lines.then(|| paint::dim(&format!("[{}]", plan.scenario)) + " ");
         Self {
             ui: ui.clone(),
             plan: plan.clone(),
-            options,
+            file: file.to_owned(),
+            prefix: prefix.unwrap_or_default(),
             view: View::new(plan),
             live: ui.live(3),
             last_draw: None,
@@ -65,56 +62,38 @@ impl Terminal {
         }
     }
 
-    /// Shows an event.
-    pub fn event(&mut self, event: &Event) {
-        let lines = lines(&self.plan, &self.view, event);
-        self.view.event(event);
-        for line in lines {
-            self.line(&line);
-        }
+    /// Shows an event of the run in `run_dir`.
+    pub fn event(&mut self, run_dir: &Path, event: &Event) {
         match event {
-            Event::Done(report) => {
-                // Clear the live status before printing the summary.
-                self.live = None;
-                let run_dir = self.options.run_dir.as_deref();
-                let logs = run_dir
-                    .map(|run_dir| summary::logs(report, run_dir))
-                    .unwrap_or_default();
-                let text = summary::summary(
-                    report,
-                    &Context {
-                        plan: Some(&self.plan),
-                        run_dir,
-                        reproduce: Some(summary::reproduce_command(&self.options.file, report, Some(&self.plan))),
-                        logs: &logs,
-                    },
-                );
-                self.ui.err("");
-                self.ui.out(&text);
-            }
-            Event::Record(_) => {
+            Event::Record(timed) => {
+                // The lines depend on the state before the record.
+                let lines = record_lines(&self.plan, &self.view, timed.at, &timed.record);
+                self.view.event(event);
+                for line in lines {
+                    self.line(&line);
+                }
                 self.draw();
                 self.heartbeat();
             }
-            Event::Finding(_) => {}
+            Event::Finding(found) => {
+                self.view.event(event);
+                let class = finding::colored_headline(found.class);
+                self.line(&format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)));
+            }
+            Event::Done(report) => {
+                // Clear the live status before printing the summary.
+                self.live = None;
+                self.ui.err("");
+                let summary = summary::summary(report, &self.plan, &self.file, &relative_path(run_dir));
+                self.ui.out(&summary);
+            }
         }
     }
 
     fn line(&self, text: &str) {
-        let time = if self.view.phase.is_none() {
-            String::new()
-        } else {
-            self.view.clock(self.view.now)
-        };
-        let time = paint::dim(&format!("{time:>8}"));
-        if self.options.prefix_lines {
-            self.ui.err(&format!(
-                "{} {time}  {text}",
-                paint::dim(&format!("[{}]", self.plan.scenario))
-            ));
-        } else {
-            self.ui.err(&format!("{time}  {text}"));
-        }
+        let time = self.view.phase.map(|_| self.view.clock(self.view.now));
+        let time = paint::dim(&format!("{:>8}", time.unwrap_or_default()));
+        self.ui.err(&format!("{}{time}  {text}", self.prefix));
     }
 
     fn draw(&mut self) {
@@ -134,16 +113,7 @@ impl Terminal {
     }
 }
 
-/// Returns the colored lines for an event. `view` is the state before the event.
-#[must_use]
-pub fn lines(plan: &Plan, view: &View, event: &Event) -> Vec<String> {
-    match event {
-        Event::Record(TimedRecord { at, record }) => record_lines(plan, view, *at, record),
-        Event::Finding(finding) => vec![finding_line(finding)],
-        Event::Done(_) => Vec::new(),
-    }
-}
-
+/// Returns the colored lines for a record. `view` is the state before the record.
 fn record_lines(plan: &Plan, view: &View, at: Ms, record: &Record) -> Vec<String> {
     let line = match record {
         Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&plan.scenario)),
@@ -249,16 +219,9 @@ fn step_lines(plan: &Plan, view: &View, step: usize, state: &StepState, at: Ms) 
     };
     let line = match state {
         StepState::Waiting => {
-            let delay = plan
-                .steps
-                .get(step)
-                .and_then(|step| step.when.as_ref())
-                .map(describe_when);
-            format!(
-                "{} waiting to start{}",
-                view.step_number(step),
-                delay.map(|delay| format!(" {delay}")).unwrap_or_default()
-            )
+            let when = plan.steps.get(step).and_then(|step| step.when.as_ref());
+            let when = prefixed(" ", when.map(describe_when));
+            format!("{} waiting to start{when}", view.step_number(step))
         }
         StepState::Began => view.step_name(step),
         StepState::Ended => {
@@ -383,24 +346,6 @@ fn tx_lines(view: &View, id: &str, event: &TxEvent) -> Vec<String> {
     vec![line]
 }
 
-fn finding_line(finding: &Finding) -> String {
-    let class = match finding.class {
-        Verdict::SafetyViolated | Verdict::LivenessFailed | Verdict::ExpectationFailed => {
-            paint::bad(&summary::headline(finding.class))
-        }
-        Verdict::Infrastructure | Verdict::Interrupted | Verdict::Inconclusive => {
-            paint::warn(&summary::headline(finding.class))
-        }
-        Verdict::Passed => paint::good(&summary::headline(finding.class)),
-    };
-    let expected = strip_controls(&finding.expected);
-    let observed = ellipsize(&finding.observed, 2 * DETAIL_WIDTH);
-    format!(
-        "{class}: {}: expected: {expected}; observed: {observed}",
-        summary::finding_label(finding)
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::sample;
@@ -409,14 +354,9 @@ mod tests {
     fn shown(several: bool) -> (String, String) {
         let (ui, captured) = Ui::memory();
         let plan = sample::plan();
-        let options = Options {
-            prefix_lines: several,
-            file: "scenarios/devnode/kill-one.toml".into(),
-            run_dir: None,
-        };
-        let mut terminal = Terminal::new(&ui, &plan, options);
+        let mut terminal = Terminal::new(&ui, &plan, Path::new("scenarios/devnode/kill-one.toml"), several);
         for event in sample::events() {
-            terminal.event(&event);
+            terminal.event(Path::new("run"), &event);
         }
         (captured.out(), captured.err())
     }
@@ -430,16 +370,7 @@ mod tests {
 
     #[test]
     fn key_move_is_not_shown_as_upgrade() {
-        let options = trialnet_scenario::Options {
-            seed: Some(1),
-            backend: trialnet_model::BackendKind::Local,
-            capabilities: &trialnet_model::spec::Capabilities {
-                backend: "local",
-                unsupported: [].into(),
-            },
-        };
-        let text = include_str!("../../scenarios/upgrades/cometbft-key-moves.toml");
-        let plan = trialnet_scenario::load_text("key-moves.toml", text, &options).unwrap();
+        let plan = sample::load_plan(include_str!("../../scenarios/upgrades/cometbft-key-moves.toml"));
         let planned = fault_line(&plan, "replaced.1", FaultState::Planned, &["full-0".to_owned()], "");
         assert_eq!(planned, "key move replaced.1 planned on full-0");
         let keys = plan.upgrades().find_map(|(_, upgrade)| upgrade.keys.clone()).unwrap();
@@ -455,6 +386,19 @@ mod tests {
                 assert!(line.starts_with("validators: ") && line.contains(node), "{line}");
             }
         }
+    }
+
+    #[test]
+    fn an_infrastructure_error_has_no_expected_state() {
+        let (ui, captured) = Ui::memory();
+        let error = trialnet_model::verdict::Finding {
+            expected: String::new(),
+            observed: "cannot create /data".into(),
+            ..sample::fork()
+        };
+        Terminal::new(&ui, &sample::plan(), Path::new("a"), false).event(Path::new("b"), &Event::Finding(error));
+        let line = captured.err();
+        assert!(line.ends_with("at height 13: error: cannot create /data\n"), "{line}");
     }
 
     #[test]

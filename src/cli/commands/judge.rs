@@ -4,7 +4,6 @@ use std::path::Path;
 
 use trialnet_model::verdict::Report;
 use trialnet_report::run_dir::RunDirError;
-use trialnet_report::summary::Context;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{run_dir, summary};
 
@@ -39,21 +38,14 @@ fn show(args: &JudgeArgs, ui: &Ui, report: &Report) {
         let text = serde_json::to_string_pretty(report).expect("a report has only text keys and finite numbers");
         return ui.out(&text);
     }
-    let plan = run_dir::read(&args.run_dir).ok().map(|(plan, _)| plan);
-    let logs = summary::logs(report, &args.run_dir);
-    ui.out(&summary::summary(
-        report,
-        &Context {
-            plan: plan.as_ref(),
-            run_dir: Some(&args.run_dir),
-            reproduce: Some(summary::reproduce_command(
-                &args.run_dir.join(run_dir::SCENARIO),
-                report,
-                plan.as_ref(),
-            )),
-            logs: &logs,
-        },
-    ));
+    if let Ok((plan, _)) = run_dir::read(&args.run_dir) {
+        ui.out(&summary::summary(
+            report,
+            &plan,
+            &args.run_dir.join(run_dir::SCENARIO),
+            &args.run_dir,
+        ));
+    }
 }
 
 /// Returns a note if the recomputed report differs from the stored one, or if none was stored.

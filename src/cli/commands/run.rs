@@ -11,7 +11,7 @@ use trialnet_report::describe::count;
 use trialnet_report::repeated::Repetition;
 use trialnet_report::run_dir::{RunDirAllocator, RunDirError};
 use trialnet_report::summary::{format_leftovers, summarize_runs};
-use trialnet_report::terminal::{Options, Terminal};
+use trialnet_report::terminal::Terminal;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{compare, repeated};
 use trialnet_scenario::LoadedScenario;
@@ -163,14 +163,9 @@ async fn run_one(file: PathBuf, loaded: LoadedScenario, options: RunOptions, dis
         if let Some(port) = serve {
             live.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));
         }
-        let options = || Options {
-            prefix_lines: several,
-            file: file.clone(),
-            run_dir: Some(relative_path(run_dir)),
-        };
         terminal
-            .get_or_insert_with(|| Terminal::new(&ui, &plan, options()))
-            .event(event);
+            .get_or_insert_with(|| Terminal::new(&ui, &plan, &file, several))
+            .event(run_dir, event);
     };
     let done = Box::pin(run::run(loaded, options, watch)).await;
     if let Some(live) = live

@@ -14,7 +14,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::record::{Event, FaultState, Record, TxEvent};
 use trialnet_report::describe::{format_node_names, format_seconds, table};
 use trialnet_report::summary::format_leftovers;
-use trialnet_report::terminal::{Options, Terminal};
+use trialnet_report::terminal::Terminal;
 use trialnet_report::ui::{Ui, paint};
 
 use super::{Backend, ClusterArgs, LoadArgs, ReadClusterArgs, WriteClusterArgs, runs};
@@ -182,15 +182,10 @@ pub async fn up(args: &UpArgs, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     let shown = loaded.plan.clone();
     let mut terminal = None;
     let watch = |run_dir: &Path, event: &Event| {
-        let options = || Options {
-            prefix_lines: false,
-            file: args.file.clone(),
-            run_dir: Some(super::run::relative_path(run_dir)),
-        };
-        let terminal = terminal.get_or_insert_with(|| Terminal::new(ui, &shown, options()));
+        let terminal = terminal.get_or_insert_with(|| Terminal::new(ui, &shown, &args.file, false));
         // The records end here, but the network keeps running.
         if !matches!(event, Event::Record(stamped) if stamped.record == Record::End) {
-            terminal.event(event);
+            terminal.event(run_dir, event);
         }
     };
     let done = Box::pin(session::up(loaded, options, watch)).await;

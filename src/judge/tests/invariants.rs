@@ -38,6 +38,17 @@ fn a_fork_names_the_node_in_the_smaller_group() {
 }
 
 #[test]
+fn the_coverage_of_an_aborted_run_includes_the_height_of_its_fork() {
+    let mut sim = Sim::up(&plan(4));
+    sim.wrong_hashes.insert((3, 12), "OTHER".to_owned());
+    while sim.findings.is_empty() {
+        sim.run(200);
+    }
+    let coverage = sim.tear_down().coverage;
+    assert!(coverage.compared >= 12, "{coverage:?}");
+}
+
+#[test]
 fn a_fork_is_reported_although_a_node_is_not_observed() {
     let mut sim = Sim::up(&plan(4));
     sim.mode[0] = Mode::Unpolled;

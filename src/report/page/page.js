@@ -202,7 +202,8 @@
   function findings() {
     const list = report.findings.map((finding, at) => {
       const rows = [
-        ["expected", finding.expected], ["observed", finding.observed],
+        // An infrastructure error has no expected state, only a message.
+        finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
         ["since", `${formatTime(finding.since_ms)} after ready`],
         ["faults", finding.faults.length ? finding.faults.join(", ") : "none"],
         finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps[finding.step]?.title ?? ""}`],

@@ -1,0 +1,78 @@
+//! The text of findings and verdicts, shared by the terminal, the summary and JUnit.
+
+use itertools::Itertools;
+use trialnet_model::verdict::{Finding, Report, Verdict};
+
+use crate::describe::{ellipsize, format_node_names, from_ready, prefixed};
+use crate::ui::paint;
+
+/// Returns whether a verdict blames the chain, as opposed to the infrastructure or a lack of evidence.
+#[must_use]
+pub const fn blames_chain(verdict: Verdict) -> bool {
+    match verdict {
+        Verdict::SafetyViolated | Verdict::LivenessFailed | Verdict::ExpectationFailed => true,
+        Verdict::Infrastructure | Verdict::Interrupted | Verdict::Inconclusive | Verdict::Passed => false,
+    }
+}
+
+/// Formats a verdict as a heading.
+pub(crate) fn headline(verdict: Verdict) -> String {
+    verdict.to_string().to_uppercase()
+}
+
+/// Formats a verdict as a heading in the color of its severity.
+pub(crate) fn colored_headline(verdict: Verdict) -> String {
+    match verdict {
+        Verdict::Passed => paint::good(&headline(verdict)),
+        _ if blames_chain(verdict) => paint::bad(&headline(verdict)),
+        _ => paint::warn(&headline(verdict)),
+    }
+}
+
+/// Formats a finding's code and location: `safety/fork on validator-2 at height 13`.
+pub(crate) fn label(finding: &Finding) -> String {
+    let node = prefixed(" on ", finding.node.as_ref());
+    format!("{}{node}{}", finding.code, prefixed(" at height ", finding.height))
+}
+
+/// Formats the label of a report's most severe finding for a table cell; empty if it has none.
+pub(crate) fn first_label(report: &Report) -> String {
+    ellipsize(&report.findings.first().map(label).unwrap_or_default(), 60)
+}
+
+/// Returns the labeled parts of a finding's message. An infrastructure error has no expected state, only a message.
+pub(crate) fn message_rows(finding: &Finding) -> Vec<(&'static str, String)> {
+    let observed = finding.observed.clone();
+    match finding.expected.as_str() {
+        "" => vec![("error", observed)],
+        expected => vec![("expected", expected.to_owned()), ("observed", observed)],
+    }
+}
+
+/// Returns a finding's message, start time and active faults, as labeled rows.
+pub(crate) fn evidence_rows(report: &Report, finding: &Finding) -> Vec<(&'static str, String)> {
+    let mut rows = message_rows(finding);
+    rows.push(("since", from_ready(finding.since_ms)));
+    rows.push(("faults", fault_names(report, &finding.faults)));
+    rows
+}
+
+/// Formats a finding's label and message as one line. Each part of the message is truncated to `width` characters.
+pub(crate) fn one_line(finding: &Finding, width: usize) -> String {
+    let format_part = |(name, text): (&str, String)| format!("{name}: {}", ellipsize(&text, width));
+    let message = message_rows(finding).into_iter().map(format_part).join("; ");
+    format!("{}: {message}", label(finding))
+}
+
+/// Formats faults as `split (partition on validator-0..3), victim (kill on validator-2)`, or `none`.
+pub(crate) fn fault_names(report: &Report, ids: &[String]) -> String {
+    if ids.is_empty() {
+        return "none".to_owned();
+    }
+    let describe = |id: &String| match report.faults.iter().find(|fault| fault.id == *id) {
+        Some(fault) if fault.targets.is_empty() => format!("{id} ({})", fault.kind),
+        Some(fault) => format!("{id} ({} on {})", fault.kind, format_node_names(&fault.targets)),
+        None => id.clone(),
+    };
+    ids.iter().map(describe).join(", ")
+}
